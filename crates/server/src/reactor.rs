@@ -94,9 +94,9 @@ const ACCEPTS_PER_TURN: usize = 128;
 /// The addresses at which the server listens.
 #[derive(Debug, Clone)]
 pub struct ListenAddresses {
-    /// For other servers.
+    /// The address for links from other servers.
     pub links: SocketAddr,
-    /// For masters; `None` if the server takes no commands over the network.
+    /// The address for masters; `None` if the server takes no commands over the network.
     pub masters: Option<SocketAddr>,
 }
 

@@ -212,7 +212,10 @@ fn read_sections(
     sections.extend(section);
     remarks.extend(backwards.map(|(first, count)| {
         let place = path.display();
-        format!("{place}:{first}: a server's time runs backwards ({count} in total); the previous timestamp is used instead")
+        format!(
+            "{place}:{first}: a server's time runs backwards ({count} in total); \
+            the previous timestamp is used instead"
+        )
     }));
     Ok(remarks)
 }

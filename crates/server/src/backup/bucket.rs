@@ -40,7 +40,7 @@ impl Bucket {
         created.with_context(|| format!("cannot create the folder {place}"))
     }
 
-    /// Opens the bucket without sending a request. `variable` looks up an environment variable.
+    /// Opens the bucket without sending a request. `env_var` looks up an environment variable.
     pub(crate) fn open(
         place: &BackupPlace,
         log: &str,

@@ -28,7 +28,7 @@ impl From<Wire> for Dialect {
 // The names follow the HyParView paper. (A `///` comment here would replace the description of the command
 // that flattens these options.)
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Overlay options, which have to be the same on all servers")]
+#[command(next_help_heading = "Overlay options, which must be the same on all servers")]
 pub struct OverlayOptions {
     /// The size of the active view: how many servers each one is connected to
     #[arg(long, default_value_t = 5, value_name = "COUNT")]

@@ -190,7 +190,8 @@ fn settings(args: &ServerArgs, grid: Grid) -> anyhow::Result<Settings> {
     }
     if args.line_bytes_max > args.queue_bytes_max / 2 {
         bail!(
-            "--line-bytes-max {} is more than half of --queue-bytes-max {}: a line of that length would drop every link",
+            "--line-bytes-max {} is more than half of --queue-bytes-max {}: a line of that length would \
+             drop every link",
             args.line_bytes_max,
             args.queue_bytes_max
         );
@@ -234,7 +235,8 @@ fn overlay(
             contacts.iter().chain([&address]).find(|address| address.ip().is_ipv6() && !address.is_named())
     {
         bail!(
-            "{address}: --wire gen_hypar supports only IPv4 addresses; see --bind, --advertise, --peer and --join"
+            "{address}: --wire gen_hypar supports only IPv4 addresses; see --bind, --advertise, \
+             --peer and --join"
         );
     }
     // An overlay server has no full mesh of links, and the membership protocol sends its own heartbeats.
@@ -277,7 +279,8 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
     let own = SocketAddr::new(ip, port);
     if ip.is_loopback() {
         warn!(
-            "overlay: advertising {own} to other servers, which only this machine can reach; --advertise HOST sets another address"
+            "overlay: advertising {own} to other servers, which only this machine can reach; \
+             --advertise HOST sets another address"
         );
     } else {
         warn!("overlay: advertising {own} to other servers; --advertise HOST sets another address");

@@ -153,7 +153,8 @@ pub(super) fn check(errors: &mut ErrorList<'_>, configuration: &Configuration, r
             Some(Ok(backup)) => match *owners.entry((backup.log(), backup.to)).or_insert(first) {
                 owner if owner == first => continue,
                 owner => format!(
-                    "the log of {owner} is backed up to the same place under the same name; give one of them a different \"name\""
+                    "the log of {owner} is backed up to the same place under the same name; \
+                     give one of them a different \"name\""
                 ),
             },
             None => continue,

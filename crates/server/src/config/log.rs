@@ -257,8 +257,8 @@ fn check_route(errors: &mut ErrorList<'_>, member: &Member, id: &AgentId) {
     }
 }
 
-/// Checks one member's `log` attribute against the other members. `alike` lists the agents with an identical
-/// attribute, sorted by id.
+/// Checks one member's `log` attribute against the other members. `matching` lists the agents with an
+/// identical attribute, sorted by id.
 fn check_members(
     errors: &mut ErrorList<'_>,
     configuration: &Configuration,

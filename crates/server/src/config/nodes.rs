@@ -354,7 +354,8 @@ mod tests {
     #[test]
     fn tls_errors_are_reported() {
         let with = |tls: &str| errors(&EAST.replacen('{', &format!("{{\"tls\": {tls},"), 1));
-        let expected = "tls: expected the folder of certificate.pem, key.pem and authority.pem, or {\"certificate\": ..., \"key\": ..., \"authority\": ...}, found";
+        let expected = "tls: expected the folder of certificate.pem, key.pem and authority.pem, \
+            or {\"certificate\": ..., \"key\": ..., \"authority\": ...}, found";
         for (tls, found) in [("true", "true or false"), ("\"\"", "a string"), ("7", "a number")] {
             assert_eq!(with(tls), [format!("1:9: {expected} {found}")]);
         }
@@ -363,11 +364,13 @@ mod tests {
             [
                 "1:9: tls.key: is missing; expected the path of a PEM file",
                 "1:25: tls.certificate: expected a non-empty string, found a string",
-                "1:47: tls.links: unknown field; expected one of certificate, key, authority (case does not matter)"
+                "1:47: tls.links: unknown field; expected one of certificate, key, \
+                 authority (case does not matter)"
             ]
         );
         let one = EAST.replace("4201}", "4201, \"tls\": \"here\"}");
-        let what = "5:13: nodes.1.tls: is missing; other servers use TLS, and a cluster must use it on all servers or none";
+        let what = "5:13: nodes.1.tls: is missing; other servers use TLS, \
+            and a cluster must use it on all servers or none";
         assert_eq!(errors(&one), [what]);
     }
 
@@ -401,9 +404,8 @@ mod tests {
         ]"#;
         assert_eq!(
             errors(list),
-            [
-                "3:99: nodes.1.secret: differs from the value in line 2; it must be the same for all servers of a cluster"
-            ]
+            ["3:99: nodes.1.secret: differs from the value in line 2; \
+                 it must be the same for all servers of a cluster"]
         );
         let nodes = read_nodes(&list.replace("\"t\"", "\"s\""), Format::Json).expect("valid");
         assert_eq!((nodes.group_tag.as_str(), nodes.secret.as_deref()), ("g", Some("s")));
@@ -429,7 +431,8 @@ mod tests {
         let mut reader = Reader::new(&line_index);
         reader.nodes(&json::parse(text, &line_index).expect("JSON"));
         let warning = reader.finish().expect("no errors").expect("a warning");
-        let names = "routing (line 2), internalNode (line 4), heartbeatDt (line 4), mongoPort (line 5), monitorConnections (line 5)";
+        let names = "routing (line 2), internalNode (line 4), heartbeatDt (line 4), mongoPort (line 5), \
+            monitorConnections (line 5)";
         assert_eq!(warning, format!("ignoring {names}"));
     }
 

@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads all entries. `wrong` names the services that failed to expand; only their type is checked.
+    /// Reads all entries. `invalid` names the services that failed to expand; only their type is checked.
     fn entries(&mut self, root: &Node, invalid: &BTreeSet<String>) {
         let Some(members) = root.members() else {
             let what = format!("expected an object with an entry for each agent, found {}", root.type_name());

@@ -67,7 +67,7 @@ impl Part {
     }
 }
 
-/// The id of a shard's member on the box at position `place` in `boxes`. Both numbers start at 1.
+/// The id of a shard's member on the box at `position` in `boxes`. Both numbers start at 1.
 pub fn member_name(service: &str, shard: usize, position: usize) -> String {
     if shard == 1 { format!("{service}-{position}") } else { format!("{service}-{position}.s{shard}") }
 }
@@ -173,7 +173,8 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
     if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
         let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
         let what = format!(
-            "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; two replicas on one box would fail together"
+            "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; \
+             two replicas on one box would fail together"
         );
         errors.report(at, &[id, "replicas"], what);
     }
@@ -191,7 +192,8 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
         // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
         // records.
         let what = format!(
-            "{shards} shards need as many boxes, but \"boxes\" has {}; without \"replicas\", each shard needs its own box",
+            "{shards} shards need as many boxes, but \"boxes\" has {}; without \"replicas\", \
+             each shard needs its own box",
             boxes.len()
         );
         let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
@@ -325,7 +327,8 @@ fn check_log(errors: &mut ErrorList<'_>, entry: &Member, is_replicated: bool) {
         None => {}
         Some(log) if log.node.members().is_some() != is_replicated => {
             let what = if is_replicated {
-                "the replicas share a log; remove this attribute, or set it to options such as {\"reads\": \"lease\"}"
+                "the replicas share a log; remove this attribute, or set it to options such as \
+                 {\"reads\": \"lease\"}"
             } else {
                 "a replicated log needs \"replicas\"; add that field, or set this to \"local\""
             };

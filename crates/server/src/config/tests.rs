@@ -133,7 +133,8 @@ fn replicated_log_errors_are_reported_with_advice() {
         ),
         (
             r#"{"member": ["a"]}"#,
-            "a.attrs.log.member: unknown field; expected one of members, voters, election_ms, heartbeat_ms, reads, compact_bytes, keep_after_ms, jetstream",
+            "a.attrs.log.member: unknown field; expected one of members, voters, election_ms, \
+             heartbeat_ms, reads, compact_bytes, keep_after_ms, jetstream",
         ),
         ("{}", "a.attrs.log.members: is required"),
         (
@@ -157,7 +158,8 @@ fn replicated_log_errors_are_reported_with_advice() {
         ),
         (
             r#"{"members": ["a", "b"], "heartbeat_ms": 400}"#,
-            "a.attrs.log: heartbeats every 400ms are too seldom for elections after 250ms: at least two have to fit",
+            "a.attrs.log: heartbeats every 400ms are too seldom for elections after 250ms: at least two \
+             have to fit",
         ),
     ];
     for (log, expected) in cases {
@@ -300,11 +302,15 @@ fn all_errors_are_reported_in_one_run_with_their_positions() {
   "d": 1
 }"#;
     assert_eq!(errors_of(text), [
-        "2:17: a.type: unknown type \"dumy\" (do you mean \"dummy\"?); the agent types are TYPES, and \"box\" for the settings of a box"
+        "2:17: a.type: unknown type \"dumy\" (do you mean \"dummy\"?); the agent types are TYPES, \
+         and \"box\" for the settings of a box"
             .replace("TYPES", &registry().current_names().collect::<Vec<_>>().join(", ")),
-        "2:32: a.box: expected an address and a port, such as 127.0.0.1:4000 or [::1]:4000, not \"10.0.0:1\"".to_owned(),
-        "2:44: a.routs: unknown field (do you mean \"routes\"?); expected one of type, box, attrs, routes, replicas, shards, boxes".to_owned(),
-        "3:3: b c: invalid agent id \"b c\": expected 1 to 64 letters, digits or characters from \"-_.@/\"".to_owned(),
+        "2:32: a.box: expected an address and a port, such as 127.0.0.1:4000 or [::1]:4000, \
+         not \"10.0.0:1\"".to_owned(),
+        "2:44: a.routs: unknown field (do you mean \"routes\"?); expected one of type, box, attrs, routes, \
+         replicas, shards, boxes".to_owned(),
+        "3:3: b c: invalid agent id \"b c\": expected 1 to 64 letters, \
+         digits or characters from \"-_.@/\"".to_owned(),
         "3:3: b c.box: is missing; expected the address of a box, such as \"127.0.0.1:4000\"".to_owned(),
         "4:67: d.attrs.number: invalid type: string \"x\", expected u64".to_owned(),
         "5:27: d.routes.to.aa: there is no agent \"aa\"".to_owned(),
@@ -388,7 +394,8 @@ fn two_boxes_cannot_share_an_address() {
     };
     assert_eq!(conflict("127.0.0.1:9", "127.0.0.1:2"), Ok(()));
     assert_eq!(conflict("127.0.0.1:2", "127.0.0.2:2"), Ok(()));
-    let begin = "1:66: s.attrs.control: the control port 127.0.0.1:2 of box 127.0.0.1:1 is taken by the box 127.0.0.1:2 itself;";
+    let begin = "1:66: s.attrs.control: the control port 127.0.0.1:2 of box 127.0.0.1:1 is taken by the \
+        box 127.0.0.1:2 itself;";
     for control in ["127.0.0.1:2", "0.0.0.0:2", "[::ffff:127.0.0.1]:2"] {
         let found_errors = conflict(control, "127.0.0.1:2").expect_err("a clash");
         assert!(found_errors.starts_with(begin), "{found_errors}");

@@ -15,7 +15,7 @@ pub(super) const CHATROOM: Peer = Peer(u32::MAX);
 
 impl<R: Role> Core<R> {
     /// Hosts the chat room of server `own`. Labs compare whole logs, so by default a full log rejects new
-    /// messages. With `forgets`, it evicts its oldest messages instead.
+    /// messages. With `evicts`, it evicts its oldest messages instead.
     pub(super) fn host_chatroom(&mut self, own: ServerId, log_bytes_max: usize, evicts: bool) {
         let new = if evicts { Chatroom::dropping_oldest } else { Chatroom::new };
         self.agents.insert(CHATROOM, <dyn ErasedAgent>::of(new(msg_prefix(own), log_bytes_max)));

@@ -109,7 +109,8 @@ impl Masters {
         if seldom::should_log(&mut self.disconnected) {
             let (quiet_ms, so_far) = (quiet.as_millis(), self.disconnected);
             warn!(
-                "master: too many sessions, disconnecting the longest idle one idle_ms={quiet_ms} so_far={so_far}"
+                "master: too many sessions, disconnecting the longest idle one idle_ms={quiet_ms} \
+                 so_far={so_far}"
             );
         }
         let master = self.by_conn.get_mut(&conn)?;

@@ -121,7 +121,8 @@ fn check_positions(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) 
         }
         if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
             return Err(format!(
-                "{} has changed its position in \"boxes\", but agents are named after that position; add boxes at the end, and replace a removed box with null",
+                "{} has changed its position in \"boxes\", but agents are named after that position; \
+                 add boxes at the end, and replace a removed box with null",
                 entry.on
             ));
         }
@@ -162,7 +163,8 @@ fn check_holders(
     let (needed, what) = match goal {
         _ if is_on_jetstream => (
             1,
-            "none of them would be left, although the stream may have dropped old messages; raise \"replicas\" first",
+            "none of them would be left, although the stream may have dropped old messages; \
+             raise \"replicas\" first",
         ),
         Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
         None => (1, "it would be left behind; stop its box, and move the data folder to the new box"),
@@ -203,6 +205,7 @@ fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
     log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
 }
 
-const LOCAL_LOG: &str = "a local log can be converted only when its box starts; stop the boxes, and restart them with the new file";
+const LOCAL_LOG: &str = "a local log can be converted only when its box starts; stop the boxes, \
+    and restart them with the new file";
 const OTHER_LOG: &str = "records cannot be migrated to this kind of log, so it would begin empty; \
                          if that is intended, stop the boxes and restart them with the new file";

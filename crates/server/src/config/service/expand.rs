@@ -132,7 +132,8 @@ fn redirect_to_fronts(
             let Some(service) = services.get(target.name.as_str()) else { continue };
             let Some(fronts) = fronts.get_mut(target.name.as_str()) else {
                 let what = format!(
-                    "{0:?} is a service with several agents, and messages of type {1:?} have no key to route by; name one agent, such as {2:?}",
+                    "{0:?} is a service with several agents, and messages of type {1:?} have no key to \
+                     route by; name one agent, such as {2:?}",
                     target.name,
                     service.kind,
                     service.name(0, service.shards[0][0])
@@ -172,7 +173,7 @@ pub(super) fn front_name(service: &str, position: usize) -> String {
 }
 
 impl Service<'_> {
-    /// The name of a shard's member on the box at position `place`. Both numbers are zero-based.
+    /// The name of a shard's member on the box at `position`. Both numbers are zero-based.
     fn name(&self, shard: usize, position: usize) -> String {
         member_name(&self.entry.name, shard + 1, position + 1)
     }

@@ -119,7 +119,7 @@ fn shard_of(member: &Member) -> Option<usize> {
     attrs(member).find(|attr| attr.name == PART_ATTR)?.node.member("shard")?.node.scalar()?.parse().ok()
 }
 
-/// The value of an attribute for the box at position `place`. Picks that box's address from a list.
+/// The value of an attribute for the box at `position`. Picks that box's address from a list.
 fn on_box(sharding: &OwnFronts, attr: &Member, position: usize) -> Member {
     match &attr.node.value {
         Value::List(all) if sharding.addresses.contains(&attr.name.as_str()) => {

@@ -106,7 +106,8 @@ impl LocalLog {
                 "its log begins with record {first}: the state of the earlier records is {}",
                 match recovered.applied.index {
                     Index(0) =>
-                        "lost; restore its folder from a copy, or move the folder away to start with an empty log",
+                        "lost; restore its folder from a copy, or move the folder away to start with an \
+                         empty log",
                     _ => "in snapshot rows, but this agent is not configured to keep rows",
                 }
             ));

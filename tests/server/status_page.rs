@@ -35,7 +35,7 @@ fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
     boxes.kill(2);
     wait_until("the box is missed", || {
         let verdict = browser.text("#verdict");
-        verdict.contains("absent for") && verdict.contains("There: c.")
+        verdict.contains("absent for") && verdict.contains("Agents: c.")
     });
     boxes.start(2, &[]);
     wait_until("all is well again", || browser.text("#verdict").starts_with("All is well"));

@@ -1,61 +1,63 @@
-//! Logical clocks, computed after the run. They answer which event could have caused which.
+//! Logical clocks, computed after the run. They tell which events could have caused which.
 //!
-//! The order is Lamport's happened-before (CACM 1978, "Time, Clocks, and the Ordering of Events in a Distributed
-//! System"). An event happened before another one if it came earlier at the same server, if it is the send of the
-//! message that the other one received, or by a chain of such steps. A crash does not end a server's sequence: events
-//! after the restart follow those before it.
+//! The order is Lamport's happened-before (CACM 1978, "Time, Clocks, and the Ordering of Events in a
+//! Distributed System"). Event a happened before event b if a came earlier on the same server, if a sent the
+//! message that b received, or if a chain of such steps connects them. A crash does not end a server's
+//! sequence: events after the restart follow those before it.
 //!
-//! Vector clocks (Fidge 1988, Mattern 1989) of all events would take as many numbers as servers times events. So only
-//! Lamport clocks are stored. The vector clock of one event is computed on demand, by a walk back over the receives
-//! in its past. Those of all events are computed in one pass that holds one sparse vector a server and one a message
-//! in flight.
+//! Storing a vector clock (Fidge 1988, Mattern 1989) for every event would take servers times events numbers,
+//! so only Lamport clocks are stored. The vector clock of a single event is computed on demand, by walking
+//! back over the receives in its past. The vector clocks of all events can be computed in one pass, which
+//! keeps one sparse vector per server and one per message in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Messages, Trace};
 
-/// For each server, a number of its events. As a vector clock: how many events of that server an event knows of.
-/// Servers are named by their index in [`Trace::servers`].
+/// A sparse vector clock: for each server, the number of its events that an event knows of. Keys are indexes
+/// into [`Trace::servers`].
 pub type Vector = BTreeMap<usize, u32>;
 
-/// The clocks of a trace. Events are named by their index in [`Trace::events`], servers by theirs in [`Trace::servers`].
+/// The logical clocks of a trace. Events are identified by their index in [`Trace::events`], and servers by
+/// their index in [`Trace::servers`].
 #[derive(Clone, Debug)]
 pub struct Clocks {
-    /// Each event's server and its position there, counted from 1; `None` for network events.
-    places: Vec<Option<Place>>,
+    /// Each event's server and its position on that server, starting at 1. `None` for network events.
+    positions: Vec<Option<Position>>,
     /// The events of each server, in order.
-    lines: Vec<Vec<usize>>,
+    timelines: Vec<Vec<usize>>,
     lamport: Vec<u32>,
-    /// All events that have a place, causes before effects.
+    /// All events except network events, in causal order.
     order: Vec<usize>,
     messages: Messages,
     in_circle: Vec<usize>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Place {
+struct Position {
     server: usize,
     number: u32,
 }
 
 impl Clocks {
-    /// Computes the clocks. A wrong trace can contain a cycle of events that cause each other. Then receives are
-    /// detached from their sends until no cycle is left: see [`Self::in_circle`].
+    /// Computes the clocks. A corrupt trace can contain a causal cycle. Receives are then detached from their
+    /// sends until no cycle is left: see [`Self::in_circle`].
     pub fn of(trace: &Trace, messages: Messages) -> Self {
         let servers: BTreeMap<&str, usize> =
             trace.servers.iter().enumerate().map(|(index, name)| (name.as_str(), index)).collect();
-        let mut lines = vec![Vec::new(); servers.len()];
-        let places = trace.events.iter().enumerate().map(|(index, event)| {
+        let mut timelines = vec![Vec::new(); servers.len()];
+        let positions = trace.events.iter().enumerate().map(|(index, event)| {
             let server = *servers.get(event.server.as_str())?;
             if event.what.is_of_network() {
                 return None;
             }
-            lines[server].push(index);
-            Some(Place { server, number: count(lines[server].len()) })
+            timelines[server].push(index);
+            Some(Position { server, number: count(timelines[server].len()) })
         });
-        let places: Vec<Option<Place>> = places.collect();
-        let lamport = vec![0; places.len()];
-        let mut clocks = Self { places, lines, lamport, order: Vec::new(), messages, in_circle: Vec::new() };
+        let positions: Vec<Option<Position>> = positions.collect();
+        let lamport = vec![0; positions.len()];
+        let mut clocks =
+            Self { positions, timelines, lamport, order: Vec::new(), messages, in_circle: Vec::new() };
         clocks.sort_causally();
         clocks.count_lamport();
         clocks
@@ -63,16 +65,17 @@ impl Clocks {
 
     /// The server of an event, as an index into [`Trace::servers`]; `None` for a network event.
     pub fn server_of(&self, event: usize) -> Option<usize> {
-        self.places[event].map(|place| place.server)
+        self.positions[event].map(|position| position.server)
     }
 
-    /// An event's position among those of its server, counted from 1: its own entry in its vector clock. `None` for a
-    /// network event.
+    /// An event's position on its server, starting at 1. This is the server's own entry in the event's vector
+    /// clock. `None` for a network event.
     pub fn number_of(&self, event: usize) -> Option<u32> {
-        self.places[event].map(|place| place.number)
+        self.positions[event].map(|position| position.number)
     }
 
-    /// The Lamport clock: greater than that of every event that happened before; 0 for a network event.
+    /// The event's Lamport clock, which exceeds the clock of every event that happened before it. 0 for a
+    /// network event.
     pub fn lamport(&self, event: usize) -> u32 {
         self.lamport[event]
     }
@@ -82,82 +85,83 @@ impl Clocks {
         &self.messages
     }
 
-    /// Receives that were detached from their sends because a wrong trace had them in a causal cycle.
+    /// The receives that were detached from their sends to break causal cycles.
     pub fn in_circle(&self) -> &[usize] {
         &self.in_circle
     }
 
-    /// All events of servers, causes before effects, otherwise by time.
+    /// All events except network events, in causal order. Concurrent events are ordered by time.
     pub fn in_causal_order(&self) -> &[usize] {
         &self.order
     }
 
-    /// The vector clock of an event: for each server, how many of its events the event could know of, itself
-    /// included. Takes time in proportion to the receives in its past.
+    /// The vector clock of an event: for each server, how many of its events are in the event's causal past,
+    /// including the event itself. The running time is proportional to the receives in that past.
     pub fn vector(&self, event: usize) -> Vector {
         let mut known = Vector::new();
-        let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
-        while let Some(place) = waiting.pop() {
-            let before = known.insert(place.server, place.number).unwrap_or(0);
-            if before >= place.number {
-                known.insert(place.server, before);
+        let mut waiting: Vec<Position> = self.positions[event].into_iter().collect();
+        while let Some(position) = waiting.pop() {
+            let before = known.insert(position.server, position.number).unwrap_or(0);
+            if before >= position.number {
+                known.insert(position.server, before);
                 continue;
             }
-            for &index in &self.lines[place.server][before as usize..place.number as usize] {
-                waiting.extend(self.messages.send_of(index).and_then(|send| self.places[send]));
+            for &index in &self.timelines[position.server][before as usize..position.number as usize] {
+                waiting.extend(self.messages.send_of(index).and_then(|send| self.positions[send]));
             }
         }
         known
     }
 
-    /// Whether `cause` happened before `effect`; an event did not happen before itself.
+    /// Whether `cause` happened before `effect`. The relation is irreflexive.
     pub fn happened_before(&self, cause: usize, effect: usize) -> bool {
-        let Some(place) = self.places[cause] else { return false };
+        let Some(position) = self.positions[cause] else { return false };
         cause != effect
             && self.lamport[cause] < self.lamport[effect]
-            && self.vector(effect).get(&place.server).is_some_and(|&number| number >= place.number)
+            && self.vector(effect).get(&position.server).is_some_and(|&number| number >= position.number)
     }
 
-    /// All events that happened before this one, ascending, without itself.
+    /// The indexes of all events that happened before `event`, in ascending order.
     pub fn past(&self, event: usize) -> Vec<usize> {
         let known = self.vector(event);
-        let first = |(server, number): (&usize, &u32)| self.lines[*server][..*number as usize].iter();
+        let first = |(server, number): (&usize, &u32)| self.timelines[*server][..*number as usize].iter();
         let mut past: Vec<usize> =
             known.iter().flat_map(first).copied().filter(|&other| other != event).collect();
         past.sort_unstable();
         past
     }
 
-    /// All events that this one happened before, ascending, without itself.
+    /// The indexes of all events that `event` happened before, in ascending order.
     pub fn future(&self, event: usize) -> Vec<usize> {
-        // Of each server, the number of the first event in the future.
+        // For each server, the position of its first event in the causal future.
         let mut reached = Vector::new();
-        let mut waiting: Vec<Place> = self.places[event].into_iter().collect();
-        while let Some(place) = waiting.pop() {
-            let line = &self.lines[place.server];
-            let before = reached.get(&place.server).copied().unwrap_or(count(line.len()) + 1);
-            if before <= place.number {
+        let mut waiting: Vec<Position> = self.positions[event].into_iter().collect();
+        while let Some(position) = waiting.pop() {
+            let timeline = &self.timelines[position.server];
+            let before = reached.get(&position.server).copied().unwrap_or(count(timeline.len()) + 1);
+            if before <= position.number {
                 continue;
             }
-            reached.insert(place.server, place.number);
-            for &index in &line[place.number as usize - 1..before as usize - 1] {
-                waiting.extend(self.messages.receives_of(index).filter_map(|receive| self.places[receive]));
+            reached.insert(position.server, position.number);
+            for &index in &timeline[position.number as usize - 1..before as usize - 1] {
+                waiting
+                    .extend(self.messages.receives_of(index).filter_map(|receive| self.positions[receive]));
             }
         }
-        let last = |(server, number): (&usize, &u32)| self.lines[*server][*number as usize - 1..].iter();
+        let last = |(server, number): (&usize, &u32)| self.timelines[*server][*number as usize - 1..].iter();
         let mut future: Vec<usize> =
             reached.iter().flat_map(last).copied().filter(|&other| other != event).collect();
         future.sort_unstable();
         future
     }
 
-    /// Calls `take` with the vector clock of each event, causes before effects.
+    /// Calls `take` with the vector clock of each event, in causal order.
     pub fn each_vector<E>(&self, mut take: impl FnMut(usize, &Vector) -> Result<(), E>) -> Result<(), E> {
-        let mut current = vec![Vector::new(); self.lines.len()];
+        let mut current = vec![Vector::new(); self.timelines.len()];
         let mut in_flight: BTreeMap<usize, (Vector, usize)> = BTreeMap::new();
         for &event in &self.order {
-            let Some(place) = self.places[event] else { continue };
-            let vector = &mut current[place.server];
+            let Some(position) = self.positions[event] else { continue };
+            let vector = &mut current[position.server];
             if let Some(send) = self.messages.send_of(event)
                 && let Some((sent, receives_left)) = in_flight.get_mut(&send)
             {
@@ -170,7 +174,7 @@ impl Clocks {
                     in_flight.remove(&send);
                 }
             }
-            vector.insert(place.server, place.number);
+            vector.insert(position.server, position.number);
             take(event, vector)?;
             let receives = self.messages.receives_of(event).count();
             if receives > 0 {
@@ -180,17 +184,18 @@ impl Clocks {
         Ok(())
     }
 
-    /// Fills `order`. The next event is always the earliest one whose cause is already in it.
+    /// Fills `order` by a topological sort that always picks the earliest event whose causes are already
+    /// sorted.
     fn sort_causally(&mut self) {
-        let mut heads = vec![0; self.lines.len()];
-        let mut done = vec![false; self.places.len()];
+        let mut heads = vec![0; self.timelines.len()];
+        let mut done = vec![false; self.positions.len()];
         let mut waiting_for: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-        // The next event of each server that does not wait for a send.
+        // The next event of each server, unless that event is waiting for its send.
         let mut ready = BTreeSet::new();
-        let mut to_check: Vec<usize> = (0..self.lines.len()).collect();
+        let mut to_check: Vec<usize> = (0..self.timelines.len()).collect();
         loop {
             for server in to_check.drain(..) {
-                let Some(&event) = self.lines[server].get(heads[server]) else { continue };
+                let Some(&event) = self.timelines[server].get(heads[server]) else { continue };
                 match self.messages.send_of(event) {
                     Some(send) if !done[send] => waiting_for.entry(send).or_default().push(server),
                     _ => drop(ready.insert((event, server))),
@@ -204,12 +209,16 @@ impl Clocks {
                 to_check.extend(waiting_for.remove(&event).into_iter().flatten());
                 continue;
             }
-            // Every server that still waits is in a cycle or behind one.
-            let stuck =
-                self.lines.iter().zip(&heads).filter_map(|(line, &head)| line.get(head).copied()).min();
+            // Every server that is still waiting is in a cycle or blocked by one.
+            let stuck = self
+                .timelines
+                .iter()
+                .zip(&heads)
+                .filter_map(|(timeline, &head)| timeline.get(head).copied())
+                .min();
             let Some(receive) = stuck else { break };
             let send = self.messages.send_of(receive).expect("only receives wait");
-            let server = self.places[receive].expect("only events of servers wait").server;
+            let server = self.positions[receive].expect("only events of servers wait").server;
             waiting_for.entry(send).or_default().retain(|&other| other != server);
             self.messages.detach(receive);
             self.in_circle.push(receive);
@@ -218,19 +227,19 @@ impl Clocks {
     }
 
     fn count_lamport(&mut self) {
-        let mut latest = vec![0u32; self.lines.len()];
+        let mut latest = vec![0u32; self.timelines.len()];
         for &event in &self.order {
-            let place = self.places[event].expect("all in the order have a place");
+            let position = self.positions[event].expect("the order contains no network events");
             let sent = self.messages.send_of(event).map_or(0, |send| self.lamport[send]);
-            let time = latest[place.server].max(sent) + 1;
-            latest[place.server] = time;
+            let time = latest[position.server].max(sent) + 1;
+            latest[position.server] = time;
             self.lamport[event] = time;
         }
     }
 }
 
 fn count(len: usize) -> u32 {
-    u32::try_from(len).expect("a trace that fits into memory has fewer events at one server")
+    u32::try_from(len).expect("fewer than 2^32 events per server")
 }
 
 #[cfg(test)]
@@ -244,7 +253,8 @@ mod tests {
         Clocks::of(trace, Messages::of(&trace.events))
     }
 
-    /// Which event happened before which, by nothing but the definition: single steps, and chains of them.
+    /// The happened-before relation computed directly from its definition, as the transitive closure of
+    /// single steps.
     fn closure(trace: &Trace, clocks: &Clocks) -> Vec<Vec<bool>> {
         let mut steps = vec![Vec::new(); trace.events.len()];
         for effect in 0..trace.events.len() {
@@ -270,7 +280,7 @@ mod tests {
         (0..steps.len()).map(reached_from).collect()
     }
 
-    /// V(e) is below V(f): nowhere more, somewhere less.
+    /// The strict vector clock order: no entry of `one` is greater, and at least one is smaller.
     fn is_below(one: &Vector, other: &Vector) -> bool {
         one != other
             && one.iter().all(|(server, number)| other.get(server).is_some_and(|known| known >= number))
@@ -313,8 +323,8 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_runs_late_changes_no_cause() {
-        // By its own clock the receiver was earlier than the sender.
+    fn clock_skew_does_not_affect_causality() {
+        // Because of clock skew, the receive has an earlier timestamp than the send.
         let trace = Trace::new(vec![
             received(1, "b", "a", Some(1)),
             sent(2, "b", "a", Some(2)),
@@ -328,8 +338,8 @@ mod tests {
     }
 
     #[test]
-    fn cycles_of_a_wrong_trace_are_broken_and_reported() {
-        // Each has received what the other one sends only afterwards.
+    fn causal_cycles_are_broken_and_reported() {
+        // Each server receives a message that the other sends only afterwards.
         let trace = Trace::new(vec![
             received(1, "a", "b", Some(1)),
             received(2, "b", "a", Some(2)),

@@ -1,8 +1,9 @@
-//! The order in which servers are listed.
+//! Natural sort order for server names.
 
 use std::cmp::Ordering;
 
-/// Compares names part by part, numbers as numbers: `2` comes before `10`, `127.0.0.1:4002` before `127.0.0.1:4010`.
+/// Compares names part by part, numbers as numbers: `2` comes before `10`, `127.0.0.1:4002` before
+/// `127.0.0.1:4010`.
 pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a, b);
     while !left.is_empty() && !right.is_empty() {
@@ -23,15 +24,15 @@ pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     left.len().cmp(&right.len()).then_with(|| a.cmp(b))
 }
 
-/// The longest prefix of `text` that is all digits, or all other characters.
+/// The longest prefix of `text` that consists only of digits or only of non-digits.
 fn first_part(text: &str) -> &str {
     let digit = is_number(text);
-    let end = text.find(|letter: char| letter.is_ascii_digit() != digit).unwrap_or(text.len());
+    let end = text.find(|character: char| character.is_ascii_digit() != digit).unwrap_or(text.len());
     &text[..end]
 }
 
 fn is_number(part: &str) -> bool {
-    part.starts_with(|letter: char| letter.is_ascii_digit())
+    part.starts_with(|character: char| character.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -39,7 +40,7 @@ mod tests {
     use super::natural_order;
 
     #[test]
-    fn numbers_count_as_numbers() {
+    fn digits_sort_numerically() {
         let sorted =
             ["", "0", "01", "2", "10", "99999999999999999999999", "a", "a2", "a10", "b", "b1:2", "b1:10"];
         let mut names = sorted;

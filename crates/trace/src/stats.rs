@@ -1,4 +1,4 @@
-//! The counts of a history, as a table for people.
+//! Summary statistics of a history, printed as a table.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,20 +8,20 @@ use ovid_agent::text::printable;
 
 use super::{History, What};
 
-/// The counts of a history.
+/// Summary statistics of a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// From the first event to the last one, in nanoseconds.
+    /// The time from the first event to the last, in nanoseconds.
     pub spans_ns: u64,
-    /// How many events there are.
+    /// The number of events.
     pub events: usize,
-    /// How many partitions there were.
+    /// The number of partitions.
     pub partitions: usize,
-    /// The servers, in the trace's order.
+    /// The counts per server, in the trace's order.
     pub servers: Vec<(String, Counts)>,
-    /// The kinds of messages.
+    /// The counts per message kind.
     pub kinds: BTreeMap<String, Counts>,
-    /// The contradictions in the trace, for people.
+    /// Human-readable descriptions of the trace's inconsistencies.
     pub oddities: Vec<String>,
 }
 
@@ -32,7 +32,7 @@ pub struct Counts {
     pub events: usize,
     /// Messages sent.
     pub sent: usize,
-    /// Messages received; a repeated one counts each time.
+    /// Messages received. Duplicates count each time.
     pub received: usize,
     /// Messages sent that were not received by the end of the trace.
     pub lost: usize,
@@ -97,7 +97,7 @@ impl fmt::Display for Stats {
         let Counts { sent, received, lost, crashes, .. } = self.total();
         let (whole, part) = (self.spans_ns / 1_000_000_000, self.spans_ns % 1_000_000_000 / 1_000_000);
         writeln!(f, "{} events at {} servers in {whole}.{part:03} s", self.events, self.servers.len())?;
-        writeln!(f, "{sent} messages sent, {received} received, {lost} lost or on their way at the end")?;
+        writeln!(f, "{sent} messages sent, {received} received, {lost} lost or still in flight at the end")?;
         writeln!(f, "crashes: {crashes}; partitions: {}", self.partitions)?;
         let servers = self.servers.iter().map(|(name, counts)| (printable(name, ""), counts));
         let kinds = self.kinds.iter().map(|(name, counts)| (printable(name, ""), counts));
@@ -134,12 +134,12 @@ mod tests {
     #[test]
     fn messages_are_counted_by_server_and_by_kind() {
         let crash = Event { at_ns: 2_005_000_000, server: "b".into(), what: What::Crash };
-        let apart = What::Partition { id: 1, from: vec!["a".into()], to: vec!["b".into()] };
+        let partition = What::Partition { id: 1, from: vec!["a".into()], to: vec!["b".into()] };
         let events = vec![
             sent(5_000_000, "a", "b", None),
             received(6_000_000, "b", "a", None),
             sent(7_000_000, "a", "b", None),
-            Event { at_ns: 8_000_000, server: String::new(), what: apart },
+            Event { at_ns: 8_000_000, server: String::new(), what: partition },
             crash,
         ];
         let stats = Stats::of(&History::of(Trace::new(events)));

@@ -4,10 +4,11 @@ use std::io::{self, Write};
 
 use super::{Event, What};
 
-/// Writes events as lines of JSON, whole lines at a time: a killed process leaves at most one incomplete line.
+/// Writes events as lines of JSON, whole lines at a time: a killed process leaves at most one incomplete
+/// line.
 ///
-/// Tracing must never be the reason why a server stops. After the first error nothing more is written, and the error
-/// is returned once.
+/// Tracing must never be the reason why a server stops. After the first error nothing more is written, and
+/// the error is returned once.
 #[derive(Debug)]
 pub struct Writer<W: Write> {
     inner: W,
@@ -25,7 +26,8 @@ enum State {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If it reaches the limit, its last line says so.
+    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If it reaches the limit, its last line
+    /// says so.
     pub fn new(inner: W, bytes_max: u64) -> Self {
         Self {
             inner,
@@ -54,9 +56,9 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Writes out all events so far. Call it at the end of each turn of the event loop, before the messages of that
-    /// turn leave. Then the trace holds the send of every message that was received, even if this process is killed
-    /// next.
+    /// Writes out all events so far. Call it at the end of each turn of the event loop, before the messages
+    /// of that turn are sent. The trace then contains the send of every message that was received, even if
+    /// this process is killed next.
     pub fn end_turn(&mut self) -> io::Result<()> {
         self.write_out();
         match std::mem::replace(&mut self.state, State::Ended) {
@@ -68,13 +70,13 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Ends the last turn, and returns what was written to.
+    /// Flushes the last turn, and returns the underlying writer.
     pub fn into_inner(mut self) -> io::Result<W> {
         self.end_turn()?;
         Ok(self.inner)
     }
 
-    /// Ends the trace with a line that says that the limit is reached.
+    /// Ends the trace with a note that the size limit was reached.
     fn end_at(&mut self, event: &Event) {
         let text = "the trace has reached its limit and ends here".to_owned();
         self.append(&Event { at_ns: event.at_ns, server: event.server.clone(), what: What::Note { text } });
@@ -85,8 +87,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn append(&mut self, event: &Event) {
-        serde_json::to_writer(&mut self.buffer, event)
-            .expect("an event has only plain fields, and a vector takes them");
+        serde_json::to_writer(&mut self.buffer, event).expect("serializing an event to a Vec cannot fail");
         self.buffer.push(b'\n');
     }
 
@@ -115,9 +116,9 @@ mod tests {
     }
 
     /// Accepts this many writes and then fails.
-    struct Fragile(u32, Vec<u8>);
+    struct FailingWriter(u32, Vec<u8>);
 
-    impl Write for Fragile {
+    impl Write for FailingWriter {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0 = self.0.checked_sub(1).ok_or_else(|| io::Error::other("the disk is full"))?;
             self.1.extend_from_slice(bytes);
@@ -131,11 +132,11 @@ mod tests {
 
     #[test]
     fn a_turn_is_one_write_of_whole_lines() {
-        let mut writer = Writer::new(Fragile(1, Vec::new()), 1000);
+        let mut writer = Writer::new(FailingWriter(1, Vec::new()), 1000);
         writer.write(&note(1));
         writer.write(&note(2));
         writer.end_turn().expect("the first write succeeds");
-        let Fragile(_, bytes) = writer.into_inner().expect("nothing is left to write");
+        let FailingWriter(_, bytes) = writer.into_inner().expect("nothing is left to write");
         let lines = r#"{"at_ns":1,"server":"0","event":"note","text":"x"}
 {"at_ns":2,"server":"0","event":"note","text":"x"}
 "#;
@@ -144,7 +145,7 @@ mod tests {
 
     #[test]
     fn an_error_is_returned_once_and_ends_the_trace() {
-        let mut writer = Writer::new(Fragile(0, Vec::new()), 1000);
+        let mut writer = Writer::new(FailingWriter(0, Vec::new()), 1000);
         writer.write(&note(1));
         assert!(writer.end_turn().is_err());
         writer.write(&note(2));
@@ -152,12 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_kept_and_reported() {
+    fn the_size_limit_is_enforced_and_reported() {
         let mut writer = Writer::new(Vec::new(), 120);
         for at_ns in 0..10 {
             writer.write(&note(at_ns));
         }
-        let text = String::from_utf8(writer.into_inner().expect("a vector takes everything")).expect("JSON");
+        let text =
+            String::from_utf8(writer.into_inner().expect("writing to a Vec cannot fail")).expect("JSON");
         assert_eq!(text.lines().count(), 3, "{text}");
         assert!(text.ends_with("ends here\"}\n"), "{text}");
     }

@@ -1,4 +1,4 @@
-//! The objects of one log, in a store like S3 or in a folder.
+//! The backup objects of one log, in S3-compatible object storage or in a folder.
 
 use std::fs::DirBuilder;
 use std::future::ready;
@@ -19,32 +19,32 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::config::BackupPlace;
 
-/// Blocking access to the objects of one log. Names are relative to its folder.
+/// Blocking access to the objects of one log. Object names are relative to the log's folder.
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
     runtime: Runtime,
-    /// Whether listings are in the order of the names.
+    /// Whether the store lists objects in lexicographic order.
     is_sorted: bool,
-    /// Stores repeat parts of a request in their errors.
+    /// Secrets to redact from errors, because stores echo parts of the request.
     secrets: Vec<String>,
-    /// How many more objects can be written or deleted.
+    /// Fault injection: the number of writes and deletions that still succeed.
     #[cfg(test)]
     pub(super) changes_left: std::cell::Cell<usize>,
 }
 
 impl Bucket {
-    /// Makes the folder for backups, if the place is one. Only its owner can read it.
+    /// Creates the backup folder, readable only by its owner. Does nothing for S3.
     pub(crate) fn prepare(place: &BackupPlace) -> anyhow::Result<()> {
         let BackupPlace::Folder(path) = place else { return Ok(()) };
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.with_context(|| format!("cannot make the folder {place}"))
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.with_context(|| format!("cannot create the folder {place}"))
     }
 
-    /// Sends no request. `variable` reads the environment.
+    /// Opens the bucket without sending a request. `env_var` looks up an environment variable.
     pub(crate) fn open(
         place: &BackupPlace,
         log: &str,
-        variable: impl Fn(&str) -> Option<String>,
+        env_var: impl Fn(&str) -> Option<String>,
         connector: impl HttpConnector,
     ) -> anyhow::Result<Self> {
         let log = PathPart::from(log);
@@ -56,11 +56,11 @@ impl Bucket {
                 Self::of(Arc::new(PrefixStore::new(store, Path::from_iter([log]))))
             }
             BackupPlace::S3 { bucket, prefix } => {
-                let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-                let builder = s3_builder(variable).with_context(|| format!("cannot use {place}"))?;
+                let env_var = |name: &str| env_var(name).filter(|value| !value.is_empty());
+                let builder = s3_builder(env_var).with_context(|| format!("cannot use {place}"))?;
                 let store = builder.with_bucket_name(bucket).with_http_connector(connector).build()?;
                 let prefix: Path = Path::from(prefix.as_str()).parts().chain([log]).collect();
-                let secrets = [SECRET, TOKEN].into_iter().filter_map(variable).collect();
+                let secrets = [SECRET, TOKEN].into_iter().filter_map(env_var).collect();
                 Ok(Self { is_sorted: true, secrets, ..Self::of(Arc::new(PrefixStore::new(store, prefix)))? })
             }
         }
@@ -69,7 +69,10 @@ impl Bucket {
     pub(super) fn of(store: Arc<dyn ObjectStore>) -> anyhow::Result<Self> {
         Ok(Self {
             store,
-            runtime: Builder::new_current_thread().enable_all().build().context("no runtime for backups")?,
+            runtime: Builder::new_current_thread()
+                .enable_all()
+                .build()
+                .context("cannot start the backup runtime")?,
             is_sorted: false,
             secrets: Vec::new(),
             #[cfg(test)]
@@ -77,7 +80,7 @@ impl Bucket {
         })
     }
 
-    /// Writes an object, whole or not at all.
+    /// Writes an object atomically.
     pub(super) fn put(&self, name: &str, bytes: Vec<u8>) -> anyhow::Result<()> {
         #[cfg(test)]
         self.changes_left.set(self.changes_left.get().checked_sub(1).context("the store is down")?);
@@ -89,22 +92,23 @@ impl Bucket {
         self.wait("read", self.fetch(name))
     }
 
-    /// Reads objects in order, a few of them ahead.
+    /// Reads objects in order, prefetching a few at a time.
     pub(super) fn get_all(&self, names: &[String]) -> impl Iterator<Item = anyhow::Result<Option<Bytes>>> {
         names.chunks(READS_MAX).flat_map(|names| {
             let reads = stream::iter(names).map(|name| self.fetch(name)).buffered(READS_MAX);
             let results: Vec<_> = self.runtime.block_on(reads.collect());
-            results.into_iter().map(|result| result.map_err(|error| self.explain("read", &error)))
+            results.into_iter().map(|result| result.map_err(|error| self.describe_error("read", &error)))
         })
     }
 
-    /// The folders at the top.
+    /// Lists the top-level folders.
     pub(super) fn folders(&self) -> anyhow::Result<Vec<String>> {
         let found = self.wait("list", self.store.list_with_delimiter(None))?;
         Ok(found.common_prefixes.iter().map(ToString::to_string).collect())
     }
 
-    /// What `parse` makes of the names and lengths of the objects in a folder, sorted. Names lie between the limits.
+    /// Lists the objects in `folder` whose names lie between `after` and `before`. Maps each name and size
+    /// with `parse`, and sorts the results.
     pub(super) fn list<T: Ord>(
         &self,
         folder: &str,
@@ -148,19 +152,23 @@ impl Bucket {
         }
     }
 
-    fn wait<T>(&self, doing: &str, work: impl Future<Output = object_store::Result<T>>) -> anyhow::Result<T> {
-        self.runtime.block_on(work).map_err(|error| self.explain(doing, &error))
+    fn wait<T>(
+        &self,
+        operation: &str,
+        work: impl Future<Output = object_store::Result<T>>,
+    ) -> anyhow::Result<T> {
+        self.runtime.block_on(work).map_err(|error| self.describe_error(operation, &error))
     }
 
-    /// One short line without secrets.
-    fn explain(&self, doing: &str, error: &object_store::Error) -> anyhow::Error {
+    /// Converts an error into one short line with secrets redacted.
+    fn describe_error(&self, operation: &str, error: &object_store::Error) -> anyhow::Error {
         let cause = anyhow::Chain::new(error).next_back().map(ToString::to_string).unwrap_or_default();
         let cause = self.secrets.iter().fold(cause, |cause, secret| cause.replace(secret, "..."));
         let element = |name: &str| Some(cause.split_once(&format!("<{name}>"))?.1.split_once('<')?.0);
         let short =
             element("Code").zip(element("Message")).map(|(code, message)| format!("{code}: {message}"));
         let line = short.unwrap_or(cause).replace(char::is_control, " ");
-        anyhow!("cannot {doing} objects: {line:.300}")
+        anyhow!("cannot {operation} objects: {line:.300}")
     }
 }
 
@@ -171,22 +179,22 @@ fn unless_missing<T>(result: object_store::Result<T>) -> object_store::Result<Op
     }
 }
 
-/// The library would ask the metadata service of a cloud for missing keys, and take Amazon for a missing address. Here
-/// requests go only where the environment says.
-pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
-    let (Some(key), Some(secret)) = (variable(KEY), variable(SECRET)) else {
-        bail!("there are no credentials: set {KEY} and {SECRET}");
+/// Configures the S3 client from the environment only. By default the library would query the cloud metadata
+/// service for missing credentials and use Amazon S3 if no endpoint is set.
+pub(super) fn s3_builder(env_var: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
+    let (Some(key), Some(secret)) = (env_var(KEY), env_var(SECRET)) else {
+        bail!("no credentials found: set {KEY} and {SECRET}");
     };
-    // The library panics at values that do not fit into a header.
+    // The library panics on values that are not valid in an HTTP header.
     for name in [KEY, TOKEN].into_iter().chain(REGIONS) {
-        let is_plain = variable(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
-        ensure!(is_plain, "{name} has a space, a line break or a character that is not ASCII");
+        let is_plain = env_var(name).is_none_or(|value| value.bytes().all(|byte| byte.is_ascii_graphic()));
+        ensure!(is_plain, "{name} contains a space, a line break or a non-ASCII character");
     }
-    let region = REGIONS.into_iter().find_map(&variable);
-    let endpoint = ENDPOINTS.into_iter().find_map(&variable);
+    let region = REGIONS.into_iter().find_map(&env_var);
+    let endpoint = ENDPOINTS.into_iter().find_map(&env_var);
     let endpoint = endpoint.or_else(|| Some(format!("https://s3.{}.amazonaws.com", region.as_ref()?)));
-    let endpoint =
-        endpoint.context("no store is named: set AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3")?;
+    let endpoint = endpoint
+        .context("no S3 endpoint is configured: set AWS_ENDPOINT_URL, or AWS_REGION for Amazon S3")?;
     let is_address = endpoint.parse::<http::Uri>().is_ok_and(|uri| {
         let has_host = uri
             .authority()
@@ -203,7 +211,7 @@ pub(super) fn s3_builder(variable: impl Fn(&str) -> Option<String>) -> anyhow::R
         .with_allow_http(endpoint.starts_with("http:"))
         .with_endpoint(endpoint)
         .with_retry(retry);
-    Ok(variable(TOKEN).into_iter().fold(builder, AmazonS3Builder::with_token))
+    Ok(env_var(TOKEN).into_iter().fold(builder, AmazonS3Builder::with_token))
 }
 
 const KEY: &str = "AWS_ACCESS_KEY_ID";
@@ -211,5 +219,5 @@ const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
 const TOKEN: &str = "AWS_SESSION_TOKEN";
 const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-/// How many objects are read at a time.
+/// The number of concurrent reads.
 const READS_MAX: usize = 8;

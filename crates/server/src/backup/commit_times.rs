@@ -1,18 +1,19 @@
-//! When the entries of a log were committed. The log itself has no times.
+//! The commit times of log entries. The log itself stores no timestamps.
 
 use std::collections::VecDeque;
 
 use super::Moment;
 
-/// The commit index over time. Where detail is given up, entries get a later time and never an earlier one.
+/// The commit index over time. When old marks are downsampled, an entry's time can move later but never
+/// earlier.
 #[derive(Debug, Default)]
 pub(crate) struct CommitTimes {
-    /// Ascending by index.
+    /// Pairs of commit index and time, sorted by index.
     marks: VecDeque<(u64, Moment)>,
 }
 
 impl CommitTimes {
-    /// All entries up to `index` are committed at `now`.
+    /// Records that all entries up to `index` are committed at `now`.
     pub(crate) fn note(&mut self, index: u64, now: Moment) {
         match self.marks.back_mut() {
             Some((last, _)) if *last >= index => {}
@@ -20,11 +21,11 @@ impl CommitTimes {
             _ => self.marks.push_back((index, now)),
         }
         if self.marks.len() >= MARKS_MAX {
-            self.thin();
+            self.downsample();
         }
     }
 
-    /// The time of an entry; `None` if it is not committed.
+    /// The commit time of an entry, or `None` if it is not committed.
     pub(crate) fn of(&self, index: u64) -> Option<Moment> {
         self.marks.get(self.marks.partition_point(|(last, _)| *last < index)).map(|(_, at)| *at)
     }
@@ -34,10 +35,11 @@ impl CommitTimes {
         self.marks.drain(..self.marks.partition_point(|(last, _)| *last < index));
     }
 
-    /// Divides the time of the older half into equal steps, and keeps the last mark of each step.
-    fn thin(&mut self) {
+    /// Downsamples the older half of the marks: splits its time span into equal steps and keeps the last mark
+    /// of each step.
+    fn downsample(&mut self) {
         let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
-        // A sum, since the clock may have been set back.
+        // Sum the intervals instead of subtracting the ends, because the clock may have been set back.
         let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
         let step_ms = (span_ms / (MARKS_MAX as u64 / 4) + 1).next_power_of_two();
         let steps = older.chunk_by(|(_, one), (_, next)| one.0 / step_ms == next.0 / step_ms);
@@ -54,13 +56,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_outage_costs_precision_and_no_memory() {
+    fn a_long_outage_loses_precision_but_memory_stays_bounded() {
         let (mut times, last) = (CommitTimes::default(), 600_000);
         (1..=last).for_each(|index| times.note(index, Moment(index)));
         assert!(times.marks.len() < MARKS_MAX);
         for index in (1..=last).step_by(97) {
-            let late_max = if index > last - 8000 { 0 } else { last / 2000 };
-            assert!((index..=index + late_max).contains(&times.of(index).unwrap().0), "{index}");
+            let error_max = if index > last - 8000 { 0 } else { last / 2000 };
+            assert!((index..=index + error_max).contains(&times.of(index).unwrap().0), "{index}");
         }
         assert_eq!(times.of(last + 1), None);
     }

@@ -1,4 +1,4 @@
-//! Uploads real disks to a store in memory, and compares what is restored with what was committed.
+//! Uploads real log storage to an in-memory object store, and compares restored records with committed ones.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 const KEEP_MS: u64 = 48 * HOUR_MS;
 
-/// A log whose rows are its records.
+/// A log that stores each record as one row.
 struct Log {
     disk: RefCell<LogStore>,
     committed: Vec<(Moment, Bytes)>,
@@ -53,7 +53,7 @@ impl Log {
         self.disk.borrow_mut().write(write).unwrap();
     }
 
-    /// Commits a record, and leaves one behind it that is never committed.
+    /// Commits a record, then appends another record that is never committed.
     fn commit(&mut self, record: impl Into<Bytes>) {
         let (index, record) = (self.last() + 1, record.into());
         self.write(&Write::Truncate { from: Index(index) });
@@ -84,7 +84,7 @@ impl Log {
     }
 
     fn upload(&self, upload: &mut Upload, bucket: &Bucket) {
-        assert!((0..1000).any(|_| !upload.step(bucket, self).unwrap()), "the upload does not end");
+        assert!((0..1000).any(|_| !upload.step(bucket, self).unwrap()), "the upload never finishes");
         assert_eq!(upload.restorable(), Some(self.last()));
     }
 
@@ -112,7 +112,7 @@ fn restore_into(bucket: &Bucket, at: Moment, disks: &mut [LogStore]) -> anyhow::
     .run()
 }
 
-/// The records in the rows and the entries of a restored disk.
+/// Restores to time `at` and returns the records in the restored rows and entries.
 fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
     let mut log = Log::new(0);
     let (disk, bytes_max) = (log.disk.get_mut(), usize::MAX);
@@ -121,7 +121,7 @@ fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
     let entries =
         disk.read(&Read::Entries { from: Index(disk.rows_index().0 + 1), upto: Index(1 << 40), bytes_max })?;
     let (Some(Found::Rows { rows, .. }), Some(Found::Entries { entries, .. })) = (rows, entries) else {
-        panic!("no answers")
+        panic!("the disk returned no rows or entries")
     };
     Ok(rows
         .into_iter()
@@ -131,7 +131,7 @@ fn restore(bucket: &Bucket, at: Moment) -> anyhow::Result<Vec<Bytes>> {
 }
 
 #[test]
-fn every_moment_is_restored_whenever_uploads_fail_and_leaders_change() {
+fn every_point_in_time_is_restorable_despite_failed_uploads_and_leader_changes() {
     for seed in 0..10 {
         let (mut rng, mut log, bucket) = (Rng::new(seed), Log::new(1000), bucket());
         let (mut leader, mut deposed, mut promised) = (log.lead(), None, None);
@@ -142,7 +142,8 @@ fn every_moment_is_restored_whenever_uploads_fail_and_leaders_change() {
                 0 => log.compact(),
                 1 => deposed = Some(std::mem::replace(&mut leader, log.lead())),
                 2 => log.now.0 += rng.number() % (30 * HOUR_MS),
-                // The step that was under way. It shares the reader of the rows only in this test.
+                // The deposed leader finishes its current step. Only in this test do both leaders share a row
+                // reader.
                 3 => {
                     if let Some(mut deposed) = deposed.take() {
                         let _ = deposed.step(&bucket, &log);
@@ -191,7 +192,7 @@ fn compaction_waits_for_the_upload_within_a_limit_and_then_a_new_history_begins(
     }
 }
 
-/// A log with a snapshot and two chunks on each day.
+/// Creates a log and uploads one snapshot and two chunks per day.
 fn days(count: u64, start: u64, bucket: &Bucket) -> Log {
     let mut log = Log::new(start);
     let mut upload = log.lead();
@@ -216,8 +217,8 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
     let spare = spare.chain(parts.iter().map(|part| id.part(part.of, part.number))).chain([id.head()]);
     let needed = chunks.iter().map(|chunk| (id.chunk(chunk), chunk.last > snapshots[1].index));
     for (name, is_needed) in spare.map(|name| (name, false)).chain(needed) {
-        let sound = bucket.get(&name).unwrap().unwrap().to_vec();
-        let mut flipped = sound.clone();
+        let intact = bucket.get(&name).unwrap().unwrap().to_vec();
+        let mut flipped = intact.clone();
         *flipped.last_mut().unwrap() ^= 1;
         for fault in [Some(flipped), Some(Vec::new()), None] {
             fault.map_or_else(|| bucket.delete([name.clone()]), |bytes| bucket.put(&name, bytes)).unwrap();
@@ -231,16 +232,20 @@ fn a_damaged_or_missing_object_is_bypassed_or_reported() {
                 }
             }
         }
-        bucket.put(&name, sound).unwrap();
+        bucket.put(&name, intact).unwrap();
     }
     bucket.delete(chunks.last().map(|chunk| id.chunk(chunk))).unwrap();
     assert!(History::all(&bucket).unwrap()[0].has_gaps());
     log.upload(&mut log.lead(), &bucket);
-    assert_eq!(restore(&bucket, Moment::END).unwrap(), log.records_at(Moment::END), "a leader mends it");
+    assert_eq!(
+        restore(&bucket, Moment::END).unwrap(),
+        log.records_at(Moment::END),
+        "a new leader repairs the gap"
+    );
 }
 
 #[test]
-fn old_moments_expire_but_never_those_of_another_log() {
+fn retention_deletes_old_backups_but_never_those_of_another_log() {
     let bucket = bucket();
     let lost = days(1, 0, &bucket);
     let log = days(8, lost.now.0, &bucket);
@@ -270,16 +275,16 @@ fn a_folder_that_was_replaced_by_an_older_copy_does_not_continue_the_history() {
 }
 
 #[test]
-fn the_bytes_of_objects_stay_readable() {
+fn the_object_format_is_stable() {
     let object = Bytes::from_static(b"ovidbak1\x83\x41\xbf\xc6\x0a\x07\x08\x01\x10\x02\x1a\x01r");
     let objects::Entries { entries } = objects::decode("a", Some(object.clone())).unwrap();
     assert_eq!(entries, [objects::TimedEntry { term: 1, unix_ms: 2, record: "r".into() }]);
     assert!(objects::decode::<objects::Entries>("b", Some(object)).is_err(), "under another name");
 }
 
-/// No client is made here, so nothing could be sent.
+/// Only the builder is created, not a client, so the test cannot send a request.
 #[test]
-fn keys_and_an_address_have_to_be_given() {
+fn credentials_and_an_endpoint_are_required() {
     let all = [
         ("AWS_ACCESS_KEY_ID", "k"),
         ("AWS_SECRET_ACCESS_KEY", "sesame"),
@@ -289,14 +294,15 @@ fn keys_and_an_address_have_to_be_given() {
         ("AWS_ACCESS_KEY_ID", None, "no credentials"),
         ("AWS_SECRET_ACCESS_KEY", None, "no credentials"),
         ("AWS_SESSION_TOKEN", Some("sesame\r"), "line break"),
-        ("AWS_ENDPOINT_URL", None, "no store is named"),
+        ("AWS_ENDPOINT_URL", None, "no S3 endpoint"),
         ("AWS_ENDPOINT_URL", Some("127.0.0.1:1"), "expected https"),
         ("AWS_ENDPOINT_URL", Some("http://127.0.0.1:99999"), "expected https"),
         ("AWS_ENDPOINT_URL", Some("http://k:sesame@127.0.0.1:1"), "expected https"),
     ] {
-        let usual = |name: &str| all.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-        let builder =
-            bucket::s3_builder(|name| if name == changed { value } else { usual(name) }.map(str::to_owned));
+        let default_of = |name: &str| all.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
+        let builder = bucket::s3_builder(|name| {
+            if name == changed { value } else { default_of(name) }.map(str::to_owned)
+        });
         let error = builder.unwrap_err().to_string();
         assert!(error.contains(expected) && !error.contains("sesame"), "{error}");
     }

@@ -1,10 +1,10 @@
-//! The message log of the chatroom, stored in the form in which `get` sends it.
+//! The chat room's message log, stored in the format in which `get` sends it.
 //!
-//! Messages are stored in chunks of one size, joined with commas. A full chunk is frozen, and answers share it by
-//! reference. So an answer copies at most the one chunk that is still growing.
+//! Messages are joined with commas and stored in fixed-size chunks. A full chunk is frozen and shared with
+//! replies by reference, so a reply copies at most the one chunk that is still growing.
 //!
-//! A log that *forgets* drops its oldest chunk when it is full, together with the rest of a message that continues in
-//! the next chunk.
+//! With eviction enabled, a full log drops its oldest chunk, along with the remainder of any message that
+//! continues into the next chunk.
 
 use std::collections::VecDeque;
 
@@ -12,9 +12,8 @@ use bytes::{Buf, Bytes};
 use memmap2::{MmapMut, MmapOptions};
 use thiserror::Error;
 
-/// The size of a chunk.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// The size of the first chunk: most logs of a lab stay this small.
+/// The first chunk is smaller, because most lab runs never fill it.
 const FIRST_CHUNK_BYTES: usize = 16 * 1024;
 
 /// The log has reached its limit; nothing was appended.
@@ -25,31 +24,31 @@ pub struct LogFull;
 /// An append-only list of messages with a limit in bytes.
 #[derive(Debug)]
 pub struct MessageLog {
-    frozen: VecDeque<Part>,
+    frozen: VecDeque<FrozenChunk>,
     growing: Chunk,
     /// The first message that begins in the growing chunk.
-    growing_first: First,
-    /// The number of forgotten bytes at the start of the growing chunk.
+    growing_first: FirstMessage,
+    /// The number of evicted bytes at the start of the growing chunk.
     growing_skipped: usize,
     frozen_bytes: usize,
-    /// The number of messages ever appended, and of those forgotten.
+    /// The total number of messages appended, including evicted ones.
     appended: u64,
     forgotten: u64,
     bytes_max: usize,
     chunk_bytes: usize,
-    forgets: bool,
+    evicts: bool,
 }
 
 /// A full chunk.
 #[derive(Debug)]
-struct Part {
+struct FrozenChunk {
     bytes: Bytes,
-    first: First,
+    first: FirstMessage,
 }
 
 /// The offset of the first message that begins in a chunk, and the number of messages before it.
 #[derive(Clone, Copy, Debug, Default)]
-struct First {
+struct FirstMessage {
     at: usize,
     before: u64,
 }
@@ -60,40 +59,41 @@ impl MessageLog {
         Self {
             frozen: VecDeque::new(),
             growing: Chunk::new(FIRST_CHUNK_BYTES),
-            growing_first: First::default(),
+            growing_first: FirstMessage::default(),
             growing_skipped: 0,
             frozen_bytes: 0,
             appended: 0,
             forgotten: 0,
             bytes_max,
             chunk_bytes: CHUNK_BYTES,
-            forgets: false,
+            evicts: false,
         }
     }
 
-    /// As [`MessageLog::new`], but a full log drops its oldest messages, at most an eighth of the log at a time.
+    /// As [`MessageLog::new`], but a full log drops its oldest messages, at most an eighth of the log at a
+    /// time.
     pub fn dropping_oldest(bytes_max: usize) -> Self {
         let chunk_bytes = (bytes_max / 8).clamp(1, CHUNK_BYTES);
         let growing = Chunk::new(chunk_bytes.min(FIRST_CHUNK_BYTES));
-        Self { growing, chunk_bytes, forgets: true, ..Self::new(bytes_max) }
+        Self { growing, chunk_bytes, evicts: true, ..Self::new(bytes_max) }
     }
 
-    /// Appends one message. Inlined, because the call for each message would cost 10 % of the instructions.
+    /// Appends one message. Inlined, because a call per message would cost 10 % of all instructions.
     #[inline]
     pub fn append(&mut self, contents: &[u8]) -> Result<(), LogFull> {
         if self.bytes() + contents.len() + 1 > self.bytes_max {
             self.make_room(contents.len() + 1)?;
         }
-        // Every message ends with a comma, and the answer omits the last one.
+        // Every message is stored with a trailing comma. The reply omits the last comma.
         if contents.len() < self.growing.room() {
             self.growing.put(contents);
             self.growing.put(b",");
         } else {
             let chunks = self.frozen.len();
-            self.put_across(contents);
-            self.put_across(b",");
+            self.put_spanning(contents);
+            self.put_spanning(b",");
             if self.frozen.len() > chunks {
-                self.growing_first = First { at: self.growing.used, before: self.appended + 1 };
+                self.growing_first = FirstMessage { at: self.growing.used, before: self.appended + 1 };
             }
         }
         self.appended += 1;
@@ -129,22 +129,22 @@ impl MessageLog {
         self.frozen_bytes + self.growing.used - self.growing_skipped
     }
 
-    /// Drops the oldest messages until `bytes` more fit, if this log may forget.
+    /// Evicts the oldest messages until `bytes` more bytes fit. Fails if eviction is disabled.
     #[cold]
     fn make_room(&mut self, bytes: usize) -> Result<(), LogFull> {
-        if !self.forgets || bytes > self.bytes_max {
+        if !self.evicts || bytes > self.bytes_max {
             return Err(LogFull);
         }
         while self.bytes() + bytes > self.bytes_max {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         Ok(())
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         let Some(oldest) = self.frozen.pop_front() else {
             self.growing = Chunk::new(self.chunk_bytes);
-            self.growing_first = First { at: 0, before: self.appended };
+            self.growing_first = FirstMessage { at: 0, before: self.appended };
             self.growing_skipped = 0;
             self.forgotten = self.appended;
             return;
@@ -165,20 +165,20 @@ impl MessageLog {
         self.forgotten = self.growing_first.before;
     }
 
-    /// Appends bytes that continue in the next chunks.
+    /// Appends bytes that may span several chunks.
     #[cold]
-    fn put_across(&mut self, mut bytes: &[u8]) {
+    fn put_spanning(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.growing.room() == 0 {
                 let full = std::mem::replace(&mut self.growing, Chunk::new(self.chunk_bytes));
-                let mut part = Part { bytes: Bytes::from_owner(full), first: self.growing_first };
+                let mut part = FrozenChunk { bytes: Bytes::from_owner(full), first: self.growing_first };
                 let skipped = std::mem::take(&mut self.growing_skipped);
                 part.bytes.advance(skipped);
                 part.first.at = (part.first.at - skipped).min(part.bytes.len());
                 self.frozen_bytes += part.bytes.len();
                 self.frozen.push_back(part);
-                // No message begins in the new chunk before this one ends.
-                self.growing_first = First { at: usize::MAX, before: self.appended + 1 };
+                // The next message cannot begin before the current one ends, so its offset is still unknown.
+                self.growing_first = FirstMessage { at: usize::MAX, before: self.appended + 1 };
             }
             let (fitting, rest) = bytes.split_at(bytes.len().min(self.growing.room()));
             self.growing.put(fitting);
@@ -187,10 +187,10 @@ impl MessageLog {
     }
 }
 
-/// Memory of one size that is filled from the front.
+/// A fixed-size buffer that is filled from the front.
 ///
-/// It is mapped with all its pages present: the kernel clears them in one go, which costs far less than a fault at the first
-/// touch of each (about 15 % of all the work at 200 bytes a message).
+/// Its pages are pre-faulted when it is mapped. The kernel then zeroes them all at once, which is much
+/// cheaper than one page fault per page (about 15 % of all work with 200-byte messages).
 #[derive(Debug)]
 struct Chunk {
     memory: MmapMut,
@@ -199,7 +199,7 @@ struct Chunk {
 
 impl Chunk {
     fn new(bytes: usize) -> Self {
-        // Without memory, any other allocation would end the process too.
+        // Panicking is acceptable: any other failed allocation would abort the process too.
         let memory = MmapOptions::new().len(bytes).populate().map_anon().expect("memory for the message log");
         Self { memory, used: 0 }
     }
@@ -248,7 +248,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_log_that_forgets_holds_the_latest_messages(
+        fn an_evicting_log_holds_the_latest_messages(
             lengths in proptest::collection::vec(prop_oneof![9 => 0usize..12, 1 => 0usize..110], 0..200),
             bytes_max in 1usize..100,
         ) {

@@ -1,20 +1,21 @@
-//! Log lines on standard error. They contain text from peers and clients, so control characters are escaped before they reach a terminal.
+//! Logging to standard error. Log lines contain text from peers and clients, so control characters are
+//! escaped before they reach a terminal.
 
 use log::{Log, Metadata, Record};
 use ovid_agent::text::printable;
 
-/// Installs `logger`, with control characters in its lines escaped.
+/// Installs `logger`, wrapped so that control characters are escaped.
 pub(crate) fn start(logger: env_logger::Logger) {
     let level = logger.filter();
-    // A program that has installed its own logger before keeps it.
-    if log::set_boxed_logger(Box::new(Safe(logger))).is_ok() {
+    // If the program has already installed its own logger, keep it.
+    if log::set_boxed_logger(Box::new(EscapingLogger(logger))).is_ok() {
         log::set_max_level(level);
     }
 }
 
-struct Safe<L>(L);
+struct EscapingLogger<L>(L);
 
-impl<L: Log> Log for Safe<L> {
+impl<L: Log> Log for EscapingLogger<L> {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         self.0.enabled(metadata)
     }
@@ -47,15 +48,15 @@ mod tests {
 
     /// Collects the lines that are logged.
     #[derive(Default)]
-    struct Kept(Mutex<Vec<String>>);
+    struct RecordingLogger(Mutex<Vec<String>>);
 
-    impl Log for Kept {
+    impl Log for RecordingLogger {
         fn enabled(&self, _: &Metadata<'_>) -> bool {
             true
         }
 
         fn log(&self, record: &Record<'_>) {
-            self.0.lock().expect("whole").push(format!("{} {}", record.level(), record.args()));
+            self.0.lock().expect("not poisoned").push(format!("{} {}", record.level(), record.args()));
         }
 
         fn flush(&self) {}
@@ -63,8 +64,8 @@ mod tests {
 
     #[test]
     fn control_characters_of_a_record_are_escaped() {
-        let logger = Safe(Kept::default());
+        let logger = EscapingLogger(RecordingLogger::default());
         logger.log(&Record::builder().level(log::Level::Warn).args(format_args!("a\x1b[2J\nb")).build());
-        assert_eq!(*logger.0.0.lock().expect("whole"), ["WARN a\\u{1b}[2J␤b"]);
+        assert_eq!(*logger.0.0.lock().expect("not poisoned"), ["WARN a\\u{1b}[2J␤b"]);
     }
 }

@@ -1,4 +1,4 @@
-//! The attribute `backup`: where the log of an agent is copied, and under which name.
+//! The `backup` attribute: where an agent's log is backed up, and under which name.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,48 +9,49 @@ use std::time::Duration;
 use ovid_agent::Mistake;
 use serde_json::Value;
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::Node;
 use super::{AgentId, Configuration, Entry, LogChoice};
 
-/// The attribute of an agent that has its log backed up. The host removes it.
+/// The attribute that enables backups of an agent's log. The host removes it.
 pub(crate) const BACKUP_ATTR: &str = "backup";
 
-/// Where backups are.
+/// The destination of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BackupPlace {
     S3 { bucket: String, prefix: String },
     Folder(PathBuf),
 }
 
-/// The backup of one log.
+/// The backup settings of one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
     pub to: BackupPlace,
-    /// The name of the log there. The shards of a service have the same one.
+    /// The name of the log at the destination. All shards of a service share it.
     pub name: String,
-    /// Counted from 1.
+    /// The shard number, starting at 1.
     pub shard: u32,
-    /// The pause between uploads.
+    /// The interval between uploads.
     pub every: Duration,
-    /// For how long each moment can be restored.
+    /// The retention period: how far back a restore can go.
     pub keep: Duration,
 }
 
 impl FromStr for BackupPlace {
     type Err = String;
 
-    /// Errors do not repeat the text, which may have a password in it.
+    /// Errors do not quote the input, which may contain a password.
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once("://") {
             Some(("s3", rest)) => {
                 let rest = rest.trim_end_matches('/');
-                let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.=".contains(letter);
+                let is_plain =
+                    |character: char| character.is_ascii_alphanumeric() || "-_.=".contains(character);
                 if rest.split('/').any(|part| matches!(part, "" | "." | "..") || !part.chars().all(is_plain))
                 {
                     return Err(
-                        "expected s3://BUCKET/PREFIX with letters, digits and \"-_.=\"; keys and the \
-                                address of the store belong in the AWS variables of the environment"
+                        "expected s3://BUCKET/PREFIX with letters, digits and \"-_.=\"; credentials and the \
+                                S3 endpoint belong in the AWS environment variables"
                             .to_owned(),
                     );
                 }
@@ -74,23 +75,23 @@ impl fmt::Display for BackupPlace {
 }
 
 impl Backup {
-    /// Parses the attribute. `name` counts unless it has one.
+    /// Parses the attribute. `name` is the default for its `name` field.
     pub(super) fn read(value: &Value, name: &str) -> Result<Self, String> {
         let mut fields = value.as_object().into_iter().flat_map(serde_json::Map::keys);
         if let Some(field) = fields.find(|field| !FIELDS.contains(&field.as_str())) {
-            return Err(format!("unknown field {field:?}; known are {}", FIELDS.join(", ")));
+            return Err(format!("unknown field {field:?}; expected one of {}", FIELDS.join(", ")));
         }
         let to = value.get("to").unwrap_or(value).as_str();
-        let to = to.ok_or_else(|| format!("{EXPECTED}, alone or as \"to\" of an object"))?.parse()?;
-        let number = |field: &str, usual: u64, max: u64| {
-            let number = value.get(field).map_or(Some(usual), Value::as_u64);
+        let to = to.ok_or_else(|| format!("{EXPECTED}, either directly or in the field \"to\""))?.parse()?;
+        let number = |field: &str, default: u64, max: u64| {
+            let number = value.get(field).map_or(Some(default), Value::as_u64);
             let number = number.filter(|number| (1..=max).contains(number));
-            number.ok_or_else(|| format!("expected a whole number from 1 to {max} as {field:?}"))
+            number.ok_or_else(|| format!("{field:?} must be a whole number from 1 to {max}"))
         };
         let name = value.get("name").map_or(Some(name), Value::as_str).filter(|name| !name.is_empty());
         Ok(Self {
             to,
-            name: name.ok_or("expected a string that is not empty as \"name\"")?.to_owned(),
+            name: name.ok_or("\"name\" must be a non-empty string")?.to_owned(),
             shard: 1,
             every: Duration::from_millis(number("every_ms", 1000, 3_600_000)?),
             keep: Duration::from_secs(number("keep_days", 7, 36_500)? * 86_400),
@@ -104,40 +105,41 @@ impl Backup {
 }
 
 impl Entry {
-    /// The backup of the agent `id`, whose entry this is.
+    /// The backup settings of this entry, which belongs to the agent `id`.
     #[doc(hidden)]
     pub fn backup(&self, id: &AgentId) -> Option<Backup> {
         self.read_backup(id, self.attrs.0.get(BACKUP_ATTR)?).ok()
     }
 
-    /// The backup that the agent would have with this attribute.
+    /// Parses and validates `value` as the `backup` attribute of the agent `id`.
     #[doc(hidden)]
     pub fn read_backup(&self, id: &AgentId, value: &Value) -> Result<Backup, String> {
         if self.is_on_jetstream() {
-            return Err("a log on JetStream is kept by NATS: back up its streams there".to_owned());
+            return Err("a JetStream log is stored by NATS; back up its streams with the NATS tools instead"
+                .to_owned());
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
-            // `store-1` and `store-2` have the log `store`, whichever of them leaves.
+            // Members `store-1` and `store-2` yield the name `store`, which stays the same if one leaves.
             LogChoice::Replicated(_) => {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)
             }
-            _ => return Err("needs a log on the disks of boxes: \"log\": \"local\", or replicas".to_owned()),
+            _ => return Err("needs a log on disk; set \"log\": \"local\" or use replicas".to_owned()),
         };
         let part = self.part();
         let backup = Backup::read(value, part.as_ref().map_or(name, |part| &part.service))?;
         Ok(Backup { shard: part.and_then(|part| part.shard).unwrap_or(1), ..backup })
     }
 
-    /// The agent that stands for the log of the agent `id`.
+    /// The agent that represents the log of the agent `id`.
     fn first_member<'a>(&'a self, id: &'a AgentId) -> &'a AgentId {
         if let LogChoice::Replicated(log) = &self.log { log.members.first().unwrap_or(id) } else { id }
     }
 }
 
-/// Checks that the members of a log have one backup, and that no other log has the same.
-pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, root: &Node) {
+/// Checks that all members of a log have the same backup settings, and that no two logs share a backup.
+pub(super) fn check(errors: &mut ErrorList<'_>, configuration: &Configuration, root: &Node) {
     let mut owners = BTreeMap::new();
     for (id, entry) in &configuration.agents {
         let (first, value) = (entry.first_member(id), entry.attrs.0.get(BACKUP_ATTR));
@@ -145,15 +147,20 @@ pub(super) fn check(mistakes: &mut Mistakes<'_>, configuration: &Configuration, 
             configuration.agents.get(first).is_some_and(|first| first.attrs.0.get(BACKUP_ATTR) != value);
         let what = match value.map(|value| entry.read_backup(id, value)) {
             Some(Err(what)) => what,
-            _ if differs => format!("{first} has another \"backup\": all members of a log have the same"),
+            _ if differs => {
+                format!("{first} has a different \"backup\"; it must be the same for all members of a log")
+            }
             Some(Ok(backup)) => match *owners.entry((backup.log(), backup.to)).or_insert(first) {
                 owner if owner == first => continue,
-                owner => format!("the log of {owner} has the same name there; give one of them a \"name\""),
+                owner => format!(
+                    "the log of {owner} is backed up to the same place under the same name; \
+                     give one of them a different \"name\""
+                ),
             },
             None => continue,
         };
         if let Some(member) = root.member(id.as_str()) {
-            mistakes.report_in(member, &Mistake::in_attr(BACKUP_ATTR, what), true);
+            errors.report_in(member, &Mistake::in_attr(BACKUP_ATTR, what), true);
         }
     }
 }
@@ -169,7 +176,7 @@ mod tests {
     use super::*;
     use crate::config::{Format, read};
 
-    /// The names of the logs of all agents, or the first mistake.
+    /// The backup names of all agents' logs, or the first error.
     fn logs(entries: &Value) -> Result<Vec<String>, String> {
         let read = read(&entries.to_string(), Format::Json, &ovid::agent::Registry::builtin());
         let agents = read.map_err(|findings| findings[0].to_string())?.agents;
@@ -192,17 +199,17 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained_without_repeating_secrets() {
+    fn errors_do_not_quote_secrets() {
         let local = |backup: Value| agent(&json!("local"), &backup);
         let member = |to: &str| agent(&json!({"members": ["a", "b"]}), &json!(to));
         for (entries, expected) in [
-            (json!({"a": local(json!("s3://key:sesame@bucket"))}), "AWS variables"),
+            (json!({"a": local(json!("s3://key:sesame@bucket"))}), "AWS environment variables"),
             (json!({"a": local(json!("https://key:sesame@host"))}), "s3://BUCKET"),
             (json!({"a": local(json!("s3:/bucket"))}), "s3://BUCKET"),
             (json!({"a": local(json!({"to": "x", "keep_days": 0}))}), "from 1 to"),
             (json!({"a": local(json!({"to": "x", "key": "sesame"}))}), "unknown field"),
             (json!({"a": agent(&json!("memory"), &json!("x"))}), "needs a log"),
-            (json!({"a": member("x"), "b": member("y")}), "a has another"),
+            (json!({"a": member("x"), "b": member("y")}), "a has a different"),
             (json!({"a": local(json!("x")), "b": local(json!({"to": "x", "name": "a"}))}), "same name"),
         ] {
             let mistake = logs(&entries).unwrap_err();

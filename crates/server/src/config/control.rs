@@ -8,8 +8,8 @@ use ovid_agent::grid::{BoxAddress, hosts};
 use super::{BoxSettings, Configuration};
 
 impl BoxSettings {
-    /// The address for control connections to the box `on`. If it listens on every address, the box's own address is
-    /// used.
+    /// The address at which clients reach the control port of the box `on`. A wildcard address is replaced by
+    /// the box's own address.
     pub fn control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
         let control = self.control?;
         let ip = if control.ip().is_unspecified() { on.ip() } else { control.ip() };
@@ -18,37 +18,42 @@ impl BoxSettings {
 }
 
 /// A port of a box whose address is already in use.
-pub(super) struct Clash {
+pub(super) struct Conflict {
     pub(super) on: BoxAddress,
     /// The setting that names the port: `control` or `http`.
     pub(super) setting: &'static str,
-    /// What is wrong, and what can be done.
+    /// The error message, including the remedy.
     pub(super) what: String,
 }
 
-/// All control and HTTP ports whose address is already in use.
-pub(super) fn clashes(configuration: &Configuration, boxes: impl Iterator<Item = BoxAddress>) -> Vec<Clash> {
+/// Finds all control and HTTP ports whose address is already in use.
+pub(super) fn conflicts(
+    configuration: &Configuration,
+    boxes: impl Iterator<Item = BoxAddress>,
+) -> Vec<Conflict> {
     let boxes: Vec<BoxAddress> = boxes.collect();
     let mut taken: BTreeMap<SocketAddr, String> =
         boxes.iter().map(|on| (on.socket(), format!("the box {on} itself"))).collect();
-    let mut clashes = Vec::new();
+    let mut conflicts = Vec::new();
     for on in boxes {
         let settings = configuration.settings_of(on);
         let http = settings.http.as_ref().map(|http| http.reached_at(on));
         for (setting, at) in [("control", settings.control_of(on)), ("http", http)] {
             let Some(at) = at else { continue };
             let Some(other) = taken.get(&at) else {
-                taken.insert(at, format!("the {setting} of box {on}"));
+                taken.insert(at, format!("the {setting} port of box {on}"));
                 continue;
             };
-            let way_out = match setting {
-                "control" => "set another with \"control\" in an entry of type \"box\", or none with false",
-                _ => "choose another",
+            let remedy = match setting {
+                "control" => {
+                    "in an entry of type \"box\", set \"control\" to another address, or to false to disable it"
+                }
+                _ => "choose another port",
             };
             let at = hosts::shown(at);
-            let what = format!("the {setting} port {at} of box {on} is taken by {other}; {way_out}");
-            clashes.push(Clash { on, setting, what });
+            let what = format!("the {setting} port {at} of box {on} is taken by {other}; {remedy}");
+            conflicts.push(Conflict { on, setting, what });
         }
     }
-    clashes
+    conflicts
 }

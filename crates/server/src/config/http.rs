@@ -1,4 +1,4 @@
-//! The HTTP port of a box itself, for its status page and its metrics.
+//! The `http` setting of a box, which serves its status page and metrics.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,18 +7,18 @@ use ovid_agent::HttpAccess;
 use ovid_agent::grid::{BoxAddress, hosts};
 use serde_json::{Value as Json, json};
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Node, Value};
 use super::{BoxSettings, Configuration};
 
 /// The HTTP port of a box, for its status page and its metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpPort {
-    /// The address to listen on. A host name is that of the box.
+    /// The address to listen on. If it is a host name, it must be the box's own.
     pub at: SocketAddr,
     /// Whether connections are encrypted, with the box's certificate.
     pub tls: bool,
-    /// Who may use the port.
+    /// Access control for the port.
     pub access: HttpAccess,
 }
 
@@ -26,7 +26,7 @@ const NAMES: [&str; 5] = ["at", "users", "tokens", "origins", "tls"];
 const EXPECTED: &str = "expected an address and a port such as \"127.0.0.1:8080\"";
 
 impl BoxSettings {
-    /// The address of the status page of the box `on`, for a browser.
+    /// The URL of the status page of the box `on`.
     pub fn page_of(&self, on: BoxAddress) -> Option<String> {
         let http = self.http.as_ref()?;
         let scheme = if http.tls { "https" } else { "http" };
@@ -35,20 +35,21 @@ impl BoxSettings {
 }
 
 impl Configuration {
-    /// The address of a box's status page, if it has one.
+    /// The URL of a box's status page, if it has one.
     pub fn page_of(&self, on: BoxAddress) -> Option<String> {
         self.settings.get(&on)?.page_of(on)
     }
 }
 
 impl HttpPort {
-    /// The address for clients of the box `on`. If it listens on every address, the box's own address is used.
+    /// The address at which clients reach the box `on`. A wildcard address is replaced by the box's own
+    /// address.
     pub(super) fn reached_at(&self, on: BoxAddress) -> SocketAddr {
         let ip = if self.at.ip().is_unspecified() { on.ip() } else { self.at.ip() };
         SocketAddr::new(ip, self.at.port())
     }
 
-    /// The form that a configuration file has.
+    /// Serializes the setting in the format of a configuration file.
     pub(super) fn to_json(&self) -> Json {
         let HttpAccess { users, tokens, origins } = &self.access;
         json!({
@@ -61,18 +62,18 @@ impl HttpPort {
     }
 }
 
-/// Parses the port of the box `on` for the entry `id`; `None` if it is invalid.
-pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
+/// Parses the `http` setting in the entry `id` for the box `on`. Returns `None` if it is invalid.
+pub(super) fn read(errors: &mut ErrorList<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
     let path = [id, "attrs", "http"];
     let mut port = HttpPort { at: on.socket(), tls: false, access: HttpAccess::default() };
     let Some(members) = node.members() else {
-        port.at = address(node, on).map_err(|what| mistakes.report(node.at, &path, what)).ok()?;
+        port.at = address(node, on).map_err(|what| errors.report(node.at, &path, what)).ok()?;
         return Some(port);
     };
-    let found = mistakes.count();
-    mistakes.unknown_names(members, &path, &NAMES);
+    let found = errors.count();
+    errors.report_unknown_fields(members, &path, &NAMES);
     if node.member("at").is_none() {
-        mistakes.report(node.at, &[id, "attrs", "http", "at"], format!("is missing; {EXPECTED}"));
+        errors.report(node.at, &[id, "attrs", "http", "at"], format!("is missing; {EXPECTED}"));
     }
     for member in members {
         let node = &member.node;
@@ -91,23 +92,25 @@ pub(super) fn read(mistakes: &mut Mistakes<'_>, id: &str, on: BoxAddress, node: 
                     port.tls = *tls;
                     Ok(())
                 }
-                _ => Err(format!("expected true or false, found {}", node.sort())),
+                _ => Err(format!("expected true or false, found {}", node.type_name())),
             },
             // Unknown names have been reported already.
             _ => Ok(()),
         };
         if let Err(what) = read {
-            mistakes.report(node.at, &[id, "attrs", "http", &member.name], what);
+            errors.report(node.at, &[id, "attrs", "http", &member.name], what);
         }
     }
-    (mistakes.count() == found).then_some(port)
+    (errors.count() == found).then_some(port)
 }
 
 fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
-    let Value::Text(text) = &node.value else { return Err(format!("{EXPECTED}, found {}", node.sort())) };
+    let Value::Text(text) = &node.value else {
+        return Err(format!("{EXPECTED}, found {}", node.type_name()));
+    };
     let at = hosts::socket_of(text).ok_or_else(|| format!("{EXPECTED}, not {text:?}"))?;
     if at.port() == 0 {
-        return Err(format!("nobody can find port 0 in {text:?}; {EXPECTED}"));
+        return Err(format!("port 0 is not allowed in {text:?}; {EXPECTED}"));
     }
     let ip: IpAddr = match hosts::name_of(at.ip()) {
         None => at.ip().to_canonical(),
@@ -118,25 +121,30 @@ fn address(node: &Node, on: BoxAddress) -> Result<SocketAddr, String> {
     Ok(SocketAddr::new(ip, at.port()))
 }
 
-/// Parses names with their passwords. Mistakes do not repeat a password.
+/// Parses user names and passwords. Errors never quote a password.
 fn users(node: &Node) -> Result<BTreeMap<String, String>, String> {
     let expected = "expected names with passwords, such as {\"anna\": \"open sesame\"}";
-    let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.sort()))?;
+    let members = node.members().ok_or_else(|| format!("{expected}, found {}", node.type_name()))?;
     let user = |member: &super::tree::Member| {
         let name = &member.name;
-        if name.is_empty() || name.contains(|letter: char| letter == ':' || letter.is_control()) {
-            return Err(format!("{name:?} is no name of a user: it is empty, or has a colon"));
+        if name.is_empty() || name.contains(|character: char| character == ':' || character.is_control()) {
+            return Err(format!(
+                "{name:?} is not a valid user name: it is empty or contains a colon or a control character"
+            ));
         }
         match &member.node.value {
             Value::Text(password) if !password.is_empty() => Ok((name.clone(), password.clone())),
             Value::Text(_) => Err(format!("{name:?} has an empty password")),
-            _ => Err(format!("expected the password of {name:?} as a string, found {}", member.node.sort())),
+            _ => Err(format!(
+                "expected the password of {name:?} as a string, found {}",
+                member.node.type_name()
+            )),
         }
     };
     members.iter().map(user).collect()
 }
 
-/// Parses a string, or a list of strings, each of which `is_valid`.
+/// Parses a string or a list of strings. Each must satisfy `is_valid`.
 fn list(node: &Node, is_valid: fn(&str) -> bool, expected: &str) -> Result<Vec<String>, String> {
     let entries = match &node.value {
         Value::List(entries) => entries.iter().collect(),
@@ -144,7 +152,7 @@ fn list(node: &Node, is_valid: fn(&str) -> bool, expected: &str) -> Result<Vec<S
     };
     let read = |node: &&Node| match &node.value {
         Value::Text(text) if is_valid(text) => Ok(text.clone()),
-        _ => Err(format!("expected {expected}, or a list of such")),
+        _ => Err(format!("expected {expected}, or a list of them")),
     };
     entries.iter().map(read).collect()
 }
@@ -153,7 +161,7 @@ fn is_token(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// Whether this is an origin as browsers send it: a scheme and a host, perhaps with a port.
+/// Whether `text` is an origin as browsers send it: a scheme, a host and an optional port.
 fn is_origin(text: &str) -> bool {
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let host = host.map(|host| host.strip_suffix('/').unwrap_or(host));
@@ -189,26 +197,30 @@ mod tests {
                 "http://a.example:80/",
             ),
         ] {
-            let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("right");
+            let (configuration, on) = read_one(on, &format!(r#""http": {http}"#)).expect("valid");
             assert_eq!(configuration.page_of(on).as_deref(), Some(page));
             let again = read(&configuration.to_line(), Format::Json, &ovid::agent::Registry::builtin());
             assert_eq!(again.as_ref(), Ok(&configuration), "a running box gets the same");
         }
         let tls = r#""tls": {"certificate": "c", "key": "k", "authority": "a"}, "http": {"at": "[::1]:80", "tls": true}"#;
-        let (configuration, on) = read_one("127.0.0.1:1", tls).expect("right");
+        let (configuration, on) = read_one("127.0.0.1:1", tls).expect("valid");
         assert_eq!(configuration.page_of(on).as_deref(), Some("https://[::1]:80/"));
     }
 
     #[test]
-    fn mistakes_are_reported_with_their_fields_and_without_passwords() {
+    fn errors_name_their_field_and_omit_passwords() {
         for (http, field, what) in [
             ("true", "", "expected an address and a port such as \"127.0.0.1:8080\", found true or false"),
             (r#""127.0.0.1""#, "", "expected an address"),
-            (r#""127.0.0.1:0""#, "", "nobody can find port 0"),
+            (r#""127.0.0.1:0""#, "", "port 0 is not allowed"),
             (r#""other.example:80""#, "", "\"other.example\" is not the name of this box"),
             (r#"{"tls": false}"#, ".at", "is missing"),
             (r#"{"at": "127.0.0.1:80", "user": {}}"#, ".user", "unknown field (do you mean \"users\"?)"),
-            (r#"{"at": "127.0.0.1:80", "users": {"a:b": "hush"}}"#, ".users", "\"a:b\" is no name of a user"),
+            (
+                r#"{"at": "127.0.0.1:80", "users": {"a:b": "hush"}}"#,
+                ".users",
+                "\"a:b\" is not a valid user name",
+            ),
             (r#"{"at": "127.0.0.1:80", "users": ["hush"]}"#, ".users", "expected names with passwords"),
             (
                 r#"{"at": "127.0.0.1:80", "tokens": ["hush hush"]}"#,
@@ -218,10 +230,10 @@ mod tests {
             (r#"{"at": "127.0.0.1:80", "origins": "example.org"}"#, ".origins", "expected a site"),
             (r#"{"at": "127.0.0.1:80", "tls": true}"#, ".tls", "needs a certificate"),
         ] {
-            let mistakes = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);
-            assert_eq!(mistakes.len(), 1, "{mistakes:?}");
-            assert!(mistakes[0].contains(&format!(" s.attrs.http{field}: {what}")), "{mistakes:?}");
-            assert!(!mistakes[0].contains("hush"), "{mistakes:?}");
+            let errors = read_one("127.0.0.1:1", &format!(r#""http": {http}"#)).expect_err(http);
+            assert_eq!(errors.len(), 1, "{errors:?}");
+            assert!(errors[0].contains(&format!(" s.attrs.http{field}: {what}")), "{errors:?}");
+            assert!(!errors[0].contains("hush"), "{errors:?}");
         }
     }
 
@@ -229,6 +241,6 @@ mod tests {
     fn the_port_must_be_free() {
         let taken = |http: &str| read_one("127.0.0.1:1", &format!(r#""http": "{http}""#)).expect_err("taken");
         assert!(taken("127.0.0.1:1")[0].contains("is taken by the box 127.0.0.1:1 itself"));
-        assert!(taken("0.0.0.0:10001")[0].contains("is taken by the control of box 127.0.0.1:1"));
+        assert!(taken("0.0.0.0:10001")[0].contains("is taken by the control port of box 127.0.0.1:1"));
     }
 }

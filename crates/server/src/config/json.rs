@@ -1,37 +1,39 @@
-//! Parses JSON into a tree. Comments and trailing commas, which people write but JSON does not have, are ignored.
-//! `serde_json` enforces all other rules; `jsonc-parser` provides the position of each value.
+//! Parses JSON into a tree. Comments and trailing commas are accepted and ignored. `serde_json` enforces all
+//! other rules of JSON, and `jsonc-parser` provides the position of each value.
 
 use jsonc_parser::common::Ranged;
 use jsonc_parser::{CollectOptions, ParseOptions, ast, parse_to_ast};
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 use super::tree::{Member, Node, Value};
 
-/// Parses a JSON text. The first syntax error ends it.
-pub(super) fn parse(text: &str, places: &Places<'_>) -> Result<Node, Finding> {
-    let text = &without_extras(text);
-    serde_json::from_str::<serde_json::Value>(text).map_err(|error| syntax(&error, places))?;
+/// Parses a JSON text. Stops at the first syntax error.
+pub(super) fn parse(text: &str, line_index: &LineIndex<'_>) -> Result<Node, Finding> {
+    let text = &to_strict_json(text);
+    serde_json::from_str::<serde_json::Value>(text).map_err(|error| syntax(&error, line_index))?;
     let parsed = parse_to_ast(text, &CollectOptions::default(), &strict());
     match parsed.map(|parsed| parsed.value) {
         Ok(Some(value)) => Ok(node(&value)),
-        Ok(None) => Err(places.finding(text.len(), &[], "expected an object, found nothing")),
-        Err(error) => Err(places.finding(error.range().start, &[], format!("no JSON: {}", error.kind()))),
+        Ok(None) => Err(line_index.finding(text.len(), &[], "expected an object, found nothing")),
+        Err(error) => {
+            Err(line_index.finding(error.range().start, &[], format!("invalid JSON: {}", error.kind())))
+        }
     }
 }
 
-/// The error of `serde_json`, without the position at the end of its text.
-fn syntax(error: &serde_json::Error, places: &Places<'_>) -> Finding {
-    let at = places.at(error.line(), error.column());
+/// Converts a `serde_json` error, removing the position from the end of its message.
+fn syntax(error: &serde_json::Error, line_index: &LineIndex<'_>) -> Finding {
+    let at = line_index.at(error.line(), error.column());
     let what = error.to_string();
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
-    places.finding(at, &[], format!("no JSON: {what}{}", places.look_alike(at)))
+    line_index.finding(at, &[], format!("invalid JSON: {what}{}", line_index.look_alike(at)))
 }
 
-/// Replaces comments (`//`, `#` and `/* */`) and trailing commas by blanks, so that all other text keeps its
-/// position.
-pub(super) fn without_extras(text: &str) -> String {
+/// Replaces comments (`//`, `#` and `/* */`) and trailing commas with spaces, so that all other text keeps
+/// its position.
+pub(super) fn to_strict_json(text: &str) -> String {
     let (bytes, mut plain) = (text.as_bytes(), text.as_bytes().to_vec());
-    // The last comma, if only blanks and comments have followed it so far.
+    // The offset of the last comma, if only whitespace and comments have followed it so far.
     let mut comma = None;
     let mut last = b',';
     let mut at = 0;
@@ -39,7 +41,7 @@ pub(super) fn without_extras(text: &str) -> String {
         let rest = &bytes[at..];
         let comment = match rest {
             [b'#', ..] | [b'/', b'/', ..] => memchr::memchr(b'\n', rest).or(Some(rest.len())),
-            // An unterminated comment is a mistake.
+            // An unterminated comment is left in place and causes a syntax error.
             [b'/', b'*', ..] => memchr::memmem::find(&rest[2..], b"*/").map(|end| end + 4),
             _ => None,
         };
@@ -62,7 +64,8 @@ pub(super) fn without_extras(text: &str) -> String {
     String::from_utf8(plain).expect("whole characters were replaced")
 }
 
-/// The length of the string at the beginning of `text`, with its quotes. An unterminated string ends with its line.
+/// The length of the string at the beginning of `text`, with its quotes. An unterminated string ends with its
+/// line.
 fn string_bytes(text: &[u8]) -> usize {
     let mut at = 1;
     while let Some(byte) = text.get(at) {
@@ -120,25 +123,25 @@ mod tests {
 
     use super::*;
 
-    /// The tree as JSON.
+    /// Parses `text` and converts the tree back to JSON.
     fn json(text: &str) -> Result<serde_json::Value, Finding> {
-        let places = Places::new(text);
-        Ok(parse(text, &places)?.json(&places, &mut Vec::new(), &mut Vec::new()))
+        let line_index = LineIndex::new(text);
+        Ok(parse(text, &line_index)?.json(&line_index, &mut Vec::new(), &mut Vec::new()))
     }
 
     #[test]
     fn values_have_their_positions() {
         let text = "{\"a\": [1,\n true], \"b\" : \"x\\u00e4\"}";
-        let places = Places::new(text);
-        let node = parse(text, &places).expect("JSON");
-        let b = node.member("b").expect("there");
-        assert_eq!((places.line(b.at), &text[b.at..b.at + 3]), (2, "\"b\""));
+        let line_index = LineIndex::new(text);
+        let node = parse(text, &line_index).expect("JSON");
+        let b = node.member("b").expect("present");
+        assert_eq!((line_index.line(b.at), &text[b.at..b.at + 3]), (2, "\"b\""));
         assert_eq!(b.node.value, Value::Text("xä".to_owned()));
         assert!(text[b.node.at..].starts_with("\"x"));
     }
 
     #[test]
-    fn invalid_json_is_refused_at_its_first_mistake() {
+    fn invalid_json_is_rejected_at_its_first_error() {
         for (text, place) in [
             ("{\"a\": 1,,}", "1:9"),
             ("{,}", "1:2"),
@@ -153,7 +156,7 @@ mod tests {
             ("{\"a\": 'x'}", "1:7"),
         ] {
             let error = json(text).expect_err(text).to_string();
-            assert!(error.starts_with(place) && error.contains("no JSON: "), "{text}: {error}");
+            assert!(error.starts_with(place) && error.contains("invalid JSON: "), "{text}: {error}");
         }
         let deep = "[".repeat(100_000);
         assert!(json(&deep).expect_err("deep").what.contains("recursion limit"));
@@ -170,10 +173,13 @@ mod tests {
     }
 
     #[test]
-    fn characters_of_word_processors_are_named() {
-        let error = json("{\n\u{201c}a\u{201d}: 1}").expect_err("no JSON").to_string();
-        assert!(error.starts_with("2:1: no JSON: "), "{error}");
-        assert!(error.ends_with("; the line has U+201C (“): is a plain character meant?"), "{error}");
+    fn typographic_quotes_get_a_hint() {
+        let error = json("{\n\u{201c}a\u{201d}: 1}").expect_err("invalid JSON").to_string();
+        assert!(error.starts_with("2:1: invalid JSON: "), "{error}");
+        assert!(
+            error.ends_with("; the line has U+201C (“), which looks like an ASCII character but is not"),
+            "{error}"
+        );
     }
 
     /// Texts that are almost JSON.
@@ -203,14 +209,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn json_has_no_extras(text: String, number: u8) {
+        fn strict_json_is_left_unchanged(text: String, number: u8) {
             let text = serde_json::json!([text, {text.clone(): number}]).to_string();
-            prop_assert_eq!(without_extras(&text), text);
+            prop_assert_eq!(to_strict_json(&text), text);
         }
 
         #[test]
         fn the_tree_has_the_same_values_as_serde_json(text in prop_oneof![pieces(), any::<String>()]) {
-            let strict = serde_json::from_str::<serde_json::Value>(&without_extras(&text));
+            let strict = serde_json::from_str::<serde_json::Value>(&to_strict_json(&text));
             match json(&text) {
                 Ok(value) => prop_assert_eq!(value, strict.expect("strict JSON")),
                 Err(_) => prop_assert!(strict.is_err(), "{}", text),

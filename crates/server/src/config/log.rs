@@ -1,4 +1,4 @@
-//! The log of an agent: its attribute `log`, and the rules for the members of one replicated log.
+//! The `log` attribute of an agent, and the validation of a replicated log's members.
 
 #[cfg(feature = "full")]
 mod jetstream;
@@ -11,11 +11,11 @@ use ovid_log::raft::{Options, Reads};
 use ovid_log::replicated::{LOG_ROUTE, MemberId};
 use serde_json::{Map, Value};
 
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Member, Node};
 use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 
-/// The log of an agent, which takes its proposals.
+/// The kind of log that receives an agent's proposals.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogChoice {
     /// No log: the agent cannot propose anything.
@@ -33,7 +33,7 @@ pub enum LogChoice {
 pub struct SharedLog {
     /// The agents that can be members.
     pub members: BTreeSet<AgentId>,
-    /// The members that have a vote when the log begins. Later the log itself holds its voters.
+    /// The initial voters. After bootstrap, the log itself stores its voters.
     pub voters: BTreeSet<AgentId>,
     /// The options of the protocol.
     pub options: Options,
@@ -68,10 +68,10 @@ impl LogChoice {
 }
 
 impl Entry {
-    /// Whether a running agent of this entry can continue under the entry `new`, judged by type, box and attributes.
-    /// The possible members of its log may differ, since they only affect routes.
+    /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, box
+    /// and attributes. The log's possible members may differ, since they only affect routes.
     pub fn can_become(&self, new: &Self) -> bool {
-        (self.on, &self.kind) == (new.on, &new.kind) && plain(&self.attrs) == plain(&new.attrs)
+        (self.on, &self.kind) == (new.on, &new.kind) && static_attrs(&self.attrs) == static_attrs(&new.attrs)
     }
 
     /// Whether the entry has a replicated log.
@@ -79,7 +79,7 @@ impl Entry {
         matches!(self.log, LogChoice::Replicated(_))
     }
 
-    /// The name of the folder with the log of the agent `id`, if that is on a disk.
+    /// The name of the folder that holds the log of the agent `id`, if the log is on disk.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn log_folder(&self, id: &AgentId) -> Option<String> {
@@ -92,8 +92,9 @@ impl Entry {
     }
 }
 
-/// The attributes without the members, the leader and the backup of a log.
-fn plain(attrs: &Attrs) -> Attrs {
+/// The attributes without the parts that may change at run time: the log's members, preferred leader and
+/// backup.
+fn static_attrs(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
     attrs.0.remove(super::BACKUP_ATTR);
     if let Some(Value::Object(log)) = attrs.0.get_mut(LOG_ATTR) {
@@ -118,38 +119,38 @@ const NAMES: [&str; 8] = [
     JETSTREAM,
 ];
 
-/// Parses the attribute in its form as an object.
+/// Parses the object form of the `log` attribute.
 fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
-        return Err(in_log(name, format!("unknown field; known are {}", NAMES.join(", "))));
+        return Err(in_log(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
     }
     #[cfg(feature = "full")]
     jetstream::JetStreamChoice::of(log)?;
     if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
-        return Err(in_log(JETSTREAM, "needs a program that is built with the feature `full`"));
+        return Err(in_log(JETSTREAM, "is not available in this build; it needs the feature `full`"));
     }
-    // The members of a log on JetStream can be found when all entries are read.
+    // For a JetStream log, `members` may be omitted. They are inferred once all entries are read.
     let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
-    let members = members.ok_or_else(|| in_log("members", "is needed and missing"))?;
+    let members = members.ok_or_else(|| in_log("members", "is required"))?;
     let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());
     if let Some(stray) = voters.difference(&members).next() {
-        return Err(in_log("voters", format!("{stray} has a vote and is none of the members")));
+        return Err(in_log("voters", format!("{stray} is a voter but is not listed in \"members\"")));
     }
     let mut numbers = BTreeMap::new();
     for id in &members {
         if let Some(other) = numbers.insert(MemberId::of(id.as_str()), id) {
-            let what = format!("{other} and {id} would have one number; give one of them another id");
+            let what = format!("{other} and {id} hash to the same member id; rename one of them");
             return Err(in_log("members", what));
         }
     }
-    let usual = Options::default();
+    let default = Options::default();
     let options = Options {
-        election: ms(log, "election_ms")?.unwrap_or(usual.election),
-        heartbeat: ms(log, "heartbeat_ms")?.unwrap_or(usual.heartbeat),
+        election: ms(log, "election_ms")?.unwrap_or(default.election),
+        heartbeat: ms(log, "heartbeat_ms")?.unwrap_or(default.heartbeat),
         reads: reads(log)?,
-        compact_bytes: bytes(log, "compact_bytes")?.unwrap_or(usual.compact_bytes),
-        keep_after: ms(log, "keep_after_ms")?.unwrap_or(usual.keep_after),
-        ..usual
+        compact_bytes: bytes(log, "compact_bytes")?.unwrap_or(default.compact_bytes),
+        keep_after: ms(log, "keep_after_ms")?.unwrap_or(default.keep_after),
+        ..default
     };
     options.check().map_err(|error| Mistake::in_attr(LOG_ATTR, error.to_string()))?;
     Ok(SharedLog { members, voters, options })
@@ -163,16 +164,16 @@ fn in_log(name: &str, what: impl Into<String>) -> Mistake {
 
 fn ids(log: &Map<String, Value>, name: &str) -> Result<Option<BTreeSet<AgentId>>, Mistake> {
     let Some(value) = log.get(name) else { return Ok(None) };
-    let wrong = || in_log(name, format!("expected a list of the ids of agents, found {value}"));
-    let list = value.as_array().ok_or_else(wrong)?;
+    let invalid = || in_log(name, format!("expected a list of agent ids, found {value}"));
+    let list = value.as_array().ok_or_else(invalid)?;
     if list.is_empty() {
-        return Err(in_log(name, "names nobody; name the agents that belong to the log"));
+        return Err(in_log(name, "is empty; list the agents that belong to the log"));
     }
     let mut ids = BTreeSet::new();
     for id in list {
-        let id: AgentId = id.as_str().ok_or_else(wrong)?.parse().map_err(|_| wrong())?;
+        let id: AgentId = id.as_str().ok_or_else(invalid)?.parse().map_err(|_| invalid())?;
         if let Some(twice) = ids.replace(id) {
-            return Err(in_log(name, format!("names {twice} twice")));
+            return Err(in_log(name, format!("lists {twice} twice")));
         }
     }
     Ok(Some(ids))
@@ -194,7 +195,7 @@ fn bytes(log: &Map<String, Value>, name: &str) -> Result<Option<u64>, Mistake> {
     }
 }
 
-/// A greater value is surely a mistake.
+/// A sanity limit for all durations.
 const MS_MAX: u64 = 600_000;
 
 fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
@@ -205,15 +206,15 @@ fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
     }
 }
 
-/// Checks each replicated log once all entries are read, and gives its members the routes to each other.
-pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+/// Validates each replicated log once all entries are read, and adds routes between its members.
+pub(super) fn check_and_connect(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     #[cfg(feature = "full")]
-    jetstream::complete(mistakes, configuration, root);
+    jetstream::complete(errors, configuration, root);
     let agents = configuration.agents.iter();
     let shared =
         agents.filter_map(|(id, entry)| Some((id.clone(), entry.kind.clone(), shared_by(entry)?.clone())));
     let shared: Vec<(AgentId, String, SharedLog)> = shared.collect();
-    // Grouped by their logs: comparing all pairs of members would compare long lists too many times.
+    // Group the agents by log: comparing the long member lists pairwise would be too slow.
     let mut logs: BTreeMap<&SharedLog, Vec<(&AgentId, &str)>> = BTreeMap::new();
     for (id, kind, log) in &shared {
         logs.entry(log).or_default().push((id, kind));
@@ -221,15 +222,15 @@ pub(super) fn check_and_connect(mistakes: &mut Mistakes<'_>, configuration: &mut
     for (log, agents) in &logs {
         let kind = agents[0].1;
         let complete = agents.iter().map(|(id, _)| *id).eq(&log.members);
-        let alike = complete && agents.iter().all(|(_, other)| *other == kind);
+        let matching = complete && agents.iter().all(|(_, other)| *other == kind);
         for (id, _) in agents {
             let Some(member) = root.member(id.as_str()) else { continue };
-            let before = mistakes.count();
-            check_route(mistakes, member, id);
-            if !alike {
-                check_members(mistakes, configuration, root, member, id, log, agents);
+            let before = errors.count();
+            check_route(errors, member, id);
+            if !matching {
+                check_members(errors, configuration, root, member, id, log, agents);
             }
-            if mistakes.count() > before {
+            if errors.count() > before {
                 continue;
             }
             if let Some(entry) = configuration.agents.get_mut(id) {
@@ -248,49 +249,52 @@ fn shared_by(entry: &Entry) -> Option<&SharedLog> {
     }
 }
 
-/// Reports an explicit route with the name of the implicit one between members.
-fn check_route(mistakes: &mut Mistakes<'_>, member: &Member, id: &AgentId) {
+/// Reports an explicit route that has the name of the implicit route between members.
+fn check_route(errors: &mut ErrorList<'_>, member: &Member, id: &AgentId) {
     if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
-        let what = "is made of the members of the replicated log; take it away";
-        mistakes.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
+        let what = "is generated automatically for the members of a replicated log; remove it";
+        errors.report(route.at, &[id.as_str(), "routes", LOG_ROUTE], what);
     }
 }
 
-/// Checks the attribute of one member against those of the others. `alike` are the agents with the same attribute,
-/// ascending.
+/// Checks one member's `log` attribute against the other members. `matching` lists the agents with an
+/// identical attribute, sorted by id.
 fn check_members(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     configuration: &Configuration,
     root: &Node,
     member: &Member,
     id: &AgentId,
     log: &SharedLog,
-    alike: &[(&AgentId, &str)],
+    matching: &[(&AgentId, &str)],
 ) {
-    let report = |mistakes: &mut Mistakes<'_>, what: String| {
-        mistakes.report_in(member, &in_log("members", what), true);
+    let report = |errors: &mut ErrorList<'_>, what: String| {
+        errors.report_in(member, &in_log("members", what), true);
     };
     let kind = configuration.agents.get(id).map(|entry| entry.kind.clone()).unwrap_or_default();
     if !log.members.contains(id) {
-        report(mistakes, format!("an agent belongs to its own log, and {id} is not among these"));
+        report(errors, format!("must include {id} itself"));
     }
     for other in log.members.iter().filter(|other| *other != id) {
         let Some(entry) = configuration.agents.get(other) else {
-            // An agent whose own entry has mistakes exists all the same.
+            // Do not report an agent as missing if its entry exists but is invalid.
             if root.member(other.as_str()).is_none() {
-                let near = mistakes.near_agent(other.as_str(), root);
-                report(mistakes, format!("there is no agent \"{other}\"{near}"));
+                let suggestion = errors.suggest_agent(other.as_str(), root);
+                report(errors, format!("there is no agent \"{other}\"{suggestion}"));
             }
             continue;
         };
         if entry.kind != kind {
             let what = format!(
-                "{other} is of type {:?}, and all members of a log are of one type, here {kind:?}",
+                "{other} is of type {:?}, but all members of a log must have the same type, here {kind:?}",
                 entry.kind
             );
-            report(mistakes, what);
-        } else if alike.binary_search_by_key(&other, |(id, _)| id).is_err() {
-            report(mistakes, format!("{other} has another \"log\": all members of a log have the same"));
+            report(errors, what);
+        } else if matching.binary_search_by_key(&other, |(id, _)| id).is_err() {
+            report(
+                errors,
+                format!("{other} has a different \"log\"; it must be the same for all members of a log"),
+            );
         }
     }
 }

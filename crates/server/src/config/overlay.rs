@@ -1,4 +1,4 @@
-//! The overlay of an agent: its attribute `overlay`.
+//! The `overlay` attribute of an agent.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,46 +12,47 @@ use serde_json::Value;
 
 use super::OVERLAY_ATTR;
 
-/// The overlay on which an agent lives.
+/// The overlay that an agent joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverlayChoice {
-    /// The parameters of its member.
+    /// The settings of the agent's overlay member.
     pub settings: MemberSettings,
-    /// The routes that lead to all other agents of the overlay, each with the port at which these get the messages.
+    /// The routes that broadcast to all other agents on the overlay, each with its destination port.
     pub routes: BTreeMap<String, Port>,
 }
 
-/// The overlays at each address of a box. Several can share an address.
+/// The overlays that listen on each address of each box. Several overlays can share an address.
 #[derive(Debug, Default)]
-pub(super) struct OverlayPorts(BTreeMap<(BoxAddress, SocketAddr), Vec<Sharing>>);
+pub(super) struct OverlayPorts(BTreeMap<(BoxAddress, SocketAddr), Vec<OverlayUser>>);
 
 #[derive(Debug)]
-struct Sharing {
+struct OverlayUser {
     agent: String,
     overlay: String,
     tls: bool,
 }
 
 impl OverlayPorts {
-    /// Adds the overlay of an agent on the box `on`. An error says why it cannot share its address.
+    /// Registers the overlay of an agent on the box `on`. Fails if it conflicts with another overlay at the
+    /// same address.
     pub(super) fn add(&mut self, agent: &str, on: BoxAddress, choice: &OverlayChoice) -> Result<(), Mistake> {
         let MemberSettings { at, overlay, tls, .. } = &choice.settings;
         if at.port() == 0 {
             return Ok(());
         }
         let there = self.0.entry((on, *at)).or_default();
-        if let Some(Sharing { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
+        if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
             let what = format!(
                 "{agent:?} is on the overlay {overlay:?} at {at} already: choose another \"at\", or another \"name\" for \
                  another overlay"
             );
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         }
-        if let Some(Sharing { agent, .. }) = there.iter().find(|other| other.tls != *tls) {
+        if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.tls != *tls) {
             let what = format!("{agent:?} shares the address {at}, so \"tls\" has to be the same for both");
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         }
-        there.push(Sharing { agent: agent.to_owned(), overlay: overlay.clone(), tls: *tls });
+        there.push(OverlayUser { agent: agent.to_owned(), overlay: overlay.clone(), tls: *tls });
         Ok(())
     }
 }
@@ -68,7 +69,7 @@ impl OverlayChoice {
                 format!("expected {{\"at\": \"<ip>:<port>\", \"routes\": {{...}}, ...}}, found {value}");
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));
         };
-        let missing = |name| wrong(name, "is needed and missing");
+        let missing = |name| invalid(name, "is required");
         let at: SocketAddr = field("at", fields.get("at").ok_or_else(|| missing("at"))?)?;
         let (mut settings, mut routes) = (MemberSettings::new(at), BTreeMap::new());
         for (name, value) in fields {
@@ -106,28 +107,31 @@ impl OverlayChoice {
                 "keep_alive_ms" => *keep_alive = ms(name, value)?,
                 "timeout_ms" => *timeout = ms(name, value)?,
                 "optimise_period_ms" => *optimise_period = ms(name, value)?,
-                _ => return Err(wrong(name, format!("unknown field; known are {NAMES}"))),
+                _ => return Err(invalid(name, format!("unknown field; expected one of {NAMES}"))),
             }
         }
         if routes.is_empty() {
             return Err(missing("routes"));
         }
         if let Some((name, _)) = routes.iter().find(|(_, port)| **port == Port::LOG) {
-            return Err(wrong("routes", format!("{name}: port {} is for replicated logs", Port::LOG)));
+            return Err(invalid(
+                "routes",
+                format!("{name}: port {} is reserved for replicated logs", Port::LOG),
+            ));
         }
         settings.check().map_err(|what| Mistake::in_attr(OVERLAY_ATTR, what))?;
         Ok(Some(Self { settings, routes }))
     }
 }
 
-fn wrong(name: &str, what: impl Into<String>) -> Mistake {
+fn invalid(name: &str, what: impl Into<String>) -> Mistake {
     let mut mistake = Mistake::in_attr(OVERLAY_ATTR, what);
     mistake.field.push(name.to_owned());
     mistake
 }
 
 fn field<T: DeserializeOwned>(name: &str, value: &Value) -> Result<T, Mistake> {
-    serde_json::from_value(value.clone()).map_err(|error| wrong(name, format!("{error}, found {value}")))
+    serde_json::from_value(value.clone()).map_err(|error| invalid(name, format!("{error}, found {value}")))
 }
 
 fn ms(name: &str, value: &Value) -> Result<Duration, Mistake> {
@@ -154,11 +158,11 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_field() {
+    fn errors_name_their_field() {
         for (json, field) in [
             (r#"{"overlay": 1}"#, "attrs.overlay: expected"),
-            (r#"{"overlay": {"routes": {"peers": 1}}}"#, "attrs.overlay.at: is needed"),
-            (r#"{"overlay": {"at": "127.0.0.1:1"}}"#, "attrs.overlay.routes: is needed"),
+            (r#"{"overlay": {"routes": {"peers": 1}}}"#, "attrs.overlay.at: is required"),
+            (r#"{"overlay": {"at": "127.0.0.1:1"}}"#, "attrs.overlay.routes: is required"),
             (
                 r#"{"overlay": {"at": "127.0.0.1:1", "routes": {"a": 1}, "jion": []}}"#,
                 "attrs.overlay.jion: unknown",

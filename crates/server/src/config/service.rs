@@ -1,16 +1,18 @@
-//! Services: entries that stand for several agents, since they have `replicas`, `shards` or `boxes`.
+//! Services: entries with `replicas`, `shards` or `boxes`, which expand into several agents.
 //!
-//! Such an entry is replaced by ordinary ones before anything else is checked. Nothing behind this module knows services,
-//! and running boxes get only ordinary agents. For a service `store`:
+//! Expansion happens before any other validation. Later stages never see service entries, and running boxes
+//! receive only ordinary agents. For a service named `store`:
 //!
-//! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` that of its third shard. Members are named
-//!   after their box's place in the list, which `null` keeps for a box that is gone.
-//! - With `replicas`, every box has an agent for every shard. Those without a vote are **standbys**, and hold nothing. So
-//!   the voters of any earlier configuration still run, and can hand their log over to those of this one.
-//! - `store@2` is the front on that box ([`ovid_log::front`]). Each box with an agent that sends to the service has one,
-//!   and the agent's route leads there.
+//! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` is that box's member of the third
+//!   shard. Members are named after their box's position in the list, so a removed box leaves a `null` as a
+//!   placeholder.
+//! - With `replicas`, every box has an agent for every shard. The non-voting agents are **standbys** and hold
+//!   no data. The voters of any earlier configuration therefore still run, and can hand their log over to the
+//!   new voters.
+//! - `store@2` is the front on the second box ([`ovid_log::front`]). Every box with an agent that sends to
+//!   the service gets a front, and that agent's route is redirected to it.
 //!
-//! Mistakes in the new entries are reported at the entry of the service, once.
+//! An error in the generated entries is reported once, at the service's entry.
 
 mod changes;
 mod expand;
@@ -28,55 +30,55 @@ use serde::{Deserialize, Serialize};
 pub use self::changes::{Reported, Shards};
 pub(super) use self::expand::expand;
 use self::placement::placement;
-use super::mistakes::Mistakes;
+use super::errors::ErrorList;
 use super::tree::{Member, Node, Value};
 use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
 
-/// The attribute by which an agent is part of a service. The host removes it, and people do not write it.
+/// The attribute that marks an agent as part of a service. Expansion generates it, and the host removes it.
 pub const PART_ATTR: &str = "ovid.part";
 
 /// The fields that make an entry a service.
 pub(super) const SERVICE_FIELDS: [&str; 4] = ["replicas", "shards", "boxes", "drain"];
 
-/// What an agent is in its service.
+/// An agent's role in its service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Part {
-    /// The id of the entry that stands for the service.
+    /// The id of the service's entry.
     pub service: String,
-    /// The shard to which it belongs, counted from 1; `None` for a front.
+    /// The agent's shard, starting at 1. `None` for a front.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Whether it should lead its shard.
+    /// Whether the agent is the preferred leader of its shard.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leads: bool,
 }
 
 impl Part {
-    /// The part that an agent's attributes describe.
+    /// Parses the role from an agent's attributes.
     pub fn of(attrs: &Attrs) -> Result<Option<Self>, Mistake> {
         let Some(value) = attrs.0.get(PART_ATTR) else { return Ok(None) };
         Self::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(PART_ATTR, error.to_string()))
     }
 
-    /// The shard for [`Setup::with_shard`](ovid_agent::Setup::with_shard), counted from 0.
+    /// The zero-based shard index for [`Setup::with_shard`](ovid_agent::Setup::with_shard).
     pub(crate) fn index(&self) -> u32 {
         self.shard.unwrap_or(1).saturating_sub(1)
     }
 }
 
-/// The id of the member of a shard on the box at `place` in `boxes`, both counted from 1.
-pub fn member_name(service: &str, shard: usize, place: usize) -> String {
-    if shard == 1 { format!("{service}-{place}") } else { format!("{service}-{place}.s{shard}") }
+/// The id of a shard's member on the box at `position` in `boxes`. Both numbers start at 1.
+pub fn member_name(service: &str, shard: usize, position: usize) -> String {
+    if shard == 1 { format!("{service}-{position}") } else { format!("{service}-{position}.s{shard}") }
 }
 
 impl Entry {
-    /// What the agent is in its service, if it is part of one.
+    /// The agent's role, if it is part of a service.
     pub fn part(&self) -> Option<Part> {
         Part::of(&self.attrs).ok().flatten()
     }
 
-    /// The members that the agent's log should have, if it is the replicated log of a service.
+    /// The desired membership of the agent's log, if that is the replicated log of a service.
     pub fn goal(&self) -> Option<Goal> {
         let LogChoice::Replicated(log) = &self.log else { return None };
         let leads = self.part()?.leads;
@@ -90,14 +92,15 @@ impl Entry {
         self.attrs.0.get(LOG_ATTR).is_some_and(|log| log.get(super::log::JETSTREAM).is_some())
     }
 
-    /// Whether the agent `id` with this entry belongs to a service and should have none of its data.
+    /// Whether the agent `id` is a standby: it belongs to a service but should hold none of its data.
     pub fn is_standby(&self, id: &AgentId) -> bool {
         self.goal().is_some_and(|goal| !goal.is_voter(id.as_str()))
     }
 }
 
 impl Configuration {
-    /// The agents at which people can use the service `service`: its fronts, or if it has none, the members of its shards.
+    /// The agents that serve users of `service`: its fronts, or the members of its shards if it has no
+    /// fronts.
     pub fn parts_of(&self, service: &str) -> Vec<(&AgentId, &Entry)> {
         let part = |entry: &Entry| entry.part().filter(|part| part.service == service);
         let parts = self.agents.iter().filter_map(|(id, entry)| Some((id, entry, part(entry)?)));
@@ -111,13 +114,13 @@ impl Configuration {
     }
 }
 
-/// A service as its entry describes it.
+/// A parsed service entry.
 struct Service<'a> {
     entry: &'a Member,
     kind: &'a str,
-    /// `None` for a box that is gone.
+    /// `None` marks a removed box.
     boxes: Vec<Option<BoxAddress>>,
-    /// For each shard the places of its voters in `boxes`, first that of the one that should lead.
+    /// For each shard, the positions of its voters in `boxes`. The preferred leader comes first.
     shards: Vec<Vec<usize>>,
     /// Whether the members of a shard share a log.
     is_replicated: bool,
@@ -126,10 +129,10 @@ struct Service<'a> {
     own_fronts: Option<OwnFronts>,
 }
 
-/// The services among the entries of a configuration, by their ids, and the ids of those with mistakes.
+/// The valid services of a configuration by id, and the ids of the invalid ones.
 type Services<'a> = (BTreeMap<&'a str, Service<'a>>, BTreeSet<String>);
 
-/// Whether an entry stands for a service.
+/// Whether an entry describes a service.
 fn is_service(member: &Member) -> bool {
     let is_box = member.node.member("type").is_some_and(|kind| text(&kind.node) == Some(BOX_TYPE));
     !is_box && SERVICE_FIELDS.iter().any(|name| member.node.member(name).is_some())
@@ -142,68 +145,71 @@ fn text(node: &Node) -> Option<&str> {
     }
 }
 
-fn read_all<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, root: &'a Node) -> Services<'a> {
-    let (mut services, mut wrong) = (BTreeMap::new(), BTreeSet::new());
+fn read_all<'a>(errors: &mut ErrorList<'_>, registry: &Registry, root: &'a Node) -> Services<'a> {
+    let (mut services, mut invalid) = (BTreeMap::new(), BTreeSet::new());
     for entry in root.members().unwrap_or_default().iter().filter(|member| is_service(member)) {
-        let before = mistakes.count();
-        let service = read(mistakes, registry, entry).inspect(|service| service.check_addresses(mistakes));
-        match service.filter(|_| mistakes.count() == before) {
+        let before = errors.count();
+        let service = read(errors, registry, entry).inspect(|service| service.check_addresses(errors));
+        match service.filter(|_| errors.count() == before) {
             Some(service) => drop(services.insert(entry.name.as_str(), service)),
-            None => drop(wrong.insert(entry.name.clone())),
+            None => drop(invalid.insert(entry.name.clone())),
         }
     }
-    (services, wrong)
+    (services, invalid)
 }
 
-/// Reads one service. It is complete only if there are no new mistakes.
-fn read<'a>(mistakes: &mut Mistakes<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
+/// Parses one service. The result is valid only if no new errors were reported.
+fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) -> Option<Service<'a>> {
     let id = entry.name.as_str();
-    let boxes = read_boxes(mistakes, entry);
-    let replicas = read_count(mistakes, entry, "replicas", u32::MAX);
-    let shards = read_count(mistakes, entry, "shards", SHARDS_MAX);
-    // A wrong type is reported when the entries are read.
+    let boxes = read_boxes(errors, entry);
+    let replicas = read_count(errors, entry, "replicas", u32::MAX);
+    let shards = read_count(errors, entry, "shards", SHARDS_MAX);
+    // An invalid type is reported later, when the entries are read.
     let kind = entry.node.member("type").and_then(|kind| text(&kind.node));
     let kind = kind.filter(|kind| registry.knows(kind))?;
     let (boxes, replicas, shards) = (boxes?, replicas?, shards?);
-    let usable = read_drain(mistakes, entry, &boxes, replicas.is_some());
+    let usable = read_drain(errors, entry, &boxes, replicas.is_some());
     let usable_count = usable.iter().filter(|usable| **usable).count();
     if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
         let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
         let what = format!(
-            "{count} replicas need as many boxes, and \"boxes\" has {usable_count}{which}: if two were on one, both would be lost with it"
+            "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; \
+             two replicas on one box would fail together"
         );
-        mistakes.report(at, &[id, "replicas"], what);
+        errors.report(at, &[id, "replicas"], what);
     }
     let has_fronts = registry.division(kind).is_some();
     let own_fronts = registry.own_fronts(kind);
     if let Some((at, _)) = shards.filter(|(_, count)| *count > 1 && !has_fronts && own_fronts.is_none()) {
-        let what = format!("the messages of type {kind:?} name no key by which it could be divided");
-        mistakes.report(at, &[id, "shards"], what);
+        let what = format!("type {kind:?} cannot be sharded, because its messages have no key");
+        errors.report(at, &[id, "shards"], what);
     }
-    let before = mistakes.count();
-    check_log(mistakes, entry, replicas.is_some());
+    let before = errors.count();
+    check_log(errors, entry, replicas.is_some());
     let members = replicas.map_or(1, |(_, count)| count as usize);
     let shards = shards.map_or(1, |(_, count)| count);
     if replicas.is_none() && boxes.len() != shards as usize {
-        // A shard with a local log would lose its records if it came to another box because there is one more.
+        // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
+        // records.
         let what = format!(
-            "{shards} shards need as many boxes, and here are {}: without \"replicas\" each has a box of its own",
+            "{shards} shards need as many boxes, but \"boxes\" has {}; without \"replicas\", \
+             each shard needs its own box",
             boxes.len()
         );
         let at = entry.node.member("boxes").map_or(entry.at, |boxes| boxes.node.at);
-        mistakes.report(at, &[id, "boxes"], what);
+        errors.report(at, &[id, "boxes"], what);
     }
-    if mistakes.count() > before || members > usable_count {
+    if errors.count() > before || members > usable_count {
         return None;
     }
     let shards = placement(shards, members, &usable);
     Some(Service { entry, kind, boxes, shards, is_replicated: replicas.is_some(), has_fronts, own_fronts })
 }
 
-/// Reads a count with its place: `None` if it is wrong, `Some(None)` if it is missing.
-#[expect(clippy::option_option, reason = "a missing count has a default, a wrong one is a mistake")]
+/// Parses a count and returns it with its offset: `None` if it is invalid, `Some(None)` if it is missing.
+#[expect(clippy::option_option, reason = "a missing count has a default, an invalid one is an error")]
 fn read_count(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     entry: &Member,
     name: &str,
     max: u32,
@@ -216,38 +222,43 @@ fn read_count(
     if number.is_none() {
         let found = match &count.node.value {
             Value::Number(text) => text,
-            _ => count.node.sort(),
+            _ => count.node.type_name(),
         };
         let range = if max == u32::MAX { "of at least 1".to_owned() } else { format!("from 1 to {max}") };
         let what = format!("expected a whole number {range}, found {found}");
-        mistakes.report(count.node.at, &[&entry.name, name], what);
+        errors.report(count.node.at, &[&entry.name, name], what);
     }
     Some(Some((count.node.at, number?)))
 }
 
-fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
+fn read_boxes(errors: &mut ErrorList<'_>, entry: &Member) -> Option<Vec<Option<BoxAddress>>> {
     let id = entry.name.as_str();
-    let before = mistakes.count();
+    let before = errors.count();
     let (name, nodes) = match (entry.node.member("boxes"), entry.node.member("box")) {
         (Some(boxes), one) => {
             if let Some(one) = one {
-                mistakes.report(one.at, &[id, "box"], "the entry has \"boxes\"; take one of the two away");
+                errors.report(
+                    one.at,
+                    &[id, "box"],
+                    "cannot be combined with \"boxes\"; remove one of the two",
+                );
             }
             let Value::List(nodes) = &boxes.node.value else {
                 let what =
-                    format!("expected a list such as [\"127.0.0.1:4000\"], found {}", boxes.node.sort());
-                mistakes.report(boxes.node.at, &[id, "boxes"], what);
+                    format!("expected a list such as [\"127.0.0.1:4000\"], found {}", boxes.node.type_name());
+                errors.report(boxes.node.at, &[id, "boxes"], what);
                 return None;
             };
             if nodes.is_empty() {
-                mistakes.report(boxes.node.at, &[id, "boxes"], "names no box");
+                errors.report(boxes.node.at, &[id, "boxes"], "is empty; list at least one box");
             }
             ("boxes", nodes.as_slice())
         }
         (None, Some(one)) => ("box", std::slice::from_ref(&one.node)),
         (None, None) => {
-            let what = "is missing; list the boxes for it, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
-            mistakes.report(entry.at, &[id, "boxes"], what);
+            let what =
+                "is missing; list the boxes of the service, such as [\"127.0.0.1:4000\", \"127.0.0.1:4001\"]";
+            errors.report(entry.at, &[id, "boxes"], what);
             return None;
         }
     };
@@ -257,23 +268,24 @@ fn read_boxes(mistakes: &mut Mistakes<'_>, entry: &Member) -> Option<Vec<Option<
         let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
         match read {
             Some(Ok(on)) if boxes.contains(&Some(on)) => {
-                mistakes.report(node.at, &[id, name], format!("names {on} twice"));
+                errors.report(node.at, &[id, name], format!("lists {on} twice"));
             }
             Some(Ok(on)) => boxes.push(Some(on)),
             None if matches!(node.value, Value::Null) || text(node) == Some("") => boxes.push(None),
-            Some(Err(error)) => mistakes.report(node.at, &[id, name], error.to_string()),
+            Some(Err(error)) => errors.report(node.at, &[id, name], error.to_string()),
             None => {
-                let what = format!("expected a string such as \"127.0.0.1:4000\", found {}", node.sort());
-                mistakes.report(node.at, &[id, name], what);
+                let what =
+                    format!("expected a string such as \"127.0.0.1:4000\", found {}", node.type_name());
+                errors.report(node.at, &[id, name], what);
             }
         }
     }
-    (mistakes.count() == before).then_some(boxes)
+    (errors.count() == before).then_some(boxes)
 }
 
 /// Reads `drain`, and returns for each box whether it may hold data.
 fn read_drain(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     entry: &Member,
     boxes: &[Option<BoxAddress>],
     is_replicated: bool,
@@ -288,44 +300,45 @@ fn read_drain(
     for node in nodes {
         let on = text(node).and_then(|text| BoxAddress::read(text).ok());
         match boxes.iter().position(|other| on.is_some() && *other == on) {
-            Some(place) => usable[place] = false,
-            None => mistakes.report(
+            Some(position) => usable[position] = false,
+            None => errors.report(
                 node.at,
                 &field,
-                "expected one of \"boxes\": a box stays there until it is drained",
+                "expected one of the addresses in \"boxes\"; keep a box listed there until it is drained",
             ),
         }
     }
     if !is_replicated && usable.contains(&false) {
-        mistakes.report(entry.at, &field[..1], "only a service with \"replicas\" can give up a box");
+        errors.report(entry.at, &field[..1], "only a service with \"replicas\" can drain or remove a box");
     }
     usable
 }
 
-/// Checks the attribute `log`. Of a replicated service it may have the options of a shared log.
-fn check_log(mistakes: &mut Mistakes<'_>, entry: &Member, is_replicated: bool) {
+/// Validates the `log` attribute. For a replicated service, it may hold the options of the replicated log.
+fn check_log(errors: &mut ErrorList<'_>, entry: &Member, is_replicated: bool) {
     let id = entry.name.as_str();
     let log = entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
     let field = [id, "attrs", LOG_ATTR];
     match log {
         None if !is_replicated => {
-            let what = "a service on several boxes needs a log: say how many \"replicas\" agree on it, or \"log\": \"local\"";
-            mistakes.report(entry.at, &[id], what);
+            let what = "a service on several boxes needs a log; set \"replicas\", or set \"log\": \"local\"";
+            errors.report(entry.at, &[id], what);
         }
         None => {}
         Some(log) if log.node.members().is_some() != is_replicated => {
             let what = if is_replicated {
-                "the replicas share a log; take this away, or give its options, such as {\"reads\": \"lease\"}"
+                "the replicas share a log; remove this attribute, or set it to options such as \
+                 {\"reads\": \"lease\"}"
             } else {
-                "say how many \"replicas\" share the log, or write \"local\""
+                "a replicated log needs \"replicas\"; add that field, or set this to \"local\""
             };
-            mistakes.report(log.node.at, &field, what);
+            errors.report(log.node.at, &field, what);
         }
         Some(log) => {
             for name in ["members", "voters"] {
                 if let Some(stray) = log.node.member(name) {
-                    let what = "follows from \"replicas\" and \"boxes\"; take it away";
-                    mistakes.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
+                    let what = "is derived from \"replicas\" and \"boxes\"; remove it";
+                    errors.report(stray.at, &[id, "attrs", LOG_ATTR, name], what);
                 }
             }
         }

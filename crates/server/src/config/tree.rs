@@ -1,33 +1,33 @@
-//! The common form of JSON and TOML: a tree of values, each with its position in the text.
+//! The syntax tree shared by JSON and TOML. Each value records its position in the text.
 
 use serde_json::{Map, Number};
 
-use super::finding::{Finding, Places};
+use super::finding::{Finding, LineIndex};
 
 /// A value and its offset in the text.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Node {
     pub(super) at: usize,
     pub(super) value: Value,
-    /// The indexes of the members of a large table, sorted by name; empty for a small table, which is searched
-    /// linearly.
+    /// The indexes of the members of a large table, sorted by name; empty for a small table, which is
+    /// searched linearly.
     by_name: Vec<usize>,
 }
 
-/// Tables of more members than this are searched by name.
+/// Tables with more members than this get an index by name.
 const SMALL_TABLE: usize = 16;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Value {
     Null,
     Bool(bool),
-    /// As written in JSON, so that a probability is parsed from its decimals and not from a rounded number.
+    /// Kept as JSON text, so that a probability is parsed from its digits and not from a rounded float.
     Number(String),
     Text(String),
     List(Vec<Node>),
     Table(Vec<Member>),
-    /// A TOML value that JSON does not have, with its description.
-    Foreign(&'static str),
+    /// A TOML value that JSON cannot represent, with a description for error messages.
+    Unsupported(&'static str),
 }
 
 /// A member of a table: its name, the offset of the name, and its value.
@@ -49,17 +49,17 @@ impl Node {
     fn sort_names(&mut self) {
         self.by_name = match &self.value {
             Value::Table(members) if members.len() > SMALL_TABLE => {
-                let mut places: Vec<usize> = (0..members.len()).collect();
-                // A stable sort: of a repeated name, the first member is found.
-                places.sort_by(|one, other| members[*one].name.cmp(&members[*other].name));
-                places
+                let mut order: Vec<usize> = (0..members.len()).collect();
+                // The sort is stable, so a lookup finds the first of several duplicate keys.
+                order.sort_by(|one, other| members[*one].name.cmp(&members[*other].name));
+                order
             }
             _ => Vec::new(),
         };
     }
 
-    /// The kind of value, for messages.
-    pub(super) fn sort(&self) -> &'static str {
+    /// The type of the value, for error messages.
+    pub(super) fn type_name(&self) -> &'static str {
         match &self.value {
             Value::Null => "null",
             Value::Bool(_) => "true or false",
@@ -67,7 +67,7 @@ impl Node {
             Value::Text(_) => "a string",
             Value::List(_) => "a list",
             Value::Table(_) => "an object",
-            Value::Foreign(name) => name,
+            Value::Unsupported(name) => name,
         }
     }
 
@@ -85,22 +85,22 @@ impl Node {
         if self.by_name.is_empty() {
             return members.iter().find(|member| member.name == name);
         }
-        let place = self.by_name.partition_point(|place| members[*place].name.as_str() < name);
-        members.get(*self.by_name.get(place)?).filter(|member| member.name == name)
+        let index = self.by_name.partition_point(|index| members[*index].name.as_str() < name);
+        members.get(*self.by_name.get(index)?).filter(|member| member.name == name)
     }
 
     /// The text of a number or a string, for settings that accept both.
-    pub(super) fn word(&self) -> Option<&str> {
+    pub(super) fn scalar(&self) -> Option<&str> {
         match &self.value {
             Value::Number(text) | Value::Text(text) => Some(text),
             _ => None,
         }
     }
 
-    /// The value as JSON. Values that JSON does not have are reported in `findings`.
+    /// Converts the value to JSON. Values that JSON cannot represent are reported in `findings`.
     pub(super) fn json(
         &self,
-        places: &Places<'_>,
+        line_index: &LineIndex<'_>,
         field: &mut Vec<String>,
         findings: &mut Vec<Finding>,
     ) -> serde_json::Value {
@@ -110,33 +110,33 @@ impl Node {
             Value::Number(text) => number(text).map_or(serde_json::Value::Null, serde_json::Value::Number),
             Value::Text(text) => serde_json::Value::String(text.clone()),
             Value::List(nodes) => serde_json::Value::Array(
-                nodes.iter().map(|node| node.json(places, field, findings)).collect(),
+                nodes.iter().map(|node| node.json(line_index, field, findings)).collect(),
             ),
             Value::Table(members) => {
                 let mut map = Map::new();
                 for member in members {
                     field.push(member.name.clone());
-                    map.insert(member.name.clone(), member.node.json(places, field, findings));
+                    map.insert(member.name.clone(), member.node.json(line_index, field, findings));
                     field.pop();
                 }
                 serde_json::Value::Object(map)
             }
-            Value::Foreign(name) => {
+            Value::Unsupported(name) => {
                 let field: Vec<&str> = field.iter().map(String::as_str).collect();
-                findings.push(places.finding(
+                findings.push(line_index.finding(
                     self.at,
                     &field,
-                    format!("{name} is no value of JSON; write a string"),
+                    format!("{name} is not supported; write it as a string"),
                 ));
                 serde_json::Value::Null
             }
         }
     }
 
-    /// Removes and reports all members that repeat a name in their table.
-    pub(super) fn drop_repeated(
+    /// Removes and reports duplicate keys in all tables.
+    pub(super) fn remove_duplicate_keys(
         &mut self,
-        places: &Places<'_>,
+        line_index: &LineIndex<'_>,
         field: &mut Vec<String>,
         findings: &mut Vec<Finding>,
     ) {
@@ -147,14 +147,14 @@ impl Node {
                     field.push(member.name.clone());
                     let before = *first.entry(member.name.clone()).or_insert(member.at);
                     if before == member.at {
-                        member.node.drop_repeated(places, field, findings);
+                        member.node.remove_duplicate_keys(line_index, field, findings);
                     } else {
                         let path: Vec<&str> = field.iter().map(String::as_str).collect();
                         let what = format!(
-                            "this name stands here a second time, first in line {}; take one of the two away",
-                            places.line(before)
+                            "duplicate key, first defined in line {}; remove one of the two",
+                            line_index.line(before)
                         );
-                        findings.push(places.finding(member.at, &path, what));
+                        findings.push(line_index.finding(member.at, &path, what));
                     }
                     field.pop();
                     before == member.at
@@ -163,7 +163,7 @@ impl Node {
             }
             Value::List(nodes) => {
                 for node in nodes {
-                    node.drop_repeated(places, field, findings);
+                    node.remove_duplicate_keys(line_index, field, findings);
                 }
             }
             _ => {}
@@ -179,7 +179,7 @@ pub(super) fn number(text: &str) -> Option<Number> {
     if let Ok(number) = text.parse::<i64>() {
         return Some(number.into());
     }
-    // Parsed by the standard library, so that a written number is read back exactly.
+    // Use the standard library's parser, so that floats round-trip exactly.
     Number::from_f64(text.parse().ok()?)
 }
 
@@ -206,7 +206,7 @@ mod tests {
                 }
                 assert_eq!(node.member("none"), None);
                 if repeated {
-                    node.drop_repeated(&Places::new(""), &mut Vec::new(), &mut findings);
+                    node.remove_duplicate_keys(&LineIndex::new(""), &mut Vec::new(), &mut findings);
                 }
             }
             assert_eq!(node.members().map(<[Member]>::len), Some(count));

@@ -1,5 +1,6 @@
-//! Replaces TLS and the other threads in a build without the feature `full`: a lab's server has no disk and no encryption. The types here have no values, so that
-//! the other modules are the same in both builds.
+//! Stubs for TLS and the helper threads in builds without the feature `full`. A lab server needs no disk and
+//! no encryption. The stubs are empty or uninhabited types, so the other modules are identical in both
+//! builds.
 
 #![expect(
     clippy::unused_self,
@@ -16,9 +17,10 @@ use super::Reactor;
 use crate::server::{Action, ListenerId, Server};
 
 /// The error for requests that need the feature `full`.
-const ABSENT: &str = "this ovid was built for the lab alone; `cargo build --release` builds all of it";
+const NOT_IN_BUILD: &str =
+    "this build of ovid supports only the lab; run `cargo build --release` for a full build";
 
-/// No threads.
+/// This build has no helper threads.
 #[derive(Debug, Default)]
 pub(super) struct Threads {}
 
@@ -31,7 +33,7 @@ impl Threads {
         Duration::MAX
     }
 
-    pub(super) fn note_ready_http(&mut self, _listener: ListenerId) -> bool {
+    pub(super) fn mark_http_ready(&mut self, _listener: ListenerId) -> bool {
         false
     }
 
@@ -39,21 +41,21 @@ impl Threads {
 }
 
 impl Reactor {
-    /// Refuses an action that needs another thread.
-    pub(super) fn order_thread(&mut self, action: Action, server: &mut Server) {
+    /// Fails an action that needs a helper thread.
+    pub(super) fn dispatch_to_thread(&mut self, action: Action, server: &mut Server) {
         match action {
             Action::OpenStore { log, .. } | Action::Write { log, .. } | Action::Read { log, .. } => {
-                server.log_failed(log, ABSENT, self.now());
+                server.log_failed(log, NOT_IN_BUILD, self.now());
             }
-            Action::Compute { id, .. } => server.computed(id, Done::Failed(ABSENT.into()), self.now()),
+            Action::Compute { id, .. } => server.computed(id, Done::Failed(NOT_IN_BUILD.into()), self.now()),
             _ => {}
         }
     }
 
-    /// Refuses to open an HTTP port.
-    pub(super) fn carry_out_http(&mut self, action: Action, server: &mut Server) {
+    /// Fails a request to open an HTTP port.
+    pub(super) fn execute_http(&mut self, action: Action, server: &mut Server) {
         if let Action::Serve { listener, .. } = action {
-            server.not_listening(listener, ABSENT, self.now());
+            server.not_listening(listener, NOT_IN_BUILD, self.now());
         }
     }
 
@@ -66,14 +68,14 @@ impl Reactor {
     pub(super) fn take_thread_results(&mut self, _server: &mut Server) {}
 }
 
-/// No encryption.
+/// Stubs for TLS.
 pub(super) mod tls {
     use std::io::{self, Write};
     use std::net::IpAddr;
 
     use crate::server::OutQueue;
 
-    /// There are no certificates in this build.
+    /// Uninhabited, because this build has no certificates.
     #[derive(Clone, Debug)]
     pub enum Credentials {}
 
@@ -99,7 +101,7 @@ pub(super) mod tls {
         }
     }
 
-    /// No connection is encrypted.
+    /// Uninhabited, because this build has no encrypted connections.
     #[derive(Debug)]
     pub(in crate::reactor) enum Session {}
 

@@ -1,7 +1,10 @@
-//! The disk threads, which read and write the logs of agents. Each log has its own thread, so that one shard does not wait for the sync of another.
+//! The disk threads, which read and write the agents' logs. Each log has its own thread, so that one shard
+//! does not wait for another shard's sync.
 //!
-//! The requests of one turn of the loop are one batch for each thread, sent through a bounded channel. The loop never blocks on a channel, so the
-//! threads can always deliver their answers. A folder always has the same thread: a log is closed before the next one opens its folder.
+//! The requests from one turn of the event loop are sent to each thread as one batch, through a bounded
+//! channel. The loop never blocks on a channel, so the threads can always deliver their responses. A folder
+//! is always served by the same thread, which ensures that a log is closed before the next log opens the same
+//! folder.
 
 mod logs;
 
@@ -20,27 +23,28 @@ use ovid_store::{LogStore, StoreError};
 use self::logs::Logs;
 use crate::server::LogId;
 
-/// How many batches of requests may wait in the channel.
+/// The capacity of a thread's request channel, in batches.
 const CHANNEL_BATCHES: usize = 64;
-/// How many answers may wait in the channel.
-const CHANNEL_ANSWERS: usize = 4096;
-/// With more logs than this, threads are shared.
+/// The capacity of the response channel.
+const CHANNEL_RESPONSES: usize = 4096;
+/// Beyond this number of logs, logs share threads.
 const THREADS_MAX: usize = 8;
 
 /// A request to the thread of a log.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Open the folder of a log, and move the records of the single file of older versions into it. The answer is `Opened`.
+    /// Opens a log's folder, importing the single-file log of older versions from `former`. The response is
+    /// `Opened`.
     Open { log: LogId, path: PathBuf, former: Option<PathBuf> },
-    /// Write to a log. Writes are numbered from 1 after each opening.
+    /// Writes to a log. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
-    /// Read from a log, after all earlier writes.
+    /// Reads from a log, after all earlier writes.
     Read { log: LogId, read: Read },
-    /// Close a log. There is no answer.
+    /// Closes a log. Has no response.
     Close(LogId),
-    /// Close a log and delete its folder. There is no answer.
+    /// Closes a log and deletes its folder. Has no response.
     Delete(LogId),
-    /// Do the work of another thread. The loop gets an answer only if the log fails.
+    /// Runs a job on behalf of another thread. The event loop gets a response only if the log fails.
     Run { log: LogId, job: Job },
 }
 
@@ -54,26 +58,27 @@ impl fmt::Debug for Job {
     }
 }
 
-/// Lets another thread use a log. It does not keep the disk thread alive.
+/// Gives another thread access to a log, without keeping the disk thread alive.
 #[derive(Debug)]
 pub(super) struct DiskAccess(LogId, Weak<Sender<Vec<Request>>>);
 
 impl DiskAccess {
-    /// Waits for the result of `work`; `None` if the log is closed or has failed.
+    /// Runs `work` on the disk thread and waits for the result. Returns `None` if the log is closed or has
+    /// failed.
     pub(super) fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut LogStore) -> Result<T, StoreError> + Send + 'static,
     ) -> Option<T> {
-        let (answer, result) = bounded(1);
-        let job = Job(Box::new(move |store| work(store).map(|done| drop(answer.send(done)))));
+        let (response, result) = bounded(1);
+        let job = Job(Box::new(move |store| work(store).map(|done| drop(response.send(done)))));
         self.1.upgrade()?.send(vec![Request::Run { log: self.0, job }]).ok()?;
         result.recv().ok()
     }
 }
 
-/// An answer of a thread.
+/// A response from a disk thread.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Response {
     Opened {
         log: LogId,
         recovered: Recovered,
@@ -93,95 +98,95 @@ pub(super) enum Answer {
     },
 }
 
-/// The loop's ends of the channels.
+/// The event loop's ends of the channels.
 #[derive(Debug)]
 pub(super) struct Disk {
     threads: Vec<DiskThread>,
-    /// The place in `threads` for each folder that was ever opened, and for each open log.
+    /// The index into `threads` for each folder that was ever opened, and for each open log.
     by_folder: BTreeMap<PathBuf, usize>,
     by_log: BTreeMap<LogId, usize>,
-    answers: Receiver<Answer>,
-    /// For further threads; `None` while the threads end.
-    answer_sender: Option<Sender<Answer>>,
+    responses: Receiver<Response>,
+    /// Cloned for each new thread. `None` during shutdown.
+    response_sender: Option<Sender<Response>>,
     waker: Arc<Waker>,
 }
 
 #[derive(Debug)]
 struct DiskThread {
     requests: Arc<Sender<Vec<Request>>>,
-    /// Requests that have not been sent to the thread. The agents limit how many there can be.
+    /// Requests not yet sent to the thread. The agents bound their number.
     backlog: Vec<Request>,
     handle: JoinHandle<()>,
 }
 
 impl Disk {
     pub(super) fn start(waker: Arc<Waker>) -> io::Result<Self> {
-        let (sender, answers) = bounded(CHANNEL_ANSWERS);
+        let (sender, responses) = bounded(CHANNEL_RESPONSES);
         let threads = vec![DiskThread::start(sender.clone(), Arc::clone(&waker))?];
         let (by_folder, by_log) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { threads, by_folder, by_log, answers, answer_sender: Some(sender), waker })
+        Ok(Self { threads, by_folder, by_log, responses, response_sender: Some(sender), waker })
     }
 
     pub(super) fn access(&self, log: LogId) -> DiskAccess {
-        let requests = self.by_log.get(&log).map(|place| Arc::downgrade(&self.threads[*place].requests));
+        let requests = self.by_log.get(&log).map(|index| Arc::downgrade(&self.threads[*index].requests));
         DiskAccess(log, requests.unwrap_or_default())
     }
 
-    /// Adds a request. It is carried out after all earlier ones for its folder, once [`Self::flush`] has sent it.
-    pub(super) fn ask(&mut self, request: Request) {
-        let place = match &request {
+    /// Queues a request until the next [`Self::flush`]. Requests for the same folder are executed in order.
+    pub(super) fn submit(&mut self, request: Request) {
+        let index = match &request {
             Request::Open { log, path, .. } => {
-                let place = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
-                self.by_folder.insert(path.clone(), place);
-                self.by_log.insert(*log, place);
-                Some(place)
+                let index = self.by_folder.get(path).copied().unwrap_or_else(|| self.thread_for_new_folder());
+                self.by_folder.insert(path.clone(), index);
+                self.by_log.insert(*log, index);
+                Some(index)
             }
             Request::Close(log) | Request::Delete(log) => self.by_log.remove(log),
             Request::Write { log, .. } | Request::Read { log, .. } | Request::Run { log, .. } => {
                 self.by_log.get(log).copied()
             }
         };
-        if let Some(place) = place {
-            self.threads[place].backlog.push(request);
+        if let Some(index) = index {
+            self.threads[index].backlog.push(request);
         }
     }
 
-    /// Sends each thread its requests as one batch, so that they need one sync. If its channel is full, they wait for the next call, which the thread's
-    /// next answer causes.
+    /// Sends each thread its requests as one batch, so that they share one sync. If a channel is full, the
+    /// batch waits for the next call, which that thread's next response will trigger.
     pub(super) fn flush(&mut self) {
         for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
             match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {
                 Err(TrySendError::Full(batch)) => thread.backlog = batch,
-                // A thread ends only with the process, or by a panic that has been reported.
+                // A thread exits only at shutdown, or after a panic that has already been reported.
                 Ok(()) | Err(TrySendError::Disconnected(_)) => {}
             }
         }
     }
 
-    /// The next answer, if there is one now.
-    pub(super) fn next_answer(&mut self) -> Option<Answer> {
-        self.answers.try_recv().ok()
+    /// Returns the next response without blocking.
+    pub(super) fn next_response(&mut self) -> Option<Response> {
+        self.responses.try_recv().ok()
     }
 
     fn thread_for_new_folder(&mut self) -> usize {
-        let place = self.by_folder.len() % THREADS_MAX;
-        if let Some(answers) = self.answer_sender.clone().filter(|_| place == self.threads.len()) {
-            match DiskThread::start(answers, Arc::clone(&self.waker)) {
+        let index = self.by_folder.len() % THREADS_MAX;
+        if let Some(responses) = self.response_sender.clone().filter(|_| index == self.threads.len()) {
+            match DiskThread::start(responses, Arc::clone(&self.waker)) {
                 Ok(thread) => self.threads.push(thread),
                 Err(error) => warn!("disk: logs share a thread why=\"{error}\""),
             }
         }
-        place % self.threads.len()
+        index % self.threads.len()
     }
 }
 
 impl Drop for Disk {
-    /// Carries out all requests before the process ends in order.
+    /// Completes all pending requests on graceful shutdown.
     fn drop(&mut self) {
         let threads = std::mem::take(&mut self.threads).into_iter();
-        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.answers)).collect();
-        self.answer_sender = None;
-        while self.answers.recv().is_ok() {}
+        let handles: Vec<JoinHandle<()>> = threads.map(|thread| thread.finish(&self.responses)).collect();
+        self.response_sender = None;
+        while self.responses.recv().is_ok() {}
         for handle in handles {
             let _ = handle.join();
         }
@@ -189,25 +194,26 @@ impl Drop for Disk {
 }
 
 impl DiskThread {
-    fn start(answers: Sender<Answer>, waker: Arc<Waker>) -> io::Result<Self> {
+    fn start(responses: Sender<Response>, waker: Arc<Waker>) -> io::Result<Self> {
         let (requests, receiver) = bounded(CHANNEL_BATCHES);
         let thread = thread::Builder::new().name("disk".into());
-        let handle = thread.spawn(move || Logs::default().serve(&receiver, &answers, &waker))?;
+        let handle = thread.spawn(move || Logs::default().serve(&receiver, &responses, &waker))?;
         Ok(Self { requests: Arc::new(requests), backlog: Vec::new(), handle })
     }
 
-    /// Sends the last batch, after which the thread ends. It may be blocked on the channel of answers, so answers are dropped meanwhile.
-    fn finish(self, answers: &Receiver<Answer>) -> JoinHandle<()> {
+    /// Sends the last batch, after which the thread exits. Discards responses meanwhile, because the thread
+    /// may be blocked on the response channel.
+    fn finish(self, responses: &Receiver<Response>) -> JoinHandle<()> {
         loop {
             let mut choice = Select::new();
             let sending = choice.send(&self.requests);
-            choice.recv(answers);
+            choice.recv(responses);
             let chosen = choice.select();
             if chosen.index() == sending {
                 let _ = chosen.send(&self.requests, self.backlog);
                 return self.handle;
             }
-            let _ = chosen.recv(answers);
+            let _ = chosen.recv(responses);
         }
     }
 }
@@ -225,13 +231,13 @@ mod tests {
     }
 
     fn open(disk: &mut Disk, log: u64, path: PathBuf) {
-        disk.ask(Request::Open { log: LogId(log), path, former: None });
+        disk.submit(Request::Open { log: LogId(log), path, former: None });
         disk.flush();
     }
 
     fn opened(disk: &Disk) -> u64 {
-        match disk.answers.recv_timeout(Duration::from_secs(60)).expect("an answer") {
-            Answer::Opened { log, .. } => log.0,
+        match disk.responses.recv_timeout(Duration::from_secs(60)).expect("an answer") {
+            Response::Opened { log, .. } => log.0,
             other => panic!("{other:?}"),
         }
     }
@@ -246,8 +252,8 @@ mod tests {
             let _ = released.recv();
             Ok(())
         }));
-        disk.ask(Request::Run { log: LogId(1), job });
-        disk.ask(Request::Close(LogId(1)));
+        disk.submit(Request::Run { log: LogId(1), job });
+        disk.submit(Request::Close(LogId(1)));
         open(&mut disk, 2, folder.path().join("a"));
         open(&mut disk, 3, folder.path().join("b"));
         assert_eq!(opened(&disk), 3);
@@ -256,15 +262,15 @@ mod tests {
     }
 
     #[test]
-    fn the_threads_end_even_if_many_answers_were_not_taken() {
+    fn the_threads_exit_even_with_many_unread_responses() {
         let (mut disk, _poll) = disk();
-        for number in 0..20 * CHANNEL_ANSWERS as u64 {
-            // A file is no folder, so each of them is answered.
+        for number in 0..20 * CHANNEL_RESPONSES as u64 {
+            // `/dev/null` is not a folder, so every request produces a failure response.
             open(&mut disk, number, format!("/dev/null/box/{}.store", number % 20).into());
         }
         assert_eq!(disk.threads.len(), THREADS_MAX);
-        for number in 0..2 * CHANNEL_ANSWERS as u64 {
-            disk.ask(Request::Close(LogId(number)));
+        for number in 0..2 * CHANNEL_RESPONSES as u64 {
+            disk.submit(Request::Close(LogId(number)));
         }
         drop(disk);
     }

@@ -12,17 +12,17 @@ use ovid_agent::seldom;
 use ovid_agent::time::Time;
 use socket2::{Domain, Protocol, Socket, Type};
 
-/// After a failed `accept` (usually: no file descriptors left) the next one waits for this long.
-const PAUSE: Duration = Duration::from_millis(100);
-/// How many connections may wait for `accept`: with the usual 128, a thousand at once would lose some for a second.
+/// The backoff after a failed `accept`, which usually means that file descriptors have run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// The listen backlog. With the usual 128, a burst of a thousand connections would delay some by a second.
 const BACKLOG: i32 = 4096;
 
-/// One listening port, and what it is for.
+/// A listening socket, tagged with its purpose.
 #[derive(Debug)]
 pub(super) struct Listener<D> {
     listener: TcpListener,
-    door: D,
-    /// There may be more to accept.
+    kind: D,
+    /// Whether more connections may be pending.
     ready: bool,
     /// When to accept again after an error.
     pause_until: Time,
@@ -32,33 +32,33 @@ pub(super) struct Listener<D> {
 
 impl<D: Copy + Debug> Listener<D> {
     /// Listens on `address`.
-    pub(super) fn open(address: SocketAddr, door: D, token: Token, registry: &Registry) -> io::Result<Self> {
+    pub(super) fn open(address: SocketAddr, kind: D, token: Token, registry: &Registry) -> io::Result<Self> {
         let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        // A restarted server finds its port usable at once.
+        // Lets a restarted server bind its port immediately.
         socket.set_reuse_address(true)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
         socket.listen(BACKLOG)?;
         let mut listener = TcpListener::from_std(StdTcpListener::from(socket));
         registry.register(&mut listener, token, Interest::READABLE)?;
-        Ok(Self { listener, door, ready: false, pause_until: Time::ZERO, failures: 0 })
+        Ok(Self { listener, kind, ready: false, pause_until: Time::ZERO, failures: 0 })
     }
 
-    /// What the port is for.
-    pub(super) fn door(&self) -> D {
-        self.door
+    /// The purpose of the port.
+    pub(super) fn kind(&self) -> D {
+        self.kind
     }
 
     pub(super) fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Connections wait.
-    pub(super) fn note_ready(&mut self) {
+    /// Records that connections are pending.
+    pub(super) fn mark_ready(&mut self) {
         self.ready = true;
     }
 
-    /// When to accept again, if connections may still be waiting.
+    /// When to accept again, if connections may still be pending.
     pub(super) fn retry_at(&self) -> Option<Time> {
         self.ready.then_some(self.pause_until)
     }
@@ -72,12 +72,12 @@ impl<D: Copy + Debug> Listener<D> {
                     ErrorKind::WouldBlock => self.ready = false,
                     ErrorKind::Interrupted | ErrorKind::ConnectionAborted => {}
                     _ => {
-                        // This can happen ten times a second.
+                        // Rate-limit the warning, since this can happen ten times per second.
                         if seldom::should_log(&mut self.failures) {
-                            let (door, so_far) = (self.door, self.failures);
-                            warn!("reactor: cannot accept door={door:?} why=\"{error}\" so_far={so_far}");
+                            let (kind, so_far) = (self.kind, self.failures);
+                            warn!("reactor: cannot accept door={kind:?} why=\"{error}\" so_far={so_far}");
                         }
-                        self.pause_until = now + PAUSE;
+                        self.pause_until = now + ACCEPT_BACKOFF;
                     }
                 },
             }

@@ -1,9 +1,11 @@
-//! Looking up host names. Each look-up has a thread of its own, so that the loop never waits for an answer.
+//! Resolves host names. Each lookup runs on its own thread, so the event loop never blocks on DNS.
 //!
-//! **Invariants.** A name that cannot be found is logged once. It is looked up again at growing intervals, as long as the server wants to connect to it. A name that was
-//! found is looked up again with each new connection, since machines move. Until the answer arrives, the known addresses are tried in turn, IPv4 first.
+//! **Invariants.** A name that cannot be resolved is logged once, and retried with exponential backoff for as
+//! long as the server wants to connect to it. A resolved name is looked up again for each new connection,
+//! since addresses change. Until the result arrives, the cached addresses are tried in turn, IPv4 first.
 //!
-//! A name such as `_gossip._tcp.example.org` is that of a service (RFC 2782): DNS has its hosts and their ports, which count instead of the port that was given.
+//! A name such as `_gossip._tcp.example.org` is resolved through SRV records (RFC 2782). Their ports override
+//! the port that was given.
 
 #[cfg(feature = "full")]
 mod services;
@@ -26,13 +28,13 @@ use crate::server::{ConnId, Server};
 /// A function that looks up the addresses of a host. It may block.
 pub type LookUp = fn(&str) -> io::Result<Vec<IpAddr>>;
 
-/// How many names may be looked up at a time.
-const LOOK_UPS_MAX: usize = 16;
-/// The shortest and the longest interval between two look-ups of one name. It grows with each look-up.
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent lookups.
+const LOOKUPS_MAX: usize = 16;
+/// The initial and maximum backoff between two lookups of the same name.
+const BACKOFF_MIN: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// Asks the system for the addresses of a host: those of IPv4 first, each once.
+/// Resolves a host name with the system resolver. Returns distinct addresses, IPv4 first.
 pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
     let found = (name, 0).to_socket_addrs()?;
     let mut addresses: Vec<IpAddr> = Vec::new();
@@ -45,7 +47,7 @@ pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
     Ok(addresses)
 }
 
-/// Looks up a host or a service.
+/// Resolves a host name or an SRV name.
 fn find(name: &str, look_up: LookUp) -> io::Result<Vec<SocketAddr>> {
     #[cfg(feature = "full")]
     if let Some(found) = services::look_up(name, look_up) {
@@ -58,52 +60,52 @@ fn shown(at: &SocketAddr) -> String {
     if at.port() == 0 { at.ip().to_string() } else { at.to_string() }
 }
 
-/// All host names that the server has connected to.
+/// The lookup state and cached addresses of every host name that the server has used.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(super) struct Resolver {
     look_up: LookUp,
     hosts: BTreeMap<IpAddr, Host>,
-    answers: (Sender<Answer>, Receiver<Answer>),
+    results: (Sender<LookupResult>, Receiver<LookupResult>),
     running: usize,
 }
 
-/// The result of a look-up.
-type Answer = (IpAddr, io::Result<Vec<SocketAddr>>);
+/// The result of a lookup.
+type LookupResult = (IpAddr, io::Result<Vec<SocketAddr>>);
 
 #[derive(Debug)]
 struct Host {
     name: Arc<str>,
-    /// With port 0 unless the name is that of a service.
+    /// The cached addresses. Their port is 0 unless they come from SRV records.
     at: Vec<SocketAddr>,
     /// The index of the address to try next.
     next: usize,
-    is_looked_up: bool,
+    is_lookup_running: bool,
     looked_up_at: Option<Time>,
-    pause: Duration,
-    /// The error of the last look-up.
+    backoff: Duration,
+    /// The error of the last lookup.
     why: Option<String>,
-    waiting: Vec<Call>,
+    waiting: Vec<PendingDial>,
 }
 
-/// A connection that waits for a look-up.
+/// A dial that is waiting for a lookup.
 #[derive(Clone, Copy, Debug)]
-struct Call {
+struct PendingDial {
     conn: ConnId,
     port: u16,
     encrypted: bool,
 }
 
-impl Default for Names {
+impl Default for Resolver {
     fn default() -> Self {
-        Self { look_up, hosts: BTreeMap::new(), answers: bounded(LOOK_UPS_MAX), running: 0 }
+        Self { look_up, hosts: BTreeMap::new(), results: bounded(LOOKUPS_MAX), running: 0 }
     }
 }
 
 impl Host {
     fn new(name: Arc<str>) -> Self {
         let (at, next, waiting) = (Vec::new(), 0, Vec::new());
-        let (is_looked_up, looked_up_at, pause, why) = (false, None, Duration::ZERO, None);
-        Self { name, at, next, is_looked_up, looked_up_at, pause, why, waiting }
+        let (is_lookup_running, looked_up_at, backoff, why) = (false, None, Duration::ZERO, None);
+        Self { name, at, next, is_lookup_running, looked_up_at, backoff, why, waiting }
     }
 
     /// The next address to try.
@@ -117,21 +119,22 @@ impl Host {
         self.at.iter().map(SocketAddr::ip).collect()
     }
 
-    /// Whether it is to be looked up now. If so, the interval until the next look-up starts.
+    /// Whether a lookup is due. If so, starts the backoff for the next one.
     fn is_due(&mut self, now: Time) -> bool {
-        let rested = self.looked_up_at.map(|at| now.since(at));
-        if self.is_looked_up || rested.is_some_and(|rested| rested < self.pause) {
+        let elapsed = self.looked_up_at.map(|at| now.since(at));
+        if self.is_lookup_running || elapsed.is_some_and(|elapsed| elapsed < self.backoff) {
             return false;
         }
-        let long_ago = rested.is_none_or(|rested| rested > PAUSE_MAX * 2);
-        self.pause = if long_ago { PAUSE_MIN } else { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) };
+        let long_ago = elapsed.is_none_or(|elapsed| elapsed > BACKOFF_MAX * 2);
+        self.backoff =
+            if long_ago { BACKOFF_MIN } else { (self.backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX) };
         self.looked_up_at = Some(now);
         true
     }
 
-    /// Stores the result of a look-up. `true` if the addresses have changed.
+    /// Stores the result of a lookup. Returns whether the addresses have changed.
     fn found(&mut self, found: io::Result<Vec<SocketAddr>>) -> bool {
-        self.is_looked_up = false;
+        self.is_lookup_running = false;
         let why = match found {
             Ok(at) if !at.is_empty() => {
                 if self.why.take().is_some() || at != self.at {
@@ -149,28 +152,28 @@ impl Host {
         };
         if self.why.is_none() {
             let name = &self.name;
-            warn!("reactor: cannot look up a host, trying again from time to time name={name} why=\"{why}\"");
+            warn!("reactor: cannot look up a host, retrying with backoff name={name} why=\"{why}\"");
         }
         self.why = Some(why);
         false
     }
 }
 
-impl Names {
+impl Resolver {
     /// Starts to look up a host, unless that was done recently.
     fn refresh(&mut self, ip: IpAddr, name: Arc<str>, now: Time, waker: &Arc<Waker>) -> &mut Host {
         let host = self.hosts.entry(ip).or_insert_with(|| Host::new(name));
-        if self.running < LOOK_UPS_MAX && host.is_due(now) {
+        if self.running < LOOKUPS_MAX && host.is_due(now) {
             let (look_up, name) = (self.look_up, Arc::clone(&host.name));
-            let (answers, waker) = (self.answers.0.clone(), Arc::clone(waker));
+            let (results, waker) = (self.results.0.clone(), Arc::clone(waker));
             let thread = thread::Builder::new().name("names".into()).spawn(move || {
-                // The channel has room for the answers of all threads.
-                let _ = answers.send((ip, find(&name, look_up)));
+                // The channel has room for the results of all threads.
+                let _ = results.send((ip, find(&name, look_up)));
                 let _ = waker.wake();
             });
             match thread {
                 Ok(_) => {
-                    host.is_looked_up = true;
+                    host.is_lookup_running = true;
                     self.running += 1;
                 }
                 Err(error) => drop(host.found(Err(error))),
@@ -181,7 +184,7 @@ impl Names {
 }
 
 impl Reactor {
-    /// Uses `look_up` to look up hosts, instead of the system.
+    /// Replaces the system resolver with `look_up`.
     pub fn look_up_by(&mut self, look_up: LookUp) {
         self.names.look_up = look_up;
     }
@@ -200,11 +203,14 @@ impl Reactor {
         if let Some(at) = host.take(address.port()) {
             return self.connect(conn, at, encrypted, server);
         }
-        if host.is_looked_up {
-            return host.waiting.push(Call { conn, port: address.port(), encrypted });
+        if host.is_lookup_running {
+            return host.waiting.push(PendingDial { conn, port: address.port(), encrypted });
         }
-        let why =
-            format!("cannot find {}: {}", host.name, host.why.as_deref().unwrap_or("too many look-ups"));
+        let why = format!(
+            "cannot find {}: {}",
+            host.name,
+            host.why.as_deref().unwrap_or("too many concurrent lookups")
+        );
         server.failed(conn, &why, now);
     }
 
@@ -218,17 +224,17 @@ impl Reactor {
         }
     }
 
-    /// The address to which a datagram is sent; `None` until the host has been found.
-    pub(super) fn place_of(&mut self, to: SocketAddr) -> Option<SocketAddr> {
+    /// Resolves the destination of a datagram. Returns `None` until the lookup has succeeded.
+    pub(super) fn resolve(&mut self, to: SocketAddr) -> Option<SocketAddr> {
         let Some(name) = hosts::name_of(to.ip()) else { return Some(to) };
         let (now, waker) = (self.now(), self.waker().ok()?);
         let host = self.names.refresh(to.ip(), name, now, &waker);
         host.take(to.port())
     }
 
-    /// Takes the results of look-ups, and starts the connections that have waited for them.
-    pub(super) fn take_look_ups(&mut self, server: &mut Server) {
-        while let Ok((ip, found)) = self.names.answers.1.try_recv() {
+    /// Collects finished lookups, and starts the dials that were waiting for them.
+    pub(super) fn take_lookup_results(&mut self, server: &mut Server) {
+        while let Ok((ip, found)) = self.names.results.1.try_recv() {
             self.names.running -= 1;
             let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
             let moved = host.found(found);
@@ -240,8 +246,8 @@ impl Reactor {
                 server.located(ip, &at, self.now());
             }
             let Some(host) = self.names.hosts.get_mut(&ip) else { continue };
-            for Call { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
-                // The server may have given up the connection meanwhile.
+            for PendingDial { conn, port, encrypted } in std::mem::take(&mut host.waiting) {
+                // The server may have abandoned the connection in the meantime.
                 if server.outgoing(conn).is_none() {
                     continue;
                 }

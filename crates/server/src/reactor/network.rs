@@ -1,4 +1,4 @@
-//! The ports and connections of agents, and how connections are encrypted.
+//! The agents' ports and connections, and the choice of TLS for each connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -42,7 +42,8 @@ impl Reactor {
         }
     }
 
-    /// Writes the queues of agents' connections once, with everything that this turn has added. What the server adds in response waits for the next turn.
+    /// Flushes the agents' connections once per turn, so that their data is batched. Data that the server
+    /// queues in response waits for the next turn.
     pub(super) fn flush_outside(&mut self, server: &mut Server) {
         for _ in 0..server.touched_outside() {
             if let Some(conn) = server.next_touched_outside() {
@@ -99,12 +100,13 @@ impl Reactor {
         }
     }
 
-    /// The TLS session of a connection from another server; `None` for masters, and if links are not encrypted.
-    pub(super) fn session_for_link(&self, door: PortKind) -> io::Result<Option<Session>> {
+    /// The TLS session of a connection from another server; `None` for masters, and if links are not
+    /// encrypted.
+    pub(super) fn session_for_link(&self, kind: PortKind) -> io::Result<Option<Session>> {
         let credentials = self
             .credentials
             .as_ref()
-            .filter(|credentials| door == PortKind::Links && credentials.for_links());
+            .filter(|credentials| kind == PortKind::Links && credentials.for_links());
         credentials.map(Credentials::accept_link).transpose()
     }
 
@@ -116,4 +118,4 @@ impl Reactor {
 }
 
 /// The error if the box has no certificate.
-pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: its settings have no \"tls\"";
+pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: add \"tls\" to its settings";

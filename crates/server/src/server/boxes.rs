@@ -1,20 +1,22 @@
-//! The role of a box: it hosts the agents that a configuration puts there. They send frames to agents on other boxes, keep logs on disk and serve clients.
+//! The role of a box: it hosts the agents that the configuration assigns to it. They send frames to agents on
+//! other boxes, keep logs on disk and serve clients.
 //!
-//! This file has the state and what the core asks of the role. The rest is by subject: `configuration` (which agents and boxes there are), `messages`
-//! (frames between agents), `network` (clients and other servers), `stores` (logs), `control` (commands), `status_port` (the status page).
+//! This file has the role's state and its implementation of `Role`. The main submodules are `configuration`
+//! (applying a configuration), `messages` (frames between agents), `network` (clients and other servers),
+//! `stores` (logs), `control` (commands) and `status_port` (the status page).
 
 pub(super) mod backups;
 mod configuration;
 mod control;
 mod directory;
-mod experiment;
+mod factory;
+mod faults;
 mod http;
 #[cfg(feature = "full")]
 mod jetstream;
 mod lab;
 mod local_log;
 mod logs;
-mod making;
 mod messages;
 mod metrics;
 mod network;
@@ -36,45 +38,47 @@ use ovid_trace::What;
 
 use self::backups::{BackedUp, BackupStatus};
 use self::directory::{Directory, Home};
-use self::experiment::Experiment;
+use self::faults::FaultInjector;
 use self::lab::LabMasters;
 use self::logs::Logs;
 use self::status_port::StatusPort;
+use super::agents::QueuedInput;
 use super::core::{Core, Role, SessionOutput};
-use super::hosting::Waiting;
 use super::link::Piece;
 use super::master::{Batch, session};
 use super::outputs::{Action, ConnId};
 use super::settings::Settings;
 use crate::config::{AgentId, Configuration};
 
-/// What a box is made from. `R` lets the root package use its own wrapper of the registry.
+/// Everything needed to create a box. `R` lets the root package use its own registry wrapper.
 #[derive(Debug)]
 pub struct BoxSetup<R = Registry> {
     /// The address of the box in the configuration.
     pub address: BoxAddress,
-    /// All boxes and agents, read with the same registry.
+    /// All boxes and agents. Must have been validated with `registry`.
     pub configuration: Configuration,
-    /// The types of agents.
+    /// The agent types.
     pub registry: R,
     /// The seed of all random choices of this box, except for keys.
     pub seed: u64,
-    /// The secret from which the keys of its agents are derived: 32 random bytes from the system. `None` where everything has to depend on the seed.
+    /// The secret from which the agents' keys are derived: 32 random bytes from the operating system. `None`
+    /// for deterministic runs, in which everything must depend on the seed.
     pub secret: Option<Secret>,
-    /// The time of day at [`Time::ZERO`], in milliseconds since 1970 (UTC).
+    /// The wall-clock time at [`Time::ZERO`], in milliseconds since the Unix epoch.
     pub unix_ms_at_start: u64,
-    /// Settings for experiments that override the configuration.
+    /// Fault injection settings that override the configuration.
     pub experiment: ExperimentSetup,
 }
 
-/// How frames are lost, duplicated and delayed on purpose. What is `None` is as the configuration says.
+/// Fault injection for frames: loss, duplication and delay. A field that is `None` takes its value from the
+/// configuration.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ExperimentSetup {
     /// The probability that a frame is lost.
     pub loss: Option<Probability>,
     /// The probability that a frame is sent twice.
     pub duplicate: Option<Probability>,
-    /// The longest delay of a frame.
+    /// The maximum delay of a frame.
     pub delay: Option<Duration>,
 }
 
@@ -82,39 +86,40 @@ pub struct ExperimentSetup {
 #[derive(Debug)]
 pub(super) struct BoxRole {
     address: BoxAddress,
-    /// Where that is, if the address is a name.
+    /// The resolved address, if `address` contains a host name.
     place: BoxAddress,
-    /// The folder of its agents' logs, which stays the same for as long as the box runs.
+    /// The folder of the agents' logs. It does not change while the box runs.
     folder: String,
     registry: Registry,
     configuration: Configuration,
     directory: Directory,
-    /// The other boxes and their numbers.
+    /// The other boxes and their local ids.
     boxes: BTreeMap<BoxAddress, ServerId>,
-    /// The agent that each attached session drives.
+    /// The agent to which each session is attached.
     attached: BTreeMap<ConnId, Peer>,
-    /// What all masters are attached to, on a lab's server.
+    /// On a lab server, the agent to which all masters are attached.
     lab: Option<LabMasters>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
     backups: BTreeMap<Peer, (BackedUp, Option<BackupStatus>)>,
     status_port: StatusPort,
-    experiment: Experiment,
-    /// Settings of the experiment that override the configuration.
+    experiment: FaultInjector,
+    /// Fault injection settings that override the configuration.
     experiment_setup: ExperimentSetup,
-    /// What the agents' own seeds are drawn from.
+    /// The source of the agents' seeds.
     seeds: Rng,
     secret: Option<Secret>,
     calendar: Calendar,
     frames_dropped: u64,
-    /// Further frames that were dropped before their agent, or the box of a member of the same log, had started.
+    /// Frames dropped because their destination agent, or the box of another log member, had not started yet.
+    /// Not included in `frames_dropped`.
     frames_early: u64,
-    /// How many range scans asked for rows that the agent's log does not keep.
+    /// The number of range scans by agents whose log stores no rows.
     scans_without_rows: u64,
 }
 
 impl<R: Into<Registry>> BoxSetup<R> {
-    pub(super) fn unwrapped(self) -> BoxSetup {
+    pub(super) fn with_plain_registry(self) -> BoxSetup {
         let Self { address, configuration, registry, seed, secret, unix_ms_at_start, experiment } = self;
         let registry = registry.into();
         BoxSetup { address, configuration, registry, seed, secret, unix_ms_at_start, experiment }
@@ -151,7 +156,7 @@ impl BoxSetup {
             logs: Logs::default(),
             backups: BTreeMap::new(),
             status_port: StatusPort::default(),
-            experiment: Experiment::new(seeds.number()),
+            experiment: FaultInjector::new(seeds.number()),
             experiment_setup: experiment,
             seeds,
             secret,
@@ -165,17 +170,17 @@ impl BoxSetup {
 }
 
 impl BoxRole {
-    /// The calendar that its agents use.
+    /// The wall clock that the box's agents use.
     pub(super) fn calendar(&self) -> &Calendar {
         &self.calendar
     }
 
-    /// Whether the settings of this box allow connections without encryption to other machines.
+    /// Whether this box's settings allow unencrypted connections to other machines.
     fn allows_plain(&self) -> bool {
         self.configuration.settings_of(self.address).plain
     }
 
-    /// An agent asks for something that boxes do not do.
+    /// Drops an output that this box does not support, and logs why.
     fn refuse(&mut self, from: Peer, why: &str) {
         let from = self.directory.name(from).to_owned();
         self.drop_frame(why, &from, "");
@@ -183,7 +188,8 @@ impl BoxRole {
 
     fn drop_frame(&mut self, why: &str, from: &str, to: &str) {
         if [NOT_STARTED, NOT_REACHED].contains(&why) {
-            // Normal at each start: boxes start one after the other, and an agent reads its log first. Members of a shared log send such messages again.
+            // This is normal during startup: boxes start one after another, and an agent reads its log first.
+            // Members of a replicated log retransmit such messages.
             self.frames_early += 1;
             debug!("server: message dropped from={from} to={to} why=\"{why}\"");
         } else if seldom::should_log(&mut self.frames_dropped) {
@@ -193,34 +199,36 @@ impl BoxRole {
     }
 }
 
-/// Reasons for dropping a message that are normal while boxes start. `NOT_REACHED` is also for messages between members of one log, which send them again.
+/// Reasons for dropping a message that are normal during startup. `NOT_REACHED` also covers messages between
+/// log members, which retransmit them.
 const NOT_STARTED: &str = "the agent has not started yet";
 const NOT_REACHED: &str = "no link at the moment";
 
 impl Core<BoxRole> {
     pub(super) fn of_box(settings: Settings, setup: BoxSetup, now: Time) -> Self {
         let place = settings.links.roster.place_of(setup.address);
-        // Replicas and earlier runs number their HTTP requests from elsewhere, even with the same seed.
+        // HTTP request ids must differ from those of other replicas and earlier runs, even with the same
+        // seed.
         let BoxSetup { address, seed, unix_ms_at_start, .. } = &setup;
         let mut exchanges = Rng::new(!seed ^ unix_ms_at_start.rotate_left(16) ^ u64::from(address.port()));
         let (role, configuration) = setup.into_role(place);
         let mut core = Self::new(settings, role, now);
         core.connections.number_exchanges_from(exchanges.number());
-        core.adopt(configuration, now);
+        core.apply_configuration(configuration, now);
         core.work(now);
         core
     }
 
-    /// Hosts an agent that no configuration names. It has no routes and no log.
+    /// Hosts an agent that is not in the configuration. It has no routes and no log.
     pub(super) fn host(&mut self, id: &AgentId, agent: Box<dyn ErasedAgent>, now: Time) {
         let peer = self.role.directory.place(id, Home::Here);
         self.role.directory.start(peer);
         self.agents.insert(peer, agent);
-        self.agents.post(peer, Waiting::Start);
+        self.agents.post(peer, QueuedInput::Start);
         self.work(now);
     }
 
-    /// Gives an input to all agents that have started.
+    /// Delivers an input to all agents that have started.
     pub(super) fn deliver_to_all(&mut self, input: impl Fn() -> Input<'static, AgentBytes>, now: Time) {
         for agent in self.agents.peers() {
             if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
@@ -229,7 +237,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Attaches the session on `conn` to the agent called `name`. `false` if this box has no such agent.
+    /// Attaches the session on `conn` to the agent called `name`. Returns `false` if this box has no such
+    /// agent.
     pub(super) fn attach(&mut self, conn: ConnId, name: &str) -> bool {
         let directory = &self.role.directory;
         let agent = directory.find(name).filter(|peer| directory.home(*peer) == Home::Here);
@@ -283,14 +292,14 @@ impl Role for BoxRole {
 
     fn session_closed(core: &mut Core<Self>, conn: ConnId) {
         if let Some(agent) = core.role.attached.remove(&conn) {
-            core.agents.forgive_all(agent, session(conn));
+            core.agents.clear_replies(agent, session(conn));
         }
     }
 
-    fn holds_back(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
+    fn is_paused(core: &Core<Self>, conn: ConnId, now: Time) -> bool {
         // Control sessions are never throttled: an operator must always be able to stop a box.
         let is_attached = core.role.agent_of_session(conn).is_some();
-        is_attached && (core.links.congested(now) || core.agents.is_crowded() || core.lab_is_starting())
+        is_attached && (core.links.congested(now) || core.agents.is_backlogged() || core.lab_is_starting())
     }
 
     fn link_up(core: &mut Core<Self>, _: ServerId, _: Epoch, now: Time) {
@@ -307,14 +316,14 @@ impl Role for BoxRole {
         }
     }
 
-    fn carry_out(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time) {
+    fn execute(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time) {
         match output {
             Output::Send { to, message } => core.send_message(agent, &to, &message, now),
             Output::Say { line } => core.say(agent, &line),
             Output::Propose { record } => core.propose(agent, record),
             Output::Barrier { token } => {
                 if !core.role.logs.is_unread(agent) {
-                    core.agents.post(agent, Waiting::Barrier { token });
+                    core.agents.post(agent, QueuedInput::Barrier { token });
                 }
             }
             Output::Look(scan) => core.scan_rows(agent, scan),
@@ -322,46 +331,48 @@ impl Role for BoxRole {
             Output::Read(read) => core.role.logs.read(agent, read, &mut core.outputs),
             Output::Outside(request) => core.network_request(agent, request, now),
             Output::Compute { token, work } => core.compute(agent, token, work),
-            Output::Lines { .. } => core.role.refuse(agent, "lines are for a lab's servers"),
+            Output::Lines { .. } => core.role.refuse(agent, "only lab servers can send lines"),
             Output::Link { .. } | Output::Unlink { .. } | Output::Post { .. } => {
-                core.role.refuse(agent, "links between boxes are the configuration's");
+                core.role.refuse(agent, "agents cannot manage links between boxes");
             }
-            Output::Discard => drop(core.agents.post(agent, Waiting::Discard)),
-            // A lab's agent stops to act out a crash. Its last messages must still leave, which takes a clean stop.
+            Output::Discard => drop(core.agents.post(agent, QueuedInput::Discard)),
+            // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut
+            // down gracefully but trace a crash.
             Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
             Output::Stop => core.end(Action::Stop, now),
-            Output::Reply { .. } | Output::Note { .. } => unreachable!("the core carries these out"),
+            Output::Reply { .. } | Output::Note { .. } => unreachable!("the core handles replies and notes"),
         }
     }
 
-    fn deliver_waiting(core: &mut Core<Self>, agent: Peer, waiting: Waiting, now: Time) {
+    fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time) {
         let Some(hosted) = core.agents.get_mut(agent) else { return };
-        match waiting {
-            Waiting::Start => {
+        match queued {
+            QueuedInput::Start => {
                 core.start_agent(agent, now);
-                // Each refresh goes over all agents, so agents that start one after the other share one.
+                // A refresh visits all agents, so do only one after a run of consecutive starts.
                 if !core.agents.starts_next() {
                     core.refresh_links(None, now);
                 }
             }
-            Waiting::Rerouted(routes) if !hosted.started => hosted.rerouted = Some(routes),
-            Waiting::Rerouted(routes) => core.deliver(agent, Input::Rerouted { routes: &routes }, now),
-            Waiting::Message { from, .. } if !hosted.started => core.drop_early(from, agent),
-            Waiting::Message { from, port, bytes } => {
+            QueuedInput::Rerouted(routes) if !hosted.started => hosted.rerouted = Some(routes),
+            QueuedInput::Rerouted(routes) => core.deliver(agent, Input::Rerouted { routes: &routes }, now),
+            QueuedInput::Message { from, .. } if !hosted.started => core.drop_early(from, agent),
+            QueuedInput::Message { from, port, bytes } => {
                 let message = AgentBytes { kind: "", bytes };
                 core.deliver(agent, Input::Message { from, port, message }, now);
             }
-            Waiting::Committed { index, record } => core.deliver_record(agent, index, &record, now),
-            Waiting::NotCommitted { record, why } => {
+            QueuedInput::Committed { index, record } => core.deliver_record(agent, index, &record, now),
+            QueuedInput::NotCommitted { record, why } => {
                 core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
             }
-            // Requested while its log was being read. An agent that still needs the answer asks again.
-            Waiting::Barrier { .. } | Waiting::Rows { .. } if !hosted.started => {}
-            Waiting::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
-            Waiting::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
-            Waiting::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
-            Waiting::Discard => core.discard(agent, now),
-            Waiting::Network(outcome) => core.deliver_outcome(agent, outcome, now),
+            // These were requested while the log was being read. An agent that still needs the result asks
+            // again.
+            QueuedInput::Barrier { .. } | QueuedInput::Rows { .. } if !hosted.started => {}
+            QueuedInput::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
+            QueuedInput::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
+            QueuedInput::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
+            QueuedInput::Discard => core.discard(agent, now),
+            QueuedInput::Network(outcome) => core.deliver_outcome(agent, outcome, now),
         }
     }
 

@@ -1,25 +1,29 @@
-//! All links of one server: which peers are dialled, which peer a connection belongs to, which peers are alive.
+//! Manages all links of one server: dials peers, identifies connections and detects failures.
 //!
-//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks do. Detect within a second that a peer has stopped
-//! answering.
+//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks
+//! do. Detect within a second that a peer has stopped responding.
 //!
-//! **State.** A table of peers, each with at most one link that is up; the connections; the dials to come.
+//! **State.** A table of peers, each with at most one link that is up; the connections; and the scheduled
+//! dials.
 //!
 //! **Invariants.**
-//! - Of a pair of servers the one with the larger id dials. A connection in that direction is *canonical*. A link is up only after the peer's first line. Of two
-//!   connections to one peer the newest canonical one stays. Before it comes up, the old one is read to its end. What the old one has not sent is lost.
-//! - A silent peer is suspected: it does not count as alive, but its connection and its bounded queue stay. Only a closed connection or a full queue ends a
-//!   link.
-//! - This server always reads from all peers: two servers that stop reading each other would wait forever. Congestion only holds back masters.
+//! - In each pair of servers, the one with the larger id dials. A connection in that direction is
+//!   *canonical*. A link is up only after the peer's first line. If there are two connections to a peer, the
+//!   newest canonical one is kept. The old one is drained before the new one comes up, and its unsent data is
+//!   lost.
+//! - A silent peer is suspected: it does not count as alive, but it keeps its connection and its bounded
+//!   queue. Only a closed connection or a full queue ends a link.
+//! - A server always reads from all its peers, because two servers that stop reading from each other would
+//!   deadlock. Back-pressure applies only to masters.
 //!
-//! Source: the chatroom lab's failure detection; heartbeats are its `ping` lines.
+//! Source: the failure detector of the chat room lab. Heartbeats are its `ping` lines.
 
 mod dialler;
+mod handshake;
 mod heartbeat;
-mod introduction;
 mod members;
 mod roster;
-mod sending;
+mod send_queues;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -40,24 +44,25 @@ use super::outputs::{Action, ConnId, Outputs};
 use super::queue::OutQueue;
 
 /// How long an accepted connection may take to send its first line.
-const STRANGER_LIMIT: Duration = Duration::from_secs(2);
-/// How long a dialled server may take to send its first line. Longer, since the system of a frozen server accepts connections for it.
-const SILENT_PEER_LIMIT: Duration = Duration::from_secs(10);
+const INBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a dialled server may take to send its first line. This is longer because the kernel still accepts
+/// connections for a frozen process.
+const OUTBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of the link manager.
 #[derive(Debug, Clone)]
 pub struct LinkSettings {
     /// The members of the grid.
     pub roster: Roster,
-    /// A heartbeat is sent this often, or half as often while other traffic flows.
+    /// The heartbeat interval. It is doubled while other traffic flows.
     pub heartbeat: Duration,
-    /// A peer that was silent for this long is suspected.
+    /// A peer is suspected after being silent for this long.
     pub silence_max: Duration,
-    /// The longest line, or body of a frame, that is accepted, in bytes.
+    /// The maximum size of a received line or frame body, in bytes.
     pub line_bytes_max: usize,
-    /// The most that may wait for one peer, in bytes, before its link is dropped.
+    /// The size limit of each peer's send queue, in bytes. A link that exceeds it is dropped.
     pub queue_bytes_max: usize,
-    /// How many connections may be nameless at a time; more push out the oldest.
+    /// The maximum number of unidentified connections. Beyond it, the oldest is closed.
     pub strangers_max: usize,
 }
 
@@ -65,9 +70,9 @@ pub struct LinkSettings {
 #[serde(rename_all = "snake_case")]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub enum PeerState {
-    /// It has a link, and has sent something lately.
+    /// The peer has a link and has sent data recently.
     Alive,
-    /// It has a link, but has been silent for too long.
+    /// The peer has a link but has been silent for too long.
     Suspected,
     Absent,
 }
@@ -75,26 +80,30 @@ pub enum PeerState {
 #[derive(Debug, Default)]
 struct Peer {
     link: Option<ConnId>,
-    /// A newer connection that comes up once `link` has been read to its end.
+    /// A newer connection that comes up once `link` has been drained.
     waiting: Option<ConnId>,
-    /// The dial in progress, until the peer's first line. Never two: each would cause further dials.
+    /// The dial in progress, until the peer's first line arrives. There is never a second one, because each
+    /// would trigger further redials.
     dialling: Option<ConnId>,
     suspected: bool,
-    /// When it last came up, went down, was suspected or was received again.
+    /// When the peer's state last changed.
     changed_at: Time,
-    /// Whether this server introduces itself by host name instead of address. Changes with each failed dial, since the peer may know only one of them.
+    /// Whether this server identifies itself to the peer by host name instead of by address. Alternates with
+    /// each rejected dial, since the peer may know only one form.
     by_name: bool,
-    /// The number of the last link to the peer that came up.
+    /// Counts the links to this peer that have come up.
     epoch: Epoch,
 }
 
-/// What has happened to links, in order. The core takes these events between two inputs, so no agent gets one while its outputs are carried out.
+/// A change in the state of a link. The core processes these in order between inputs, so no agent gets one
+/// while its outputs are being executed.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
-    /// A peer's link came up. `received` are the bytes that arrived before, to be read now.
+    /// A peer's link came up. `received` holds the bytes that arrived earlier and must now be processed.
     Up { peer: ServerId, epoch: Epoch, conn: ConnId, received: Vec<u8> },
-    /// A peer that has a better link opened another connection. `received` are the bytes that arrived on it, to be read now.
-    Superfluous { conn: ConnId, received: Vec<u8> },
+    /// A peer opened a redundant connection, which is being closed. `received` holds the bytes that arrived
+    /// on it and must now be processed.
+    Redundant { conn: ConnId, received: Vec<u8> },
     /// A peer's link is closed.
     Down { peer: ServerId, epoch: Epoch, label: String, why: Why },
     /// A peer with a link has been silent for too long.
@@ -109,19 +118,20 @@ pub struct LinkManager {
     settings: LinkSettings,
     ping: Bytes,
     links: BTreeMap<ConnId, Link>,
-    /// Indexed by number; the own entry stays empty.
+    /// Indexed by server id. This server's own entry is unused.
     peers: Vec<Peer>,
     events: VecDeque<LinkEvent>,
     dialler: Dialler,
     heartbeat: Heartbeat,
-    /// The deadlines of connections that are not up, soonest first. An entry is void if the link has another deadline since.
-    limits: BTreeSet<(Time, ConnId)>,
+    /// The deadlines of connections that are not up, soonest first. An entry is stale if the link's deadline
+    /// has changed since.
+    deadlines: BTreeSet<(Time, ConnId)>,
     links_dropped: u64,
     refusals: u64,
 }
 
 impl LinkManager {
-    /// A link manager that starts to dial at `now`.
+    /// Creates a link manager that starts dialling at `now`.
     pub fn new(settings: LinkSettings, now: Time) -> Self {
         let roster = &settings.roster;
         let mut dialler = Dialler::new(roster.len());
@@ -135,33 +145,34 @@ impl LinkManager {
             events: VecDeque::new(),
             dialler,
             heartbeat: Heartbeat::new(settings.heartbeat, settings.silence_max, now),
-            limits: BTreeSet::new(),
+            deadlines: BTreeSet::new(),
             links_dropped: 0,
             refusals: 0,
             settings,
         }
     }
 
-    /// A connection came in at the link port. The result names it.
+    /// Reports a connection accepted on the link port. Returns its id.
     pub fn accepted(&mut self, now: Time, out: &mut Outputs) -> ConnId {
         let conn = out.new_conn();
-        self.make_room_for_stranger(out);
+        self.evict_oldest_unidentified(out);
         self.links.insert(conn, Link::new(Direction::Accepted, self.reader(), now));
-        self.set_limit(conn, now + STRANGER_LIMIT);
+        self.set_deadline(conn, now + INBOUND_HANDSHAKE_TIMEOUT);
         self.greet(conn, out);
         conn
     }
 
-    /// A dial has succeeded.
+    /// Reports a successful dial.
     pub fn connected(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.last_received = now;
         link.stage = Stage::Unidentified { received: Vec::new() };
-        self.set_limit(conn, now + SILENT_PEER_LIMIT);
+        self.set_deadline(conn, now + OUTBOUND_HANDSHAKE_TIMEOUT);
         self.greet(conn, out);
     }
 
-    /// Bytes arrived. `true` if they are to be read now, through [`LinkManager::lend_reader`].
+    /// Reports received bytes. Returns `true` if the caller must now process them with
+    /// [`LinkManager::lend_reader`].
     #[must_use]
     pub fn received(&mut self, conn: ConnId, bytes: &[u8], now: Time, out: &mut Outputs) -> bool {
         let Some(link) = self.links.get_mut(&conn) else { return false };
@@ -175,15 +186,15 @@ impl LinkManager {
             Stage::Connecting => {}
             Stage::Unidentified { .. } => match link.receive_first_line(bytes) {
                 Ok(None) => {}
-                Ok(Some(first)) => match self.settings.roster.introduced(first) {
+                Ok(Some(first)) => match self.settings.roster.identify(first) {
                     Ok(peer) => {
                         let by_address = box_of_first_line(first).is_ok();
-                        if self.settings.roster.answers_in_kind() && link.direction == Direction::Accepted {
+                        if self.settings.roster.mirrors_greeting() && link.direction == Direction::Accepted {
                             let by_name = || self.settings.roster.ping_by_name();
                             link.queue.push(if by_address { self.ping.clone() } else { by_name() });
                             out.touch(conn);
                         }
-                        self.introduced(conn, peer, now, out);
+                        self.identify(conn, peer, now, out);
                     }
                     Err(why) => self.refuse(conn, &why, out),
                 },
@@ -193,15 +204,16 @@ impl LinkManager {
         false
     }
 
-    /// A connection that is being given up has been read to its end: a newer one replaces it, it came too late, or its queue was full.
+    /// Reports that a closing connection has been drained. It was replaced by a newer one, was redundant, or
+    /// had a full queue.
     pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get(&conn) else { return };
-        let (why, text) = link.leaving.unwrap_or((Why::Closed, "replaced by a newer connection"));
+        let (why, text) = link.closing.unwrap_or((Why::Closed, "replaced by a newer connection"));
         out.act(Action::Close(conn));
         self.closed(conn, why, text, now);
     }
 
-    /// The connection is closed: by the other side, by an error, or because the dial failed.
+    /// Reports that a connection was closed by the peer, broke, or could not be established.
     pub fn closed(&mut self, conn: ConnId, why: Why, text: &str, now: Time) {
         let Some(link) = self.links.remove(&conn) else { return };
         let peer = match (link.peer(), link.direction) {
@@ -245,57 +257,58 @@ impl LinkManager {
         }
     }
 
-    /// The peer and the reader of a link that is identified. [`LinkManager::return_reader`] gives the reader back.
+    /// Lends out the reader of an identified link, along with its peer. Give it back with
+    /// [`LinkManager::return_reader`].
     pub(super) fn lend_reader(&mut self, conn: ConnId) -> Option<(ServerId, Reader)> {
         self.links.get_mut(&conn)?.lend_reader()
     }
 
-    /// Takes a reader back, unless its link is closed.
+    /// Takes a reader back, or drops it if its link has been closed.
     pub(super) fn return_reader(&mut self, conn: ConnId, reader: Reader) {
         if let Some(link) = self.links.get_mut(&conn) {
             link.return_reader(reader);
         }
     }
 
-    /// The next event since the last call.
+    /// Takes the next pending event.
     pub(super) fn next_event(&mut self) -> Option<LinkEvent> {
         self.events.pop_front()
     }
 
-    /// Gives a link up: nothing more is sent, the link is read to its end, then it is closed.
-    pub(super) fn leave(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
-        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.leaving.is_none()) {
-            link.leaving = Some((why, text));
+    /// Starts closing a link: stops sending, drains it, and then closes it.
+    pub(super) fn start_closing(&mut self, conn: ConnId, why: Why, text: &'static str, out: &mut Outputs) {
+        if let Some(link) = self.links.get_mut(&conn).filter(|link| link.closing.is_none()) {
+            link.closing = Some((why, text));
             out.act(Action::Drain(conn));
         }
     }
 
-    /// Closes a link whose stream cannot be read any further.
-    pub(super) fn give_up(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
+    /// Closes a link after a protocol error.
+    pub(super) fn abort(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
         if seldom::should_log(&mut self.refusals) {
             let so_far = self.refusals;
-            warn!("link: cannot be read any further conn={} why=\"{text}\" so_far={so_far}", conn.0);
+            warn!("link: protocol error conn={} why=\"{text}\" so_far={so_far}", conn.0);
         }
         out.act(Action::Close(conn));
         self.closed(conn, Why::Broken, text, now);
     }
 
-    /// Does what is due at `now`: heartbeats, suspicion, dials and expired deadlines.
+    /// Handles everything that is due at `now`: heartbeats, suspicion, dials and expired deadlines.
     pub fn timeout(&mut self, now: Time, out: &mut Outputs) {
-        self.forgive_own_absence(now);
+        self.discount_own_stall(now);
         if self.heartbeat.tick_due(now) {
             self.send_pings(out);
         }
         if self.heartbeat.check_due(now) {
-            self.suspect_the_silent(now);
+            self.suspect_silent_peers(now);
         }
-        while let Some((at, conn)) = self.limits.first().copied()
+        while let Some((at, conn)) = self.deadlines.first().copied()
             && at <= now
         {
-            self.limits.pop_first();
-            if self.links.get(&conn).is_some_and(|link| link.limit == Some(at)) {
+            self.deadlines.pop_first();
+            if self.links.get(&conn).is_some_and(|link| link.deadline == Some(at)) {
                 out.act(Action::Close(conn));
-                self.closed(conn, Why::Broken, "it has taken too long", now);
+                self.closed(conn, Why::Broken, "the handshake timed out", now);
             }
         }
         for peer in self.dialler.due(now) {
@@ -303,13 +316,16 @@ impl LinkManager {
         }
     }
 
-    /// When `timeout` is to be called next, at the latest.
+    /// The latest time at which `timeout` must be called.
     pub fn deadline(&self) -> Time {
-        let soonest_limit = self.limits.first().map(|(at, _)| *at);
-        [self.dialler.next(), soonest_limit].into_iter().flatten().fold(self.heartbeat.deadline(), Time::min)
+        let soonest_deadline = self.deadlines.first().map(|(at, _)| *at);
+        [self.dialler.next(), soonest_deadline]
+            .into_iter()
+            .flatten()
+            .fold(self.heartbeat.deadline(), Time::min)
     }
 
-    /// What waits to be sent on `conn`.
+    /// The send queue of `conn`.
     pub fn outgoing(&self, conn: ConnId) -> Option<&OutQueue> {
         self.links.get(&conn).map(|link| &link.queue)
     }
@@ -331,7 +347,7 @@ impl LinkManager {
         }
     }
 
-    /// How many bytes wait to be sent to other servers.
+    /// The total number of bytes queued for other servers.
     pub fn queued_bytes(&self) -> usize {
         self.links.values().map(|link| link.queue.bytes()).sum()
     }
@@ -341,7 +357,7 @@ impl LinkManager {
         self.links_dropped
     }
 
-    /// The longest body of a frame, in bytes.
+    /// The maximum size of a frame body, in bytes.
     pub(super) fn frame_bytes_max(&self) -> usize {
         self.settings.line_bytes_max
     }
@@ -356,9 +372,9 @@ impl LinkManager {
 impl LinkManager {
     fn greet(&mut self, conn: ConnId, out: &mut Outputs) {
         let roster = &self.settings.roster;
-        let only_openers = roster.answers_in_kind();
+        let only_dialler_greets = roster.mirrors_greeting();
         if let Some(link) = self.links.get_mut(&conn)
-            && !(only_openers && link.direction == Direction::Accepted)
+            && !(only_dialler_greets && link.direction == Direction::Accepted)
         {
             let by_name =
                 matches!(link.direction, Direction::Dialled(peer) if self.peers[peer.index()].by_name);
@@ -372,19 +388,19 @@ impl LinkManager {
         if slot.suspected && slot.link == Some(conn) {
             slot.suspected = false;
             slot.changed_at = now;
-            info!("link: received again peer={}", self.settings.roster.name(peer));
+            info!("link: no longer suspected peer={}", self.settings.roster.name(peer));
             self.events.push_back(LinkEvent::Resumed { peer });
         }
     }
 
-    /// Does not count the time during which this process did not run as silence of the peers.
-    fn forgive_own_absence(&mut self, now: Time) {
-        // Only the heartbeat is always on time. Dials wait for later turns when many are due.
+    /// If this process was stalled, excludes that time from the peers' silence.
+    fn discount_own_stall(&mut self, now: Time) {
+        // Measure against the heartbeat deadline only. Dials can be late without a stall when many are due.
         let late_by = now.since(self.heartbeat.deadline());
-        if late_by < ABSENCE_MIN {
+        if late_by < STALL_MIN {
             return;
         }
-        warn!("server: did not run late_by_ms={}", late_by.as_millis());
+        warn!("server: the process was stalled late_by_ms={}", late_by.as_millis());
         for link in self.links.values_mut() {
             link.last_received = (link.last_received + late_by).min(now);
             link.last_progress = (link.last_progress + late_by).min(now);
@@ -393,28 +409,29 @@ impl LinkManager {
 
     fn send_pings(&mut self, out: &mut Outputs) {
         for (conn, link) in &mut self.links {
-            let perhaps_deaf = match link.stage {
+            let may_not_be_reading = match link.stage {
                 Stage::Up { peer } => self.peers[peer.index()].suspected,
-                // The answer depends on the first line of the other side.
+                // Do not ping yet: the form of the ping depends on the peer's first line.
                 Stage::Unidentified { .. }
-                    if link.direction == Direction::Accepted && self.settings.roster.answers_in_kind() =>
+                    if link.direction == Direction::Accepted && self.settings.roster.mirrors_greeting() =>
                 {
                     continue;
                 }
-                // A frozen server that this one has dialled gets the first line when it runs again.
+                // On a dialled connection, keep pinging: a frozen server reads the first line when it
+                // resumes.
                 Stage::Unidentified { .. } => link.direction == Direction::Accepted,
                 Stage::Connecting | Stage::Waiting { .. } => continue,
             };
-            // Heartbeats that queue up behind others are useless.
-            let in_vain = link.congested || (perhaps_deaf && !link.queue.is_empty());
-            if link.owes_ping() && !in_vain {
+            // A heartbeat that would only queue up behind unsent data is useless.
+            let is_useless = link.congested || (may_not_be_reading && !link.queue.is_empty());
+            if link.owes_ping() && !is_useless {
                 link.queue.push(self.ping.clone());
                 out.touch(*conn);
             }
         }
     }
 
-    fn suspect_the_silent(&mut self, now: Time) {
+    fn suspect_silent_peers(&mut self, now: Time) {
         let mut soonest: Option<Time> = None;
         for (id, slot) in self.peers.iter_mut().enumerate().filter(|(_, slot)| !slot.suspected) {
             let Some(link) = slot.link.and_then(|conn| self.links.get(&conn)) else { continue };
@@ -422,7 +439,7 @@ impl LinkManager {
             if at <= now {
                 slot.suspected = true;
                 slot.changed_at = now;
-                let peer = ServerId(u16::try_from(id).expect("as many peers as there are numbers"));
+                let peer = ServerId(u16::try_from(id).expect("peer indexes fit in a server id"));
                 let (name, silent) = (self.settings.roster.name(peer), now.since(link.last_received));
                 warn!("link: suspected peer={name} silent_ms={}", silent.as_millis());
                 self.events.push_back(LinkEvent::Suspected { peer });
@@ -443,7 +460,7 @@ impl LinkManager {
         self.peers[peer.index()].dialling = Some(conn);
         let direction = Direction::Dialled(peer);
         self.links.insert(conn, Link::new(direction, self.reader(), now));
-        self.set_limit(conn, now + CONNECT_LIMIT);
+        self.set_deadline(conn, now + CONNECT_TIMEOUT);
         out.act(Action::Dial { conn, address });
     }
 
@@ -451,15 +468,15 @@ impl LinkManager {
         Reader::new(self.settings.roster.speaks_lines(), self.settings.line_bytes_max)
     }
 
-    fn set_limit(&mut self, conn: ConnId, at: Time) {
+    fn set_deadline(&mut self, conn: ConnId, at: Time) {
         if let Some(link) = self.links.get_mut(&conn) {
-            link.limit = Some(at);
-            self.limits.insert((at, conn));
+            link.deadline = Some(at);
+            self.deadlines.insert((at, conn));
         }
     }
 }
 
 /// How long a dial may take.
-const CONNECT_LIMIT: Duration = Duration::from_secs(3);
-/// A call this much later than the deadline means that the process did not run.
-const ABSENCE_MIN: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// If `timeout` is called this long after its deadline, the process was stalled.
+const STALL_MIN: Duration = Duration::from_millis(200);

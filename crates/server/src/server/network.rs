@@ -1,10 +1,12 @@
-//! The connections of agents: with clients, with other servers, and with the neighbours of an overlay. The host has the sockets. This module turns requests of
-//! agents into actions for the host, and the host's reports into events for agents ([`Role::network_event`]).
+//! The agents' connections to clients, other servers and overlay neighbours. The host owns the sockets. This
+//! module turns the agents' requests into actions for the host, and the host's reports into events for the
+//! agents ([`Role::network_event`]).
 //!
 //! **Invariants.**
-//! - An agent gets one event when a connection opens and one when it closes, and no event of the connection after that.
-//! - The queue of each connection and the number of connections are bounded. An agent is notified when it reaches a limit.
-//! - A client that does not read is not read either. Other clients do not wait for it.
+//! - An agent gets one event when a connection opens and one when it closes, and no events for it after that.
+//! - Each connection's queue and the number of connections are bounded. An agent is notified when it hits a
+//!   limit.
+//! - A client that does not read its replies is paused, without delaying other clients.
 
 use std::net::SocketAddr;
 
@@ -14,16 +16,18 @@ use ovid_agent::time::Time;
 use ovid_agent::wire::is_tls;
 use ovid_agent::{Conn, Framing, NetworkEvent, Opening, Peer, Stream, Why, seldom};
 
+use super::agents::{NetworkOutcome, QueuedInput};
 use super::connections::{
-    Arriving, Connection, DIAL_LIMIT, ENDING_LIMIT, FLUSH_LIMIT, HANDSHAKE_LIMIT, Pushed, Stage, Traffic,
+    CLOSE_TIMEOUT, Connection, DIAL_TIMEOUT, Destination, FLUSH_TIMEOUT, HANDSHAKE_TIMEOUT, Pushed, Stage,
+    Traffic,
 };
 use super::core::{Core, Role};
-use super::hosting::{NetworkOutcome, Waiting};
 use super::outputs::{Action, ConnId, ListenerId};
 
-/// Requests of agents.
+/// Requests from agents.
 impl<R: Role> Core<R> {
-    /// An agent wants a connection. The caller lets the host dial; `None` if there is no room.
+    /// Registers an outgoing connection for an agent; the caller then asks the host to dial. Returns `None`
+    /// if the connection limit is reached.
     pub(super) fn connect(
         &mut self,
         agent: Peer,
@@ -34,16 +38,16 @@ impl<R: Role> Core<R> {
     ) -> Option<ConnId> {
         if self.connections.is_full() {
             self.count_refused(to);
-            self.agents.post(agent, Waiting::Network(NetworkOutcome::NoRoom { token }));
+            self.agents.post(agent, QueuedInput::Network(NetworkOutcome::NoRoom { token }));
             return None;
         }
         let (conn, stage) = (self.outputs.new_conn(), Stage::Dialling(token));
         self.connections.insert(conn, Connection::new(agent, to, stage, None, framing));
-        self.connections.go_on(conn, stage, Some(now + DIAL_LIMIT));
+        self.connections.set_stage(conn, stage, Some(now + DIAL_TIMEOUT));
         Some(conn)
     }
 
-    /// An agent sends bytes on a connection.
+    /// Queues an agent's bytes on a connection.
     pub(super) fn send_bytes(&mut self, agent: Peer, conn: Conn, bytes: Bytes, now: Time) {
         let pushed = self.connections.push(agent, conn_id(conn), bytes, now, &mut self.outputs);
         if let Pushed::Overloaded(conn) = pushed {
@@ -51,32 +55,33 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// An agent closes a connection.
+    /// Closes a connection at its agent's request, after flushing its queue.
     pub(super) fn hang_up(&mut self, agent: Peer, conn: Conn, now: Time) {
         let conn = conn_id(conn);
         let theirs = |connection: &&Connection| connection.agent == agent && connection.stage == Stage::Open;
         let Some(connection) = self.connections.get(conn).filter(theirs) else { return };
         if connection.queue.is_empty() {
             self.end_connection(conn, now);
-            self.agents.post(agent, Waiting::Network(NetworkOutcome::Closed { conn, why: Why::Closed }));
+            self.agents.post(agent, QueuedInput::Network(NetworkOutcome::Closed { conn, why: Why::Closed }));
         } else {
-            self.connections.go_on(conn, Stage::HangingUp, Some(now + FLUSH_LIMIT));
+            self.connections.set_stage(conn, Stage::HangingUp, Some(now + FLUSH_TIMEOUT));
         }
     }
 
-    /// Everything is sent: the other side may now close the connection.
+    /// Shuts down the sending half of a flushed connection, and waits for the peer to close.
     fn end_connection(&mut self, conn: ConnId, now: Time) {
         self.outputs.act(Action::Finish(conn));
-        self.connections.go_on(conn, Stage::Ending, Some(now + ENDING_LIMIT));
+        self.connections.set_stage(conn, Stage::Ending, Some(now + CLOSE_TIMEOUT));
     }
 
-    /// Closes a connection whose queue is too long. Its agent gets the event later, since its outputs are being carried out.
+    /// Closes a connection whose queue is too long. The agent's event is queued, because its outputs are
+    /// still being executed.
     fn drop_connection(&mut self, conn: ConnId, why: Why) {
         self.count_overloaded(conn);
         let Some(connection) = self.connections.remove(conn) else { return };
         self.outputs.act(Action::Close(conn));
         if connection.is_known_to_agent() {
-            self.agents.post(connection.agent, Waiting::Network(NetworkOutcome::Closed { conn, why }));
+            self.agents.post(connection.agent, QueuedInput::Network(NetworkOutcome::Closed { conn, why }));
         }
     }
 
@@ -99,28 +104,29 @@ impl<R: Role> Core<R> {
     }
 }
 
-/// Reports of the host.
+/// Events reported by the host.
 impl<R: Role> Core<R> {
-    /// A connection came in through a port. Returns its id, or `None` if there are too many. With TLS the agent gets its event after the handshake.
+    /// Handles a connection accepted on a port. Returns its id, or `None` if the connection limit is reached.
+    /// With TLS, the agent is notified after the handshake.
     pub(super) fn accepted_for_agent(
         &mut self,
         listener: ListenerId,
         peer: SocketAddr,
         now: Time,
     ) -> Option<ConnId> {
-        let arriving = self.connections.ports.arriving(listener).filter(|_| !self.ending)?;
-        let (port, tls) = match arriving {
-            Arriving::At(port) => {
+        let destination = self.connections.ports.destination(listener).filter(|_| !self.ending)?;
+        let (port, tls) = match destination {
+            Destination::At(port) => {
                 let Traffic::Connections(Stream { tls, .. }) = port.carries else { return None };
                 (Some(port), tls)
             }
-            Arriving::AtShared { tls } => (None, tls),
+            Destination::AtShared { tls } => (None, tls),
         };
         if self.connections.is_full()
             && let Some(oldest) = self.connections.oldest_unnamed()
         {
             self.outputs.act(Action::Close(oldest));
-            self.connection_failed(oldest, "others need the room", now);
+            self.connection_failed(oldest, "evicted by a newer connection", now);
         }
         if self.connections.is_full() {
             self.count_refused(peer);
@@ -129,39 +135,39 @@ impl<R: Role> Core<R> {
         let conn = self.outputs.new_conn();
         let mut connection = Connection::new(UNNAMED, peer, Stage::Handshaking, None, Framing::Raw);
         match port {
-            Some(port) => connection.lead_to(&port),
+            Some(port) => connection.assign_port(&port),
             None => connection.naming = Some((listener, Vec::new())),
         }
         self.connections.insert(conn, connection);
         if tls {
-            self.connections.go_on(conn, Stage::Handshaking, Some(now + HANDSHAKE_LIMIT));
+            self.connections.set_stage(conn, Stage::Handshaking, Some(now + HANDSHAKE_TIMEOUT));
         } else {
             self.handshake_done(conn, now);
         }
         Some(conn)
     }
 
-    /// A connection that came in is ready.
+    /// Handles an incoming connection that has completed its TLS handshake or needs none.
     pub(super) fn handshake_done(&mut self, conn: ConnId, now: Time) {
         let handshaking = |connection: &&Connection| connection.stage == Stage::Handshaking;
         let Some(connection) = self.connections.get(conn).filter(handshaking) else { return };
         if connection.naming.is_some() {
-            self.connections.go_on(conn, Stage::Unnamed, Some(now + HANDSHAKE_LIMIT));
+            self.connections.set_stage(conn, Stage::Unnamed, Some(now + HANDSHAKE_TIMEOUT));
         } else {
             self.open_connection(conn, now);
         }
     }
 
-    /// A connection that came in belongs to an agent from now on.
+    /// Hands an incoming connection to its agent.
     fn open_connection(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, peer, Some(port)) = (connection.agent, connection.peer, connection.port) else { return };
-        self.connections.go_on(conn, Stage::Open, None);
+        self.connections.set_stage(conn, Stage::Open, None);
         let by = Opening::Accepted(port);
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
 
-    /// A connection that came in where several ports share an address has received bytes. They begin with the name of its port.
+    /// Reads the port name from the first bytes of a connection on a shared listener.
     fn name_port(&mut self, conn: ConnId, bytes: &mut &[u8], now: Time) {
         let Some((listener, name)) =
             self.connections.get_mut(conn).and_then(|connection| connection.naming.as_mut())
@@ -174,15 +180,15 @@ impl<R: Role> Core<R> {
         let (listener, Some(name)) = (*listener, name.first_chunk().copied()) else { return };
         let port = self.connections.ports.named(listener, u64::from_be_bytes(name));
         if let (Some(port), Some(connection)) = (port, self.connections.get_mut(conn)) {
-            connection.lead_to(&port);
+            connection.assign_port(&port);
             return self.open_connection(conn, now);
         }
         let why = if name.starts_with(b"ping ") {
-            "it speaks lines, as servers without --overlay do, and those of older versions"
+            "the peer uses the line protocol: it runs without --overlay or is an older version"
         } else if is_tls(&name) {
-            "what comes is TLS, and here nothing is encrypted"
+            "the peer uses TLS, but this port does not"
         } else {
-            "no port at this address has the name with which it begins"
+            "the connection names a port that does not exist at this address"
         };
         self.count_unreadable(conn, why);
         self.outputs.act(Action::Close(conn));
@@ -196,19 +202,19 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// A dial of an agent has succeeded.
+    /// Handles an agent's successful dial.
     pub(super) fn connection_connected(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, peer, Stage::Dialling(token)) = (connection.agent, connection.peer, connection.stage)
         else {
             return;
         };
-        self.connections.go_on(conn, Stage::Open, None);
+        self.connections.set_stage(conn, Stage::Open, None);
         let by = Opening::Dialled(token);
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
 
-    /// A connection has received bytes.
+    /// Delivers bytes received on a connection to its agent.
     pub(super) fn connection_received(&mut self, conn: ConnId, mut bytes: &[u8], now: Time) {
         if self.connections.get(conn).is_some_and(|connection| connection.stage == Stage::Unnamed) {
             self.name_port(conn, &mut bytes, now);
@@ -219,7 +225,7 @@ impl<R: Role> Core<R> {
             return;
         };
         connection.received_at = now;
-        // The cutter is taken out while its frames are handled, since they are borrowed from it.
+        // Take the cutter out of the connection while its frames are handled, since they borrow from it.
         let (agent, Some(mut cutter)) = (connection.agent, connection.cutter.take()) else { return };
         while !bytes.is_empty() && self.connections.is_open(conn) {
             match cutter.cut(&mut bytes) {
@@ -243,14 +249,14 @@ impl<R: Role> Core<R> {
         if let Some(connection) = self.connections.get_mut(conn) {
             connection.cutter = Some(cutter);
         }
-        if let Some(heaviest) = self.connections.weigh(conn) {
-            self.count_overloaded(heaviest);
-            self.outputs.act(Action::Close(heaviest));
-            self.connection_failed(heaviest, "its queue is too long", now);
+        if let Some(largest) = self.connections.update_memory_usage(conn) {
+            self.count_overloaded(largest);
+            self.outputs.act(Action::Close(largest));
+            self.connection_failed(largest, "its queue is too long", now);
         }
     }
 
-    /// The other side sends no more, which ends the connection. Its queue is still sent.
+    /// Handles the end of the peer's stream, which closes the connection. Queued data is still sent.
     pub(super) fn connection_ended(&mut self, conn: ConnId, now: Time) {
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, known_to_agent, all_sent) =
@@ -259,14 +265,14 @@ impl<R: Role> Core<R> {
             self.connections.remove(conn);
             self.outputs.act(Action::Close(conn));
         } else {
-            self.connections.go_on(conn, Stage::Flushing, Some(now + FLUSH_LIMIT));
+            self.connections.set_stage(conn, Stage::Flushing, Some(now + FLUSH_TIMEOUT));
         }
         if known_to_agent {
             self.deliver_event(agent, NetworkEvent::Closed { conn: conn_of(conn), why: Why::Closed }, now);
         }
     }
 
-    /// A connection broke, or could not be made. The host has closed it, or is about to.
+    /// Handles a connection that broke or could not be established. The host has closed it or is about to.
     pub(super) fn connection_failed(&mut self, conn: ConnId, why: &str, now: Time) {
         let Some(connection) = self.connections.remove(conn) else { return };
         let event = match connection.stage {
@@ -277,12 +283,12 @@ impl<R: Role> Core<R> {
         self.deliver_event(connection.agent, event, now);
     }
 
-    /// The host has taken `written` bytes from the queue of a connection.
+    /// Records that the host has sent `written` bytes from a connection's queue.
     pub(super) fn connection_wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.advance(written, now);
         let (is_empty, agent, stage) = (connection.queue.is_empty(), connection.agent, connection.stage);
-        self.connections.weigh(conn);
+        self.connections.update_memory_usage(conn);
         if !is_empty {
             return;
         }
@@ -308,9 +314,9 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Closes the connections whose time limit has passed.
-    pub(super) fn close_late_connections(&mut self, now: Time) {
-        while let Some(conn) = self.connections.next_late(now) {
+    /// Closes the connections whose deadline has passed.
+    pub(super) fn close_expired_connections(&mut self, now: Time) {
+        while let Some(conn) = self.connections.next_expired(now) {
             self.outputs.act(Action::Close(conn));
             if let Some(connection) =
                 self.connections.get(conn).filter(|connection| connection.stage == Stage::Handshaking)
@@ -325,7 +331,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Delivers a result that was found while the agent's outputs were carried out.
+    /// Delivers a result that was queued while the agent's outputs were being executed.
     pub(super) fn deliver_outcome(&mut self, agent: Peer, outcome: NetworkOutcome, now: Time) {
         let event = match outcome {
             NetworkOutcome::Listening { port, at } => NetworkEvent::Listening { port, at },
@@ -345,17 +351,17 @@ impl<R: Role> Core<R> {
     }
 }
 
-/// Stands for the agent of a connection that has not named its port.
+/// The placeholder agent of a connection that has not named its port yet.
 const UNNAMED: Peer = Peer(u32::MAX);
-/// The length of the name of a port that shares its address.
+/// The length of a port name on a shared listener.
 const NAME_BYTES: usize = 8;
 
-/// The id by which agents know a connection.
+/// The id by which agents refer to a connection.
 pub(super) fn conn_of(conn: ConnId) -> Conn {
     Conn(conn.0 as u64)
 }
 
-/// The id by which the host knows a connection. An invalid number belongs to none.
+/// The id by which the host refers to a connection. An out-of-range number maps to an unused id.
 pub(super) fn conn_id(conn: Conn) -> ConnId {
     ConnId(usize::try_from(conn.0).unwrap_or(usize::MAX))
 }

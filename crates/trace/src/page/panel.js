@@ -1,4 +1,5 @@
-// Everything beside the canvas: summary, filters, story, details, tooltip, list. The contents of a trace are only ever set as text.
+// Everything outside the canvas: the summary, filters, "What went wrong" list, details, tooltip and event
+// list. Trace contents are only ever inserted as text.
 
 const PAGE_ROWS = 100;
 const STORY_MAX = 80;
@@ -50,7 +51,7 @@ function fillServers(onChange) {
   });
 }
 
-/** Shows on the chips and boxes which filters are set. */
+/** Updates the chips and checkboxes to match the active filters. */
 function showFilters() {
   for (const chip of byId("types").children) {
     const isOn = !state.hiddenGroups.has(chip.dataset.group);
@@ -76,7 +77,7 @@ function showSearch() {
   byId("search-next").disabled = !matches.length;
 }
 
-// The story: what went wrong, in the order in which it did
+// The story: the "What went wrong" list, in chronological order
 
 /** Entries as {event, mark, look, text}. */
 function storyEntries() {
@@ -158,7 +159,7 @@ function showDetails(onSelect) {
   byId("details").hidden = event < 0;
   if (event < 0) return;
   const heading = make("h2", {}, fullHeadline(event));
-  const close = make("button", { type: "button", title: "Select nothing (Esc)", ariaLabel: "Close", onclick: () => onSelect(-1) }, "✕");
+  const close = make("button", { type: "button", title: "Clear the selection (Esc)", ariaLabel: "Close", onclick: () => onSelect(-1) }, "✕");
   const parts = [make("div", { className: "head" }, heading, close)];
   if (model.text[event]) parts.push(make("div", { className: "contents", tabIndex: 0 }, model.text[event]));
   const facts = make("dl");
@@ -170,7 +171,7 @@ function showDetails(onSelect) {
   byId("side").scrollTop = 0;
 }
 
-/** Names and values. */
+/** The details of an event, as pairs of name and value. */
 function factsOf(event) {
   const facts = [["time", timeText(model.at[event], 6)]];
   const partner = partnerOf(event);
@@ -195,7 +196,7 @@ function coneText() {
   model.place.forEach((place, event) => { if (place) counts[state.relations[event]] += 1; });
   const past = make("span", { className: "past" }, `${plural(counts[PAST], "event")} could have caused it`);
   const future = make("span", { className: "future" }, `it could have led to ${counts[FUTURE].toLocaleString("en")}`);
-  return make("p", {}, past, ", ", future, `, ${counts[UNRELATED].toLocaleString("en")} had nothing to do with it.`);
+  return make("p", {}, past, ", ", future, `, ${counts[UNRELATED].toLocaleString("en")} are concurrent with it.`);
 }
 
 function stepButtons(event, onSelect) {
@@ -231,7 +232,7 @@ function showTooltip(event, x, y) {
 
 // The list
 
-/** Fills the list with the events that the filters show or, during a search, with its matches. */
+/** Fills the list with the events that pass the filters, or with the matches during a search. */
 function fillList(onSelect) {
   listing.events = state.query ? state.matches : shown.sorted;
   const pages = Math.max(Math.ceil(listing.events.length / PAGE_ROWS), 1);
@@ -256,7 +257,7 @@ function rowOfList(event, onSelect) {
   return row;
 }
 
-/** Turns the list to the page of the selected event. */
+/** Moves the list to the page that contains the selected event. */
 function turnListToSelected() {
   const number = listing.events.indexOf(state.selected);
   if (number >= 0) listing.page = Math.floor(number / PAGE_ROWS);

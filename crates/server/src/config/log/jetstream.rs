@@ -1,5 +1,5 @@
-//! The table `jetstream` in the attribute `log`. It names secrets only by their environment variables, since configurations
-//! are shown and sent between boxes.
+//! The `jetstream` table in the `log` attribute. It refers to secrets only through environment variables,
+//! because configurations are displayed and sent between boxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,16 +9,16 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::{JETSTREAM, LogChoice, in_log, shared_by};
-use crate::config::mistakes::Mistakes;
+use crate::config::errors::ErrorList;
 use crate::config::tree::Node;
 use crate::config::{AgentId, Configuration, Entry, LOG_ATTR};
 
-/// A log on JetStream as an entry describes it.
+/// The configuration of a JetStream log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JetStreamChoice {
-    /// Without the login.
+    /// All settings except the credentials.
     pub settings: Settings,
-    /// The kind of the login, and the variable with its secret.
+    /// The authentication method, and the environment variable that holds its secret.
     login: Option<(LoginKind, String)>,
 }
 
@@ -30,7 +30,8 @@ enum LoginKind {
 }
 
 impl Entry {
-    /// The agent's log, if that is on JetStream. Each shard of a service has a stream of its own.
+    /// The agent's JetStream settings, if its log is on JetStream. Each shard of a service has its own
+    /// stream.
     #[doc(hidden)]
     pub fn jetstream(&self) -> Option<JetStreamChoice> {
         let options = &shared_by(self)?.options;
@@ -53,15 +54,15 @@ impl JetStreamChoice {
         {
             return Err(in_log(
                 name,
-                "is an option of the built-in Raft, and this log is on JetStream; take it away",
+                "applies only to the built-in Raft, but this log is on JetStream; remove it",
             ));
         }
         let expected = "expected {\"servers\": [\"nats://host:4222\", ...], \"stream\": \"<name>\"}";
         let table = table.as_object().ok_or_else(|| in_log(JETSTREAM, expected))?;
         if let Some(name) = table.keys().find(|name| !NAMES.contains(&name.as_str())) {
-            return Err(in_table(name, format!("unknown field; known are {}", NAMES.join(", "))));
+            return Err(in_table(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
         }
-        let missing = |name| in_table(name, "is needed and missing");
+        let missing = |name| in_table(name, "is required");
         let servers =
             field(table, "servers", "a list such as [\"nats://10.0.0.1:4222\"]", |list: &Vec<String>| {
                 !list.is_empty()
@@ -91,31 +92,33 @@ impl JetStreamChoice {
         if !settings.needs_sync && !settings.monitors.is_empty() {
             return Err(in_table(
                 "monitors",
-                "check that the servers sync, and \"sync\" is false; take one of the two away",
+                "are used to check that the servers sync to disk, but \"sync\" is false; remove one of the two",
             ));
         }
         Ok(Some(Self { settings, login: login_of(table)? }))
     }
 
-    /// The login, with its secret from `environment`.
+    /// Builds the credentials, reading the secret from `environment`.
     pub(crate) fn login(&self, environment: impl Fn(&str) -> Option<String>) -> Result<Login, String> {
         let Some((kind, variable)) = &self.login else { return Ok(Login::None) };
-        let wrong = |what: &str| format!("cannot log in to NATS: the environment variable {variable} {what}");
+        let invalid =
+            |what: &str| format!("cannot log in to NATS: the environment variable {variable} {what}");
         let text =
-            environment(variable).filter(|text| !text.is_empty()).ok_or_else(|| wrong("is not set"))?;
+            environment(variable).filter(|text| !text.is_empty()).ok_or_else(|| invalid("is not set"))?;
         match kind {
             LoginKind::Password { user } => {
                 Ok(Login::Password { user: user.clone(), password: Secret(text.into()) })
             }
             LoginKind::Token => Ok(Login::Token(Secret(text.into()))),
             LoginKind::Creds => Login::of_creds(&text)
-                .ok_or_else(|| wrong("has neither the text of a .creds file nor the seed of a user")),
+                .ok_or_else(|| invalid("contains neither the contents of a .creds file nor a user seed")),
         }
     }
 }
 
-/// Gives a log without `members` all agents that have the same stream, and checks that no other log has that stream.
-pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configuration, root: &Node) {
+/// Fills in a missing `members` with all agents that use the same stream, and checks that no two logs share a
+/// stream.
+pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration
         .agents
         .iter()
@@ -138,13 +141,13 @@ pub(super) fn complete(mistakes: &mut Mistakes<'_>, configuration: &mut Configur
         }
         let what = match (same.difference(&log.members).next(), log.members.difference(&same).next()) {
             (Some(other), _) => {
-                format!("{other} has the stream {} for another log; each log needs its own", settings.stream)
+                format!("{other} uses the stream {} for another log; each log needs its own", settings.stream)
             }
-            (_, Some(other)) => format!("the member {other} does not have this stream on these servers"),
+            (_, Some(other)) => format!("the member {other} does not use this stream on these servers"),
             (None, None) => continue,
         };
         if let Some(member) = root.member(id.as_str()) {
-            mistakes.report_in(member, &in_table("stream", what), true);
+            errors.report_in(member, &in_table("stream", what), true);
         }
     }
 }
@@ -165,7 +168,7 @@ fn login_of(table: &Map<String, Value>) -> Result<Option<(LoginKind, String)>, M
     }
 }
 
-/// A mistake does not repeat the value, which may be a misplaced secret.
+/// Parses and validates an optional field. Errors do not quote the value, which may be a misplaced secret.
 fn field<T: DeserializeOwned>(
     table: &Map<String, Value>,
     name: &str,
@@ -182,7 +185,7 @@ fn field<T: DeserializeOwned>(
 
 fn is_name(text: &str) -> bool {
     (1..=100).contains(&text.len())
-        && text.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter))
+        && text.chars().all(|character| character.is_ascii_alphanumeric() || "-_".contains(character))
 }
 
 fn in_table(name: &str, what: impl Into<String>) -> Mistake {
@@ -203,7 +206,8 @@ const NAMES: [&str; 10] = [
     "token_env",
     "creds_env",
 ];
-/// Far more than members have in flight, so that the stream drops no message before one of them has read it.
+/// Far more than the members can have in flight, so that the stream never drops a message before a member has
+/// read it.
 const STREAM_BYTES_MIN: i64 = 64 * 1024 * 1024;
 
 #[cfg(test)]
@@ -229,7 +233,7 @@ mod tests {
         let configuration = checked(&json!({"a": entry("kvs"), "b": entry("kvs")})).unwrap();
         assert_eq!(configuration.shared_logs().iter().map(BTreeSet::len).collect::<Vec<_>>(), [2]);
         assert!(
-            checked(&json!({"a": entry("kvs"), "b": entry("ledger")})).unwrap_err().contains("of one type")
+            checked(&json!({"a": entry("kvs"), "b": entry("ledger")})).unwrap_err().contains("the same type")
         );
     }
 
@@ -246,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_field_and_no_secret() {
+    fn errors_name_their_field_and_omit_secrets() {
         for (name, value) in [
             ("servers", json!(["nats://me:sesame@127.0.0.1"])),
             ("servers", json!("nats://sesame@127.0.0.1")),

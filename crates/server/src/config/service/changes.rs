@@ -1,4 +1,5 @@
-//! Changes of running services: which ones would lose data, and what has not happened yet.
+//! Reconfiguration of running services: rejects changes that would lose data, and reports the steps still
+//! pending.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +8,7 @@ use ovid_agent::grid::BoxAddress;
 
 use crate::config::{AgentId, Configuration, Entry, LogChoice, Part};
 
-/// What a running agent reports about itself.
+/// The status that a running agent reports.
 #[derive(Clone, Copy, Debug)]
 pub struct Reported<'a> {
     pub counters: &'a BTreeMap<String, u64>,
@@ -29,8 +30,8 @@ impl Configuration {
         services
     }
 
-    /// Fails if a service would lose sight of its data under the configuration `new`. `log_of` gives the state of a
-    /// running member's log, as far as it is known, and `runs` whether a box is known to run.
+    /// Fails if a service would lose access to its data under the configuration `new`. `log_of` returns the
+    /// log status of a running member, if known. `runs` returns whether a box is known to be running.
     pub fn check_change(
         &self,
         new: &Self,
@@ -45,7 +46,8 @@ impl Configuration {
             if self.has_local_log(&service) {
                 return Err(format!("{service}: {LOCAL_LOG}"));
             }
-            // Members that were written by hand have the names of those of the first shard.
+            // Members that were configured individually, without a service, correspond by name to the first
+            // shard.
             let by_hand = || {
                 let members = after.values().take(1).flatten();
                 Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
@@ -54,11 +56,11 @@ impl Configuration {
             if after.len() < before.len() {
                 let count = before.len();
                 return Err(format!(
-                    "{service} has {count} shards, and cannot have fewer: data moves only to new ones"
+                    "{service} has {count} shards and cannot have fewer, because data moves only to new shards"
                 ));
             }
             for ((shard, before), after) in before.iter().zip(after.values()) {
-                check_places(before, after)
+                check_positions(before, after)
                     .and_then(|()| check_holders(before, after, &log_of, &runs))
                     .map_err(|what| format!("{service}, shard {shard}: {what}"))?;
             }
@@ -70,7 +72,7 @@ impl Configuration {
         self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
     }
 
-    /// One line for each service with shards of which no member is among `reports`.
+    /// Returns one line for each service that has shards without any member in `reports`.
     pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let is_seen =
             |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());
@@ -78,13 +80,13 @@ impl Configuration {
             let unseen = shards.iter().filter(|(_, members)| !members.iter().any(is_seen));
             let unseen: Vec<String> = unseen.map(|(shard, _)| shard.to_string()).collect();
             (!unseen.is_empty())
-                .then(|| format!("{service}: no box that answers has shard {}", unseen.join(", ")))
+                .then(|| format!("{service}: no reachable box has shard {}", unseen.join(", ")))
         };
         self.services().into_iter().filter_map(line).collect()
     }
 
-    /// One line for each thing that the running services still have to do until they are as configured. `reports` has
-    /// the agents that could be asked, by id.
+    /// Returns one line for each step that the running services must still complete to match the
+    /// configuration. `reports` holds the reachable agents, by id.
     pub fn pending_moves(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let mut lines = Vec::new();
         for (service, shards) in self.services() {
@@ -109,7 +111,7 @@ impl Configuration {
     }
 }
 
-fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
+fn check_positions(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> Result<(), String> {
     let kind = |entry: &Entry| (entry.log.keeper(), entry.is_on_jetstream());
     for (id, entry) in before {
         if let Some((_, new)) = after.iter().find(|(_, new)| kind(new) != kind(entry)) {
@@ -119,7 +121,8 @@ fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> 
         }
         if after.iter().any(|(other, new)| new.on == entry.on && other != id) {
             return Err(format!(
-                "{} has another place in \"boxes\", and agents are named after their place; add boxes at the end, and write null for one that is gone",
+                "{} has changed its position in \"boxes\", but agents are named after that position; \
+                 add boxes at the end, and replace a removed box with null",
                 entry.on
             ));
         }
@@ -127,7 +130,7 @@ fn check_places(before: &[(&AgentId, &Entry)], after: &[(&AgentId, &Entry)]) -> 
     Ok(())
 }
 
-/// Fails unless enough of the members that have the data of a shard keep it.
+/// Fails unless enough of the members that hold a shard's data remain in the new configuration.
 fn check_holders(
     before: &[(&AgentId, &Entry)],
     after: &[(&AgentId, &Entry)],
@@ -144,14 +147,15 @@ fn check_holders(
         (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
         _ => return Ok(()),
     };
-    // A box with a standby knows only what was configured, and a voter whose box does not run may never have got the log.
+    // A box with a standby knows only the configured voters, and a configured voter whose box is not running
+    // may never have received the log.
     let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
     let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
         members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
     };
-    // This box may have missed a configuration, and then `before` lacks some voters.
+    // If this box missed a configuration, `before` lacks some voters.
     let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
-        // A box that was stopped may have taken its data folder to the new address.
+        // A stopped box may have been moved to the new address together with its data folder.
         (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),
         (old, None) => is_guessed && !old.is_some_and(&runs),
     };
@@ -159,10 +163,11 @@ fn check_holders(
     let (needed, what) = match goal {
         _ if is_on_jetstream => (
             1,
-            "none of them would be left, while the stream may have dropped old messages; raise \"replicas\" first",
+            "none of them would be left, although the stream may have dropped old messages; \
+             raise \"replicas\" first",
         ),
         Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
-        None => (1, "it would stay there; stop its box, and take the data folder along"),
+        None => (1, "it would be left behind; stop its box, and move the data folder to the new box"),
     };
     if holders.is_empty() || left >= needed {
         return Ok(());
@@ -188,7 +193,7 @@ fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Repor
             goal.voters.join(", ")
         ));
     }
-    // Members on JetStream count before they have read the stream.
+    // JetStream members count as voters even before they have read the stream.
     let is_behind = |log: &LogStatus| ["waiting", "repairing"].contains(&log.role.as_str());
     if let Some((id, _)) = logs.clone().find(|(id, log)| goal.is_voter(id) && is_behind(log)) {
         return Some(format!("{id} does not have the log yet"));
@@ -200,6 +205,7 @@ fn voters_of(log: &LogStatus) -> BTreeSet<&str> {
     log.members.iter().filter(|member| member.votes).map(|member| member.name.as_str()).collect()
 }
 
-const LOCAL_LOG: &str = "a local log is taken over only at the start of its box: stop the boxes, and start them with the new file";
-const OTHER_LOG: &str = "records do not move to this kind of log, so it would begin empty; \
-                         stop its boxes and start them with the new file if that is meant";
+const LOCAL_LOG: &str = "a local log can be converted only when its box starts; stop the boxes, \
+    and restart them with the new file";
+const OTHER_LOG: &str = "records cannot be migrated to this kind of log, so it would begin empty; \
+                         if that is intended, stop the boxes and restart them with the new file";

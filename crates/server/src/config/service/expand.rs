@@ -1,4 +1,4 @@
-//! Replaces the entry of each service by those of its members and fronts.
+//! Replaces each service entry with entries for its members and fronts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,23 +8,23 @@ use ovid_log::front::{FRONT, route};
 
 use super::{PART_ATTR, Part, SERVICE_FIELDS, Service, member_name, read_all, text};
 use crate::config::LOG_ATTR;
+use crate::config::errors::ErrorList;
 use crate::config::finding::Finding;
 use crate::config::log::JETSTREAM;
-use crate::config::mistakes::Mistakes;
 use crate::config::tree::{Member, Node, Value};
 
-/// What the expansion of a configuration leaves for its checks.
+/// The results of expansion that validation needs.
 #[derive(Debug, Default)]
 pub(in crate::config) struct Expanded {
-    /// The services with mistakes. They still have their own entries, which are not to be read any further.
-    pub(in crate::config) wrong: BTreeSet<String>,
-    /// The service of each new agent.
+    /// The invalid services. Their entries are not expanded and must not be validated further.
+    pub(in crate::config) invalid: BTreeSet<String>,
+    /// The service that each generated agent came from.
     origins: BTreeMap<String, String>,
 }
 
 impl Expanded {
-    /// Reports a mistake in the entry of a service once, and not for each of its agents.
-    pub(in crate::config) fn bring_together(&self, findings: &mut Vec<Finding>) {
+    /// Attributes errors in generated agents to their service, and removes the duplicates.
+    pub(in crate::config) fn merge_into_services(&self, findings: &mut Vec<Finding>) {
         if self.origins.is_empty() {
             return;
         }
@@ -38,14 +38,14 @@ impl Expanded {
     }
 }
 
-/// Replaces the services among the entries in `root`.
+/// Expands all service entries in `root`.
 pub(in crate::config) fn expand(
-    mistakes: &mut Mistakes<'_>,
+    errors: &mut ErrorList<'_>,
     registry: &Registry,
     root: &mut Node,
 ) -> Expanded {
-    let (services, wrong) = read_all(mistakes, registry, root);
-    let mut expanded = Expanded { wrong, origins: BTreeMap::new() };
+    let (services, invalid) = read_all(errors, registry, root);
+    let mut expanded = Expanded { invalid, origins: BTreeMap::new() };
     if services.is_empty() {
         return expanded;
     }
@@ -61,7 +61,7 @@ pub(in crate::config) fn expand(
         fronts.insert(id, Fronts::on(&service.boxes));
     }
     for entry in &mut entries {
-        lead_to_fronts(mistakes, entry, &services, &mut fronts);
+        redirect_to_fronts(errors, entry, &services, &mut fronts);
     }
     for (id, fronts) in &fronts {
         entries.extend(
@@ -69,7 +69,7 @@ pub(in crate::config) fn expand(
                 .boxes
                 .iter()
                 .enumerate()
-                .filter_map(|(place, on)| Some(services[id].front(place, (*on)?, &fronts.ports))),
+                .filter_map(|(position, on)| Some(services[id].front(position, (*on)?, &fronts.ports))),
         );
     }
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
@@ -79,11 +79,9 @@ pub(in crate::config) fn expand(
     for entry in &entries {
         let Some(part) = part_of(entry) else { continue };
         if names[&entry.name] > 1 {
-            let what = format!(
-                "needs the name {:?} for one of its agents; give the other entry another one",
-                entry.name
-            );
-            mistakes.report(services[part.as_str()].entry.at, &[&part], what);
+            let what =
+                format!("needs the name {:?} for one of its agents; rename the other entry", entry.name);
+            errors.report(services[part.as_str()].entry.at, &[&part], what);
         }
         expanded.origins.insert(entry.name.clone(), part);
     }
@@ -92,13 +90,13 @@ pub(in crate::config) fn expand(
     expanded
 }
 
-/// The service of a new entry.
+/// The service that a generated entry belongs to.
 fn part_of(entry: &Member) -> Option<String> {
     let part = entry.node.member("attrs")?.node.member(PART_ATTR)?;
     Some(text(&part.node.member("service")?.node)?.to_owned())
 }
 
-/// The boxes with a front of one service, and the ports to which agents send.
+/// The boxes that have a front for one service, and the ports to which agents send.
 struct Fronts {
     boxes: Vec<Option<BoxAddress>>,
     ports: BTreeSet<Port>,
@@ -109,8 +107,8 @@ impl Fronts {
         Self { boxes: boxes.to_vec(), ports: BTreeSet::new() }
     }
 
-    /// The number of the front on the box `on`, counted from 0.
-    fn place(&mut self, on: BoxAddress) -> usize {
+    /// The zero-based position of the front on the box `on`. Adds a front if the box has none.
+    fn position(&mut self, on: BoxAddress) -> usize {
         self.boxes.iter().position(|other| *other == Some(on)).unwrap_or_else(|| {
             self.boxes.push(Some(on));
             self.boxes.len() - 1
@@ -118,9 +116,9 @@ impl Fronts {
     }
 }
 
-/// Changes the routes of an entry that lead to services: they lead to the fronts on its own box.
-fn lead_to_fronts(
-    mistakes: &mut Mistakes<'_>,
+/// Redirects an entry's routes to services so that they target the fronts on the entry's own box.
+fn redirect_to_fronts(
+    errors: &mut ErrorList<'_>,
     entry: &mut Member,
     services: &BTreeMap<&str, Service<'_>>,
     fronts: &mut BTreeMap<&str, Fronts>,
@@ -134,12 +132,13 @@ fn lead_to_fronts(
             let Some(service) = services.get(target.name.as_str()) else { continue };
             let Some(fronts) = fronts.get_mut(target.name.as_str()) else {
                 let what = format!(
-                    "{0:?} stands for several agents, and messages of type {1:?} do not say to which they go; name one, such as {2:?}",
+                    "{0:?} is a service with several agents, and messages of type {1:?} have no key to \
+                     route by; name one agent, such as {2:?}",
                     target.name,
                     service.kind,
                     service.name(0, service.shards[0][0])
                 );
-                mistakes.report(target.at, &[&id, "routes", &name, &target.name], what);
+                errors.report(target.at, &[&id, "routes", &name, &target.name], what);
                 continue;
             };
             if let Value::Number(port) = &target.node.value
@@ -147,11 +146,11 @@ fn lead_to_fronts(
             {
                 fronts.ports.insert(Port(port));
             }
-            // An entry without a valid box is a mistake that is reported later.
-            let place = on.map_or(0, |on| fronts.place(on));
-            target.name = front_name(&service.entry.name, place);
+            // A missing or invalid box is reported later.
+            let position = on.map_or(0, |on| fronts.position(on));
+            target.name = front_name(&service.entry.name, position);
         }
-        // The names have changed, and large tables are searched by name.
+        // Rebuild the node: the keys have changed, and large tables are indexed by key.
         route.node = Node::new(route.node.at, std::mem::replace(&mut route.node.value, Value::Null));
     }
 }
@@ -169,25 +168,26 @@ fn members_of<'n>(node: &'n mut Node, name: &str) -> impl Iterator<Item = &'n mu
     members.into_iter().flatten()
 }
 
-pub(super) fn front_name(service: &str, place: usize) -> String {
-    format!("{service}@{}", place + 1)
+pub(super) fn front_name(service: &str, position: usize) -> String {
+    format!("{service}@{}", position + 1)
 }
 
 impl Service<'_> {
-    /// The name of the member of a shard on a box, both counted from 0.
-    fn name(&self, shard: usize, place: usize) -> String {
-        member_name(&self.entry.name, shard + 1, place + 1)
+    /// The name of a shard's member on the box at `position`. Both numbers are zero-based.
+    fn name(&self, shard: usize, position: usize) -> String {
+        member_name(&self.entry.name, shard + 1, position + 1)
     }
 
-    /// The agents of a shard with their boxes: the one that should lead, the other voters, the standbys.
+    /// The agents of a shard and their boxes: first the preferred leader, then the other voters, then the
+    /// standbys.
     fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
         let voters = &self.shards[shard];
-        // Members on JetStream hand nothing over: new ones read the stream.
+        // JetStream needs no standbys for a handover, because new members read the stream.
         let log = self.entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
         let has_standbys = self.is_replicated && log.is_none_or(|log| log.node.member(JETSTREAM).is_none());
-        let standbys = (0..self.boxes.len()).filter(|place| has_standbys && !voters.contains(place));
-        let places = voters.iter().copied().chain(standbys);
-        places.filter_map(|place| Some((self.name(shard, place), self.boxes[place]?))).collect()
+        let standbys = (0..self.boxes.len()).filter(|position| has_standbys && !voters.contains(position));
+        let positions = voters.iter().copied().chain(standbys);
+        positions.filter_map(|position| Some((self.name(shard, position), self.boxes[position]?))).collect()
     }
 
     /// The entries of all members of all shards.
@@ -204,7 +204,7 @@ impl Service<'_> {
         entries
     }
 
-    /// The entry of the member `name`, whose log `names` share.
+    /// The entry of the member `name`. `names` lists all members of its log.
     fn member(&self, name: &str, on: BoxAddress, part: &Part, names: &[String]) -> Member {
         let mut entry = Member { name: name.to_owned(), ..self.entry.clone() };
         let Value::Table(fields) = &mut entry.node.value else { return entry };
@@ -237,7 +237,7 @@ impl Service<'_> {
     }
 
     /// The entry of a front.
-    fn front(&self, place: usize, on: BoxAddress, ports: &BTreeSet<Port>) -> Member {
+    fn front(&self, position: usize, on: BoxAddress, ports: &BTreeSet<Port>) -> Member {
         let only = BTreeSet::from([Port(1)]);
         let mut routes = Vec::new();
         for port in if ports.is_empty() { &only } else { ports } {
@@ -255,7 +255,7 @@ impl Service<'_> {
             self.new_member("attrs", Value::Table(vec![self.part(&part)])),
             self.new_member("routes", Value::Table(routes)),
         ];
-        self.new_member(&front_name(&self.entry.name, place), Value::Table(fields))
+        self.new_member(&front_name(&self.entry.name, position), Value::Table(fields))
     }
 
     pub(super) fn part(&self, part: &Part) -> Member {
@@ -269,7 +269,7 @@ impl Service<'_> {
         self.new_member(PART_ATTR, Value::Table(fields))
     }
 
-    /// A value that stands nowhere in the text. Its place is that of the service.
+    /// Creates a generated node, which takes the source position of the service's entry.
     fn new_node(&self, value: Value) -> Node {
         Node::new(self.entry.at, value)
     }

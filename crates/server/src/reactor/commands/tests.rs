@@ -48,7 +48,7 @@ fn a_command_that_takes_too_long_is_killed_with_its_children() {
     let result = ran(&command);
     assert_eq!(result.exit, CommandExit::TimedOut);
     let child = String::from_utf8(result.output.to_vec()).expect("a number");
-    // A process that nobody has reaped yet has no command line any more.
+    // A zombie process has an empty command line.
     let line = std::fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default();
     assert!(line.is_empty(), "{child} still runs");
     assert!(started.elapsed() < Duration::from_secs(30));
@@ -73,7 +73,7 @@ fn a_command_that_cannot_be_started_says_why() {
 }
 
 #[test]
-fn many_commands_run_at_a_time_and_all_others_get_their_turn() {
+fn commands_beyond_the_concurrency_limit_are_queued() {
     let poll = mio::Poll::new().expect("a poll");
     let waker = Arc::new(Waker::new(poll.registry(), mio::Token(0)).expect("a waker"));
     let mut commands = Commands::new(waker);

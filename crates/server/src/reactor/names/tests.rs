@@ -26,7 +26,7 @@ fn all_addresses_are_tried_and_changes_are_noticed() {
     assert_eq!(taken, [(1, 80), (2, 81), (1, 80)].map(|(last, port)| Some(SocketAddr::new(ip(last), port))));
     assert!(!host.found(found(&[1, 2])));
     assert!(!host.found(Err(io::Error::other("no answer"))));
-    assert_eq!(host.take(80), Some(SocketAddr::new(ip(2), 80)), "what was known stays known");
+    assert_eq!(host.take(80), Some(SocketAddr::new(ip(2), 80)), "a failed lookup keeps the cached addresses");
     assert!(host.found(found(&[3])));
     assert_eq!(host.take(80), Some(SocketAddr::new(ip(3), 80)));
     assert!(host.found(Ok(vec![SocketAddr::new(ip(3), 7)])));
@@ -34,7 +34,7 @@ fn all_addresses_are_tried_and_changes_are_noticed() {
 }
 
 #[test]
-fn a_name_is_looked_up_at_growing_intervals_and_soon_again_after_a_pause() {
+fn lookups_back_off_and_the_backoff_resets_when_idle() {
     let mut host = Host::new("a".into());
     let mut now = Time::ZERO + SECOND;
     let mut look_ups = 0;
@@ -43,17 +43,17 @@ fn a_name_is_looked_up_at_growing_intervals_and_soon_again_after_a_pause() {
         now = now + SECOND / 4;
     }
     assert!((8..=11).contains(&look_ups), "{look_ups} in two minutes");
-    now = now + PAUSE_MAX * 3;
-    assert!(host.is_due(now) && !host.is_due(now) && host.is_due(now + PAUSE_MIN));
-    host.is_looked_up = true;
-    assert!(!host.is_due(now + PAUSE_MAX), "one answer is waited for");
+    now = now + BACKOFF_MAX * 3;
+    assert!(host.is_due(now) && !host.is_due(now) && host.is_due(now + BACKOFF_MIN));
+    host.is_lookup_running = true;
+    assert!(!host.is_due(now + BACKOFF_MAX), "a lookup is already in progress");
 }
 
-/// The host names that the test below can look up.
+/// The fake DNS table for the test below.
 static TABLE: Mutex<BTreeMap<String, IpAddr>> = Mutex::new(BTreeMap::new());
 
 fn by_table(name: &str) -> io::Result<Vec<IpAddr>> {
-    let table = TABLE.lock().expect("nobody has panicked");
+    let table = TABLE.lock().expect("not poisoned");
     table.get(name).map(|ip| vec![*ip]).ok_or_else(|| io::Error::other("not in the table"))
 }
 
@@ -61,7 +61,7 @@ fn loopback(last: u8) -> IpAddr {
     [127, 0, 0, last].into()
 }
 
-/// A running box with a host name, at the address `place`.
+/// A running box whose host name resolves to the address `place`.
 struct Running {
     control: SocketAddr,
     thread: thread::JoinHandle<()>,
@@ -69,12 +69,9 @@ struct Running {
 
 impl Running {
     fn start(text: &str, on: &str, place: IpAddr) -> Self {
-        TABLE
-            .lock()
-            .expect("nobody has panicked")
-            .insert(on.split(':').next().expect("a host").into(), place);
+        TABLE.lock().expect("not poisoned").insert(on.split(':').next().expect("a host").into(), place);
         let address = BoxAddress::read(on).expect("an address");
-        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("right");
+        let configuration = read(text, Format::Json, &ovid::agent::Registry::builtin()).expect("valid");
         let control = configuration.settings_of(address).control.expect("it is set");
         let links = LinkSettings {
             roster: Roster::of_box(address).with_place(address.ip(), &[place]),
@@ -91,8 +88,9 @@ impl Running {
             connections_max: 16,
             tracing: false,
         };
-        let doors = ListenAddresses { links: SocketAddr::new(place, address.port()), masters: Some(control) };
-        let mut reactor = Reactor::new(&doors).expect("free ports");
+        let addresses =
+            ListenAddresses { links: SocketAddr::new(place, address.port()), masters: Some(control) };
+        let mut reactor = Reactor::new(&addresses).expect("free ports");
         reactor.look_up_by(by_table);
         let setup = BoxSetup {
             address,
@@ -131,7 +129,7 @@ impl Running {
 
     fn stop(self) {
         assert_eq!(self.ask("stop"), "stopping\n");
-        self.thread.join().expect("it has ended in order");
+        self.thread.join().expect("a graceful shutdown");
     }
 }
 
@@ -148,7 +146,7 @@ fn a_box_starts_before_others_can_be_looked_up_and_finds_them_when_they_move() {
             "t": {{"type": "box", "box": "{other}", "attrs": {{"control": "127.0.0.1:{}"}}}}}}"#,
         controls[0], controls[1]
     );
-    // The larger address dials: first the box that has to look up the other one, then the other one.
+    // The box with the higher address dials. These addresses make each of the two boxes the dialler in turn.
     let first = Running::start(&text, &one, loopback(9));
     assert!(first.ask("status").contains(&format!(r#""address":"{other}","state":"absent""#)));
     for place in [2, 3, 12] {

@@ -1,4 +1,4 @@
-//! The certificate of a server and the authority that it trusts. The files are read once, at the start.
+//! A server's certificate and the authority that it trusts. The files are read once, at startup.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -21,30 +21,30 @@ use super::Session;
 use super::names::NameVerifier;
 use crate::config::TlsSettings;
 
-/// A server's certificate with its key, and the authority that has to have signed the certificates of other servers.
+/// A server's certificate and key, and the authority that must have signed other servers' certificates.
 #[derive(Clone, Debug)]
 pub struct Credentials {
-    /// For ports of agents: clients have no certificate.
+    /// For the agents' ports. Clients need no certificate.
     ports: Arc<ServerConfig>,
-    /// For accepted links: the other box has to have a certificate of the authority.
+    /// For incoming links. The other box must present a certificate signed by the authority.
     links_in: Arc<ServerConfig>,
-    /// For all connections that are dialled.
+    /// For all outgoing connections.
     out: Arc<ClientConfig>,
     links: bool,
-    own: Own,
+    own: OwnCertificate,
 }
 
-/// This server's certificate, with the verifiers that other servers use for it.
+/// This server's certificate, and the verifiers that other servers would apply to it.
 #[derive(Clone, Debug)]
-struct Own {
+struct OwnCertificate {
     path: PathBuf,
     chain: Vec<CertificateDer<'static>>,
-    as_dialled: Arc<NameVerifier>,
-    as_dialling: Arc<dyn ClientCertVerifier>,
+    server_verifier: Arc<NameVerifier>,
+    client_verifier: Arc<dyn ClientCertVerifier>,
 }
 
 impl Credentials {
-    /// Reads the files that `settings` names, relative to `folder`. An error names the file that is wrong.
+    /// Reads the files named in `settings`, relative to `folder`. An error names the invalid file.
     pub fn load(settings: &TlsSettings, folder: &Path) -> anyhow::Result<Self> {
         let path = folder.join(&settings.certificate);
         let chain = certificates(&path).context("tls.certificate")?;
@@ -66,7 +66,7 @@ impl Credentials {
                 .build()
                 .context("tls.authority")?;
         let servers = Arc::new(NameVerifier::new(servers, &settings.names)?);
-        let as_dialling = Arc::clone(&boxes);
+        let client_verifier = Arc::clone(&boxes);
         let own_chain = chain.clone();
         let own = "tls.certificate and tls.key";
         let ports = server()?.with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
@@ -82,21 +82,25 @@ impl Credentials {
             links_in: Arc::new(links_in.context(own)?),
             out: Arc::new(out.context(own)?),
             links: settings.links,
-            own: Own { path, chain: own_chain, as_dialled: servers, as_dialling },
+            own: OwnCertificate { path, chain: own_chain, server_verifier: servers, client_verifier },
         })
     }
 
-    /// Checks that other servers will accept this server's certificate now. An error says why not. For links the certificate has to be signed by the authority, which
-    /// both ends share, and has to name `at`, the address that is dialled. Clients may trust another authority and use another name, so for them only the period of
-    /// validity counts.
+    /// Checks that peers will accept this server's certificate at the current time.
+    ///
+    /// For links, the certificate must be signed by the shared authority and be valid for `at`, the address
+    /// that peers dial. Clients may trust a different authority and use a different name, so without
+    /// encrypted links only the validity period is checked.
     pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
-        let Own { path, chain, as_dialled, as_dialling } = &self.own;
-        let Some((first, between)) = chain.split_first() else { return Ok(()) };
+        let OwnCertificate { path, chain, server_verifier, client_verifier } = &self.own;
+        let Some((end_entity, intermediates)) = chain.split_first() else { return Ok(()) };
         let (name, now) = (ServerName::IpAddress(at.to_canonical().into()), UnixTime::now());
-        let judged = as_dialled.verify_server_cert(first, between, &name, &[], now).map(|_| ());
-        let judged = judged.and_then(|()| as_dialling.verify_client_cert(first, between, now).map(|_| ()));
-        let Err(Error::InvalidCertificate(why)) = judged else { return Ok(()) };
-        let what_to_do = match &why {
+        let verified =
+            server_verifier.verify_server_cert(end_entity, intermediates, &name, &[], now).map(|_| ());
+        let verified = verified
+            .and_then(|()| client_verifier.verify_client_cert(end_entity, intermediates, now).map(|_| ()));
+        let Err(Error::InvalidCertificate(why)) = verified else { return Ok(()) };
+        let remedy = match &why {
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
@@ -104,21 +108,22 @@ impl Credentials {
             _ if !self.links => return Ok(()),
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
                 format!(
-                    "other servers reach this one at {at}; `ovid cert --name {at}` makes one that names it, \
-                     and \"names\" says what else it may name"
+                    "other servers reach this one at {at}; `ovid cert --name {at}` creates a certificate for that address, \
+                     or list the certificate's host name under \"names\""
                 )
             }
             CertificateError::UnknownIssuer => {
-                "tls.authority has to be the one that it comes from".to_owned()
+                "tls.authority must be the authority that signed it".to_owned()
             }
-            _ => "it has to be valid both for the side that dials and for the side that accepts".to_owned(),
+            _ => "it must be valid for both client and server authentication".to_owned(),
         };
-        bail!("tls.certificate: nobody would believe {}: {why}; {what_to_do}", path.display())
+        bail!("tls.certificate: peers would reject {}: {why}; {remedy}", path.display())
     }
 
-    /// The host `name` is at these addresses now. Servers there may have a certificate for the name.
+    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// certificate for `name`.
     pub fn learn(&self, name: &str, at: &[IpAddr]) {
-        self.own.as_dialled.learn(name, at);
+        self.own.server_verifier.learn(name, at);
     }
 
     /// Whether links between boxes are encrypted.
@@ -126,24 +131,25 @@ impl Credentials {
         self.links
     }
 
-    /// A session for a connection that came in at an agent's port.
+    /// Creates a session for an incoming connection to an agent's port.
     pub(in crate::reactor) fn accept(&self) -> io::Result<Session> {
         Session::accept(Arc::clone(&self.ports))
     }
 
-    /// The TLS settings of an HTTP port: those of other ports, with the versions of HTTP to choose from.
+    /// The TLS configuration for an HTTP port: the same as for other ports, plus ALPN for HTTP/2 and
+    /// HTTP/1.1.
     pub(in crate::reactor) fn for_http(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::clone(&self.ports);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Arc::new(config)
     }
 
-    /// A session for a connection that came in at the port for links.
+    /// Creates a session for an incoming link.
     pub(in crate::reactor) fn accept_link(&self) -> io::Result<Session> {
         Session::accept(Arc::clone(&self.links_in))
     }
 
-    /// A session for a connection that is dialled.
+    /// Creates a session for an outgoing connection.
     pub(in crate::reactor) fn dial(&self, peer: IpAddr) -> io::Result<Session> {
         Session::dial(Arc::clone(&self.out), peer)
     }
@@ -152,7 +158,7 @@ impl Credentials {
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut text = Vec::new();
     File::open(path).and_then(|file| Utf8Reader::new(file).read_to_end(&mut text)).with_context(|| {
-        format!("cannot read {}; `ovid cert` makes certificates for tests", path.display())
+        format!("cannot read {}; `ovid cert` creates certificates for tests", path.display())
     })?;
     Ok(text)
 }
@@ -161,9 +167,9 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
 pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let text = read(path)?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-    let found = found.with_context(|| format!("{} is not in PEM form", path.display()))?;
+    let found = found.with_context(|| format!("{} is not in PEM format", path.display()))?;
     if found.is_empty() {
-        bail!("{} holds no certificate in PEM form", path.display());
+        bail!("{} contains no certificate in PEM format", path.display());
     }
     Ok(found)
 }
@@ -171,5 +177,5 @@ pub(super) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'st
 fn private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
     let text = read(path)?;
     PrivateKeyDer::from_pem_slice(&text)
-        .with_context(|| format!("{} holds no private key in PEM form", path.display()))
+        .with_context(|| format!("{} contains no private key in PEM format", path.display()))
 }

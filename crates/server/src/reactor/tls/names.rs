@@ -1,4 +1,5 @@
-//! Verifying certificates for host names: a server that is dialled by its address may have a certificate for a name that the configuration gives to that address.
+//! Certificate verification by host name. A server that is dialled by IP address may present a certificate
+//! for any name that the configuration maps to that address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,19 +16,19 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 pub(super) struct NameVerifier {
     inner: Arc<WebPkiServerVerifier>,
     names: BTreeMap<IpAddr, Vec<ServerName<'static>>>,
-    /// Hosts that were looked up, with their current addresses.
+    /// Resolved host names and their current addresses.
     looked_up: RwLock<Vec<(ServerName<'static>, Vec<IpAddr>)>>,
 }
 
 impl NameVerifier {
-    /// An error names the invalid host name.
+    /// Fails if one of the host names is invalid.
     pub(super) fn new(
         inner: Arc<WebPkiServerVerifier>,
         names: &BTreeMap<IpAddr, BTreeSet<String>>,
     ) -> anyhow::Result<Self> {
         let read = |name: &String| {
             ServerName::try_from(name.clone())
-                .with_context(|| format!("tls.names: {name:?} is not what a machine can be called"))
+                .with_context(|| format!("tls.names: {name:?} is not a valid host name"))
         };
         let names = names.iter().map(|(ip, names)| {
             let names: anyhow::Result<Vec<_>> = names.iter().map(read).collect();
@@ -37,7 +38,8 @@ impl NameVerifier {
         Ok(Self { inner, names: names.collect::<Result<_, _>>()?, looked_up })
     }
 
-    /// The host `name` is at these addresses now. Servers there may have a certificate for the name.
+    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// certificate for `name`.
     pub(super) fn learn(&self, name: &str, at: &[IpAddr]) {
         if let Ok(name) = ServerName::try_from(name.to_owned()) {
             let mut looked_up = self.looked_up.write().unwrap_or_else(PoisonError::into_inner);
@@ -50,28 +52,28 @@ impl NameVerifier {
 impl ServerCertVerifier for NameVerifier {
     fn verify_server_cert(
         &self,
-        first: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let judged = self.inner.verify_server_cert(first, between, name, ocsp, now);
+        let verified = self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now);
         let (
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )),
             ServerName::IpAddress(ip),
-        ) = (&judged, name)
+        ) = (&verified, name)
         else {
-            return judged;
+            return verified;
         };
         let ip = IpAddr::from(*ip).to_canonical();
         let looked_up = self.looked_up.read().unwrap_or_else(PoisonError::into_inner);
         let there = looked_up.iter().filter(|(_, at)| at.contains(&ip)).map(|(name, _)| name);
         let mut others = self.names.get(&ip).into_iter().flatten().chain(there);
-        let judge = |name| self.inner.verify_server_cert(first, between, name, ocsp, now).ok();
-        others.find_map(judge).map_or(judged, Ok)
+        let verify = |name| self.inner.verify_server_cert(end_entity, intermediates, name, ocsp, now).ok();
+        others.find_map(verify).map_or(verified, Ok)
     }
 
     fn verify_tls12_signature(
@@ -107,8 +109,8 @@ mod tests {
     use crate::config::TlsSettings;
     use crate::reactor::Credentials;
 
-    /// The result of checking a certificate, which is its own authority, for an address.
-    fn judged(folder: &Path, names: &[(&str, &str)], at: [u8; 4]) -> Result<(), String> {
+    /// Verifies the self-signed certificate in `folder` for the address `at`.
+    fn verified(folder: &Path, names: &[(&str, &str)], at: [u8; 4]) -> Result<(), String> {
         let file = |name: &str| folder.join(name).to_str().expect("UTF-8").to_owned();
         let mut by_address = BTreeMap::<IpAddr, BTreeSet<String>>::new();
         for (ip, name) in names {
@@ -134,18 +136,18 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_may_have_a_name_of_its_address_and_no_other() {
+    fn a_certificate_is_accepted_only_for_names_mapped_to_the_address() {
         let (good, old) = (certificate(4000), certificate(2001));
         let names =
             [("10.0.0.1", "chat.example.org"), ("10.0.0.1", "chat1.example.org"), ("10.0.0.2", "chat2")];
-        assert_eq!(judged(good.path(), &names, [10, 0, 0, 1]), Ok(()));
+        assert_eq!(verified(good.path(), &names, [10, 0, 0, 1]), Ok(()));
         for at in [[10, 0, 0, 2], [10, 0, 0, 3]] {
-            let why = judged(good.path(), &names, at).expect_err("it names another one");
+            let why = verified(good.path(), &names, at).expect_err("the certificate is for another host");
             assert!(why.contains("not valid for name"), "{why}");
         }
-        let why = judged(old.path(), &names, [10, 0, 0, 1]).expect_err("it is not in force");
+        let why = verified(old.path(), &names, [10, 0, 0, 1]).expect_err("the certificate has expired");
         assert!(why.contains("expired"), "{why}");
-        let why = judged(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
-        assert!(why.contains("tls.names: \"no name\" is not what a machine can be called"), "{why}");
+        let why = verified(good.path(), &[("10.0.0.1", "no name")], [10, 0, 0, 1]).expect_err("no name");
+        assert!(why.contains("tls.names: \"no name\" is not a valid host name"), "{why}");
     }
 }

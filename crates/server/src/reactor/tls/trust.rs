@@ -9,18 +9,18 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::credentials::certificates;
 
-/// The authority that has to have signed the certificates of servers.
+/// The authority that must have signed the servers' certificates.
 #[derive(Clone, Debug)]
 pub struct Trust(Arc<ClientConfig>);
 
 impl Trust {
-    /// Reads the authority's certificate, in PEM form. An error says what is wrong with the file.
+    /// Reads the authority's certificate from a PEM file.
     pub fn load(authority: &Path) -> anyhow::Result<Self> {
         let mut store = RootCertStore::empty();
         for certificate in certificates(authority)? {
-            store
-                .add(certificate)
-                .with_context(|| format!("{} holds no authority's certificate", authority.display()))?;
+            store.add(certificate).with_context(|| {
+                format!("{} contains no valid authority certificate", authority.display())
+            })?;
         }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
@@ -29,7 +29,7 @@ impl Trust {
         Ok(Self(Arc::new(config)))
     }
 
-    /// The TLS settings of clients that trust it.
+    /// The TLS configuration for clients that trust this authority.
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0)
     }

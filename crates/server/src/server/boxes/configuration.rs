@@ -1,7 +1,9 @@
-//! What a configuration makes of a box: which agents it hosts, which boxes it links to, and which neighbours each agent can reach.
+//! Applies a configuration to a box: which agents it hosts, which boxes it links to, and which neighbours
+//! each agent can reach.
 //!
-//! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to another box, its neighbours get a `LinkDown` for the old
-//! place, and a `LinkUp` once they can reach it at the new one. Boxes reload one after the other, so for a moment they may have different configurations.
+//! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to
+//! another box, its neighbours get a `LinkDown` for the old location, and a `LinkUp` once they can reach the
+//! new one. Boxes reload one after another, so they may briefly have different configurations.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +15,10 @@ use ovid_agent::{Epoch, Input, Peer, Why};
 use ovid_log::replicated::Goal;
 
 use super::directory::Home;
-use super::{BoxRole, ExperimentSetup, making};
+use super::{BoxRole, ExperimentSetup, factory};
 use crate::config::{AgentId, Configuration, Entry};
+use crate::server::agents::QueuedInput;
 use crate::server::core::{Core, SessionOutput};
-use crate::server::hosting::Waiting;
 use crate::server::outputs::Action;
 
 /// The agents of this box that a new configuration has changed.
@@ -29,9 +31,9 @@ pub(super) struct Changes {
 }
 
 impl Core<BoxRole> {
-    /// Makes this box what `configuration` says it is.
-    pub(super) fn adopt(&mut self, configuration: Configuration, now: Time) -> Changes {
-        self.adopt_boxes(&configuration, now);
+    /// Applies a configuration, and returns how this box's agents changed.
+    pub(super) fn apply_configuration(&mut self, configuration: Configuration, now: Time) -> Changes {
+        self.apply_boxes(&configuration, now);
         let role = &mut *self.role;
         let settings = configuration.settings_of(role.address);
         let ExperimentSetup { loss, duplicate, delay } = role.experiment_setup;
@@ -56,20 +58,20 @@ impl Core<BoxRole> {
             };
             role.directory.place(id, home);
         }
-        let changes = self.adopt_agents(&old, &configuration, now);
+        let changes = self.apply_agents(&old, &configuration, now);
         self.role.configuration = configuration;
-        self.role.adopt_backups();
-        self.adopt_status_port();
+        self.role.apply_backups();
+        self.apply_status_port();
         changes
     }
 
-    fn adopt_boxes(&mut self, configuration: &Configuration, now: Time) {
+    fn apply_boxes(&mut self, configuration: &Configuration, now: Time) {
         let Self { links, outputs, role, .. } = self;
         let wanted = configuration.boxes();
         let gone: Vec<BoxAddress> = role.boxes.keys().filter(|on| !wanted.contains(on)).copied().collect();
         for address in gone {
             if let Some(number) = role.boxes.remove(&address) {
-                links.expel(number, now, outputs);
+                links.remove_box(number, now, outputs);
             }
         }
         for address in wanted.into_iter().filter(|address| *address != role.address) {
@@ -85,7 +87,7 @@ impl Core<BoxRole> {
         }
     }
 
-    fn adopt_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
+    fn apply_agents(&mut self, old: &Configuration, new: &Configuration, now: Time) -> Changes {
         let mut changes = Changes::default();
         let own = self.role.address;
         let stays = |id: &AgentId, entry: &Entry| new.agents.get(id).is_some_and(|now| entry.can_become(now));
@@ -106,7 +108,7 @@ impl Core<BoxRole> {
                     changes.rerouted.push(id.clone());
                     let mut routes = self.role.directory.route_names(peer);
                     routes.extend(goal.iter().flat_map(Goal::routes));
-                    self.agents.post(peer, Waiting::Rerouted(routes));
+                    self.agents.post(peer, QueuedInput::Rerouted(routes));
                 }
             } else if self.add_agent(peer, id, entry) && !changes.restarted.contains(id) {
                 changes.added.push(id.clone());
@@ -116,22 +118,22 @@ impl Core<BoxRole> {
         changes
     }
 
-    /// Deletes the store of an agent that has asked for it, and starts the agent anew.
+    /// Deletes an agent's store at its own request, and restarts the agent.
     pub(super) fn discard(&mut self, peer: Peer, now: Time) {
         let Some(id) = self.role.directory.id(peer).cloned() else { return };
         let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
         let Some(log) = self.role.logs.own(peer) else {
-            return self.role.refuse(peer, "this agent has no disk of its own");
+            return self.role.refuse(peer, "this agent has no store of its own");
         };
         info!("server: deleting the copy of a log that has moved to other boxes agent={id}");
         self.outputs.act(Action::DeleteStore(log));
         self.remove_agent(peer, &id, true);
         self.add_agent(peer, &id, &entry);
-        self.role.adopt_backups();
+        self.role.apply_backups();
         self.refresh_links(Some(Why::Closed), now);
     }
 
-    /// Ends an agent of this box. `again` says whether another one takes its place.
+    /// Stops an agent of this box. `again` says whether it is being restarted.
     fn remove_agent(&mut self, peer: Peer, id: &AgentId, again: bool) {
         let why = if again { "was restarted before it answered" } else { "is gone, and has not answered" };
         let answer = Bytes::from(format!("error agent {id} {why}"));
@@ -141,20 +143,21 @@ impl Core<BoxRole> {
         self.connections.forget(peer, &mut self.outputs);
     }
 
-    /// Makes an agent of this box and opens its log. `false` if it cannot be made.
+    /// Creates an agent on this box and opens its log. Returns `false` if it cannot be created.
     fn add_agent(&mut self, peer: Peer, id: &AgentId, entry: &Entry) -> bool {
         let role = &mut *self.role;
         let Some(agent) = role.make(id, entry) else { return false };
         role.directory.start(peer);
         self.agents.insert(peer, agent);
-        let (kind, name) = making::log_of(&role.folder, id, entry);
+        let (kind, name) = factory::log_of(&role.folder, id, entry);
         if role.logs.open(peer, kind, &name, &mut self.outputs) {
-            self.agents.post(peer, Waiting::Start);
+            self.agents.post(peer, QueuedInput::Start);
         }
         true
     }
 
-    /// Notifies every agent of the neighbours that it can now reach, and of those that it can no longer reach; `why` says why not.
+    /// Sends each agent `LinkUp` and `LinkDown` for the neighbours whose reachability has changed. `why` is
+    /// the reason given in `LinkDown`.
     pub(super) fn refresh_links(&mut self, why: Option<Why>, now: Time) {
         let role = &mut *self.role;
         for peer in role.directory.peers() {

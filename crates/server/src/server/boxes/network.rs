@@ -1,4 +1,5 @@
-//! The network of a box's agents besides connections: ports, datagrams, HTTP; and their long computations.
+//! The ports, datagrams, HTTP requests and background computations of a box's agents. Their connections are
+//! handled by `server::network`.
 //!
 //! **Invariant.** The ports and connections of a removed agent are closed.
 
@@ -9,24 +10,24 @@ use ovid_agent::time::Time;
 use ovid_agent::{Done, Input, NetworkEvent, NetworkRequest, Peer, PortId, Stream, Work, seldom};
 
 use super::BoxRole;
-use crate::server::connections::{Arriving, Asked, Traffic};
+use crate::server::agents::{NetworkOutcome, QueuedInput};
+use crate::server::connections::{Destination, ListenOutcome, Traffic};
 use crate::server::core::{Core, Role};
-use crate::server::hosting::{NetworkOutcome, Waiting};
 use crate::server::outputs::{Action, ConnId, ListenerId, WorkId};
 
-/// Requests of agents.
+/// Requests from agents.
 impl Core<BoxRole> {
-    /// Carries out a network request of an agent.
+    /// Executes an agent's network request.
     pub(super) fn network_request(&mut self, agent: Peer, request: NetworkRequest, now: Time) {
         let (connections, outputs) = (&mut self.connections, &mut self.outputs);
         match request {
             NetworkRequest::Listen { port, at, carries } => {
-                let asked = connections.open(agent, port, at, carries, outputs);
-                self.answer_asked(agent, port, asked);
+                let outcome = connections.open(agent, port, at, carries, outputs);
+                self.report_listen_outcome(agent, port, outcome);
             }
             NetworkRequest::Serve { port, at, http } => {
-                let asked = connections.serve(agent, port, at, http, outputs);
-                self.answer_asked(agent, port, asked);
+                let outcome = connections.serve(agent, port, at, http, outputs);
+                self.report_listen_outcome(agent, port, outcome);
             }
             NetworkRequest::Respond { to, response } => self.respond(agent, to, response),
             NetworkRequest::HttpBody { to, bytes, last } => self.continue_response(agent, to, bytes, last),
@@ -38,8 +39,8 @@ impl Core<BoxRole> {
             NetworkRequest::Frames { conn, bytes } => self.send_bytes(agent, conn, bytes, now),
             NetworkRequest::HangUp { conn } => self.hang_up(agent, conn, now),
             NetworkRequest::Datagram { port, to, bytes } => {
-                if let Some(listener) = connections.ports.entrance(agent, port)
-                    && let Some(Arriving::At(port)) = connections.ports.arriving(listener)
+                if let Some(listener) = connections.ports.listener(agent, port)
+                    && let Some(Destination::At(port)) = connections.ports.destination(listener)
                     && port.carries == Traffic::Datagrams
                 {
                     outputs.act(Action::Datagram { listener, to, bytes });
@@ -48,17 +49,17 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Answers a request for a port, unless the host has to open it first.
-    fn answer_asked(&mut self, agent: Peer, port: PortId, asked: Asked) {
-        let outcome = match asked {
-            Asked::New(_) | Asked::Pending => return,
-            Asked::Open(at) => NetworkOutcome::Listening { port, at },
-            Asked::Refused(why) => {
+    /// Tells the agent the result of its request to listen, unless the host has yet to open the port.
+    fn report_listen_outcome(&mut self, agent: Peer, port: PortId, outcome: ListenOutcome) {
+        let outcome = match outcome {
+            ListenOutcome::New(_) | ListenOutcome::Pending => return,
+            ListenOutcome::Open(at) => NetworkOutcome::Listening { port, at },
+            ListenOutcome::Refused(why) => {
                 self.count_not_opened(agent, port, why);
                 NetworkOutcome::NotListening { port, why }
             }
         };
-        self.agents.post(agent, Waiting::Network(outcome));
+        self.agents.post(agent, QueuedInput::Network(outcome));
     }
 
     fn count_not_opened(&mut self, agent: Peer, port: PortId, why: &str) {
@@ -75,14 +76,14 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Starts a long computation for an agent.
+    /// Starts a background computation for an agent.
     pub(super) fn compute(&mut self, agent: Peer, token: u64, work: Work) {
         let id = self.connections.start_work(agent, token);
         self.outputs.act(Action::Compute { id, work });
     }
 }
 
-/// Reports of the host.
+/// Events reported by the host.
 impl Core<BoxRole> {
     pub(in crate::server) fn listening(&mut self, listener: ListenerId, at: SocketAddr, now: Time) {
         if self.role.status_port.is(listener) {
@@ -106,7 +107,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A port cannot be opened.
+    /// Handles a port that cannot be opened.
     pub(in crate::server) fn not_listening(&mut self, listener: ListenerId, why: &str, now: Time) {
         if self.role.status_port.is(listener) {
             return self.status_port_not_opened(why, now);
@@ -117,7 +118,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// A port has received a datagram.
+    /// Delivers a datagram to the agent that owns the port.
     pub(in crate::server) fn datagram(
         &mut self,
         listener: ListenerId,
@@ -125,24 +126,24 @@ impl Core<BoxRole> {
         bytes: &[u8],
         now: Time,
     ) {
-        if let Some(Arriving::At(port)) = self.connections.ports.arriving(listener) {
+        if let Some(Destination::At(port)) = self.connections.ports.destination(listener) {
             self.deliver_event(port.agent, NetworkEvent::Datagram { port: port.id, from, bytes }, now);
         }
     }
 
-    /// A computation has finished or failed.
+    /// Delivers the result of a computation.
     pub(in crate::server) fn computed(&mut self, id: WorkId, done: Done, now: Time) {
         if let Some((agent, token)) = self.connections.finish_work(id).filter(|_| !self.ending) {
             self.deliver(agent, Input::Computed { token, done }, now);
         }
     }
 
-    /// Whether links and agents can keep up with what clients send.
+    /// Whether the links and agents can keep up with the clients.
     pub(in crate::server) fn keeps_up(&self, now: Time) -> bool {
-        !self.links.congested(now) && !self.agents.is_crowded()
+        !self.links.congested(now) && !self.agents.is_backlogged()
     }
 
-    /// Whether the host may read from the connection of an agent now.
+    /// Whether the host may read from an agent's connection now.
     pub(in crate::server) fn may_read_client(&self, conn: ConnId, now: Time) -> bool {
         self.connections.may_read(conn) && self.keeps_up(now)
     }

@@ -1,11 +1,11 @@
-// The messages under way at the present, and what one has decided about them.
+// The messages in flight at the current step, and the user's edits that drop or delay them.
 
 const UNDER_WAY_MAX = 30;
 const editable = new Set(stepping.messages.map(String));
 const DELAYS_MS = [10, 50, 200, 1000].filter((delay) => delay <= stepping.delay_ms_max);
 const delayText = (ms) => (ms < 1000 ? `${ms} ms` : `${ms / 1000} s`);
 
-/** The messages under way, as {send, arrival (-1: the run ends before)}; the next one to arrive comes first. */
+/** The messages in flight as {send, arrival}, in order of arrival. `arrival` is -1 if the run ends first. */
 function underWay() {
   const now = present();
   const found = [];
@@ -23,7 +23,7 @@ const editOf = (send) => stepping.edits.find((edit) => String(edit.id) === model
 /** Whether a message can still be dropped or delayed. */
 const canDrop = (send) => stepping.can_drop && editable.has(model.id[send]) && delayOf(send) < Infinity;
 const canDelay = (send) => editable.has(model.id[send]) && delayOf(send) < stepping.delay_ms_max;
-/** By how much it is delayed already; without end if it is to be lost. */
+/** The delay already added to a message. Infinite if it is dropped. */
 function delayOf(send) {
   const edit = editOf(send);
   return edit ? (edit.delay_ms ?? Infinity) : 0;
@@ -31,7 +31,10 @@ function delayOf(send) {
 
 const without = (edit) => stepping.edits.filter((other) => other !== edit);
 
-/** Gives a message another fate. It has not arrived yet, so all that has happened by now happens again. */
+/**
+ * Delays a message, or drops it if `delayMs` is omitted. It has not arrived yet, so the rerun is identical up
+ * to the current step.
+ */
 function decide(send, delayMs) {
   const before = editOf(send);
   const delay = delayMs && { delay_ms: Math.min(delayMs + (before?.delay_ms ?? 0), stepping.delay_ms_max) };
@@ -40,11 +43,11 @@ function decide(send, delayMs) {
 
 const sendOf = (edit) => model.id.findIndex((id, event) => id === String(edit.id) && model.type[event] === "send");
 
-/** Takes an edit back. If it has had an effect by now, the present moves to where the message is sent. */
+/** Undoes an edit. If it has already had an effect, the current step moves back to the message's send. */
 function undo(edit) {
   const send = sendOf(edit);
   const arrival = send >= 0 ? (model.receives.get(send)?.[0] ?? model.dropped[send]) : -1;
-  // Without the delay it arrives at this time, or later.
+  // The earliest time at which the message would arrive without the delay.
   const usual = arrival >= 0 ? model.at[arrival] - (edit.delay_ms ?? 0) * 1e6 : -Infinity;
   const isOver = send >= 0 && send <= present() && model.at[present()] >= usual;
   rerun(without(edit), isOver ? send : state.selected);
@@ -72,8 +75,8 @@ function buildFates() {
   const delays = DELAYS_MS.map((delay) => make("option", { value: delay, selected: delay === 50 }, delayText(delay)));
   const by = make("label", { hidden: !DELAYS_MS.length || !editable.size }, "delay by", make("select", { id: "delay-by" }, ...delays));
   const remarks = stepping.remarks.map((remark) => make("p", {}, remark));
-  byId("side").prepend(make("section", { id: "fates", ariaLabel: "Messages under way" },
-    make("h2", {}, "Under way"), make("ul", { id: "under-way" }), make("form", { onsubmit: (event) => event.preventDefault() }, by), ...remarks,
+  byId("side").prepend(make("section", { id: "fates", ariaLabel: "Messages in flight" },
+    make("h2", {}, "In flight"), make("ul", { id: "under-way" }), make("form", { onsubmit: (event) => event.preventDefault() }, by), ...remarks,
     make("h2", { hidden: !stepping.edits.length }, "Your changes"), make("ul", { id: "edits" }, ...stepping.edits.map(editItem)),
     make("h2", {}, "Another run"), planForm()));
 }
@@ -93,9 +96,9 @@ function messageItem({ send, arrival }) {
   const fate = make("small", { className: edit ? "edited" : "" }, fateText(send, arrival, edit));
   const buttons = [];
   const button = (word, title, onclick) => buttons.push(make("button", { type: "button", title, onclick }, word));
-  if (canDrop(send)) button("drop", "It does not arrive", () => decide(send));
-  if (canDelay(send)) button("delay", "It arrives later", () => decide(send, delayBy()));
-  if (edit) button("undo", "As it was before", () => undo(edit));
+  if (canDrop(send)) button("drop", "Drop this message", () => decide(send));
+  if (canDelay(send)) button("delay", "Delay this message", () => decide(send, delayBy()));
+  if (edit) button("undo", "Undo this change", () => undo(edit));
   return make("li", {}, make("span", {}, name, about, fate), ...buttons);
 }
 
@@ -110,13 +113,16 @@ function editItem(edit) {
   const send = sendOf(edit);
   const what = send < 0 ? `message ${edit.id}` : `${kindName(send)} ${serverName(model.server[send])} → ${serverName(model.peer[send])}`;
   const fate = edit.delay_ms ? `${what} delayed by ${delayText(edit.delay_ms)}` : `${what} dropped`;
-  const note = edit.had_effect ? timeText(model.at[Math.max(send, 0)]) : "without effect: it is not sent in this run, or does not get so far";
+  const note = edit.had_effect ? timeText(model.at[Math.max(send, 0)]) : "no effect: the message is not sent in this run, or would not have arrived anyway";
   const show = make("button", { type: "button", title: "Go to where it is sent", hidden: send < 0, onclick: () => choose(send) }, "show");
   const back = make("button", { type: "button", onclick: () => undo(edit) }, "undo");
   return make("li", {}, make("span", {}, fate, make("small", {}, note)), show, back);
 }
 
-/** Chooses another plan. Edits name messages of one run, so they are left behind. */
+/**
+ * The form for starting a run with other parameters. Edits refer to the messages of one run, so they are
+ * discarded.
+ */
 function planForm() {
   const plan = Object.fromEntries(stepping.plan);
   const field = (name) => make("label", {}, name, make("input", { name, type: "number", min: name === "seed" ? 0 : 1, value: plan[name], required: true }));

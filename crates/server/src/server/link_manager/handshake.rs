@@ -1,4 +1,5 @@
-//! What happens to a connection once its first line has arrived, and to connections that never send one.
+//! The link handshake: decides what to do with a connection once its first line has arrived, and limits the
+//! connections that have not sent one.
 
 use log::{debug, info, warn};
 use ovid_agent::grid::ServerId;
@@ -9,20 +10,20 @@ use super::{LinkEvent, LinkManager};
 use crate::server::link::{Direction, Link, Stage};
 use crate::server::outputs::{Action, ConnId, Outputs};
 
-/// What happens to a connection whose peer is known.
+/// What to do with a newly identified connection.
 enum Verdict {
-    /// It becomes the peer's link.
+    /// Make it the peer's link.
     Up,
-    /// It becomes the peer's link once this older one has been read to its end.
+    /// Make it the peer's link once this older connection has been drained.
     After(ConnId),
-    /// The peer has a better link. This one is read to its end, then closed.
-    Superfluous,
+    /// The peer already has a preferred link, so drain and close this one.
+    Redundant,
     Refused(String),
 }
 
 impl LinkManager {
-    pub(super) fn introduced(&mut self, conn: ConnId, peer: ServerId, now: Time, out: &mut Outputs) {
-        let verdict = self.judge(conn, peer);
+    pub(super) fn identify(&mut self, conn: ConnId, peer: ServerId, now: Time, out: &mut Outputs) {
+        let verdict = self.decide(conn, peer);
         let Some(link) = self.links.get_mut(&conn) else { return };
         if let Direction::Dialled(dialled) = link.direction {
             self.peers[dialled.index()].dialling = None;
@@ -31,15 +32,15 @@ impl LinkManager {
             Verdict::Up => self.come_up(conn, peer, now),
             Verdict::After(old) => {
                 link.wait_as(peer);
-                link.limit = None;
+                link.deadline = None;
                 self.peers[peer.index()].waiting = Some(conn);
                 out.act(Action::Drain(old));
             }
-            Verdict::Superfluous => {
+            Verdict::Redundant => {
                 debug!("link: superfluous connection conn={} peer={peer}", conn.0);
                 let received = link.come_up(peer, now);
-                self.events.push_back(LinkEvent::Superfluous { conn, received });
-                self.leave(conn, Why::Closed, "the peer has a better link", out);
+                self.events.push_back(LinkEvent::Redundant { conn, received });
+                self.start_closing(conn, Why::Closed, "the peer has a better link", out);
             }
             Verdict::Refused(why) => {
                 self.refuse(conn, &why, out);
@@ -47,31 +48,35 @@ impl LinkManager {
         }
     }
 
-    fn judge(&self, conn: ConnId, peer: ServerId) -> Verdict {
+    fn decide(&self, conn: ConnId, peer: ServerId) -> Verdict {
         let roster = &self.settings.roster;
         if peer == roster.own() {
-            return Verdict::Refused(format!("says that it is {}, which is this server", roster.name(peer)));
+            return Verdict::Refused(format!(
+                "the peer claims to be {}, which is this server",
+                roster.name(peer)
+            ));
         }
         if let Some(Direction::Dialled(expected)) = self.links.get(&conn).map(|link| link.direction)
             && expected != peer
         {
             let (expected, peer) = (roster.name(expected), roster.name(peer));
-            return Verdict::Refused(format!("{expected} was dialled, {peer} answers"));
+            return Verdict::Refused(format!("dialled {expected}, but {peer} answered"));
         }
         let slot = &self.peers[peer.index()];
         match slot.link {
             None => Verdict::Up,
-            // A third connection while two already change places: the peer will dial again.
-            Some(_) if slot.waiting.is_some() => Verdict::Superfluous,
-            // Connection ids only increase. So of two canonical connections the one with the smaller id was opened first, even if its first line came later.
+            // Reject a third connection while one is already replacing another. The peer will redial.
+            Some(_) if slot.waiting.is_some() => Verdict::Redundant,
+            // Connection ids only increase, so of two canonical connections the one with the smaller id is
+            // older, even if its first line arrived later.
             Some(old) if self.is_canonical(old, peer) && (!self.is_canonical(conn, peer) || conn < old) => {
-                Verdict::Superfluous
+                Verdict::Redundant
             }
             Some(old) => Verdict::After(old),
         }
     }
 
-    /// Whether the connection was dialled by the larger id.
+    /// Whether the server with the larger id dialled the connection.
     fn is_canonical(&self, conn: ConnId, peer: ServerId) -> bool {
         self.is_dialled(conn) == self.settings.roster.dials(peer)
     }
@@ -110,15 +115,17 @@ impl LinkManager {
         }
     }
 
-    pub(super) fn make_room_for_stranger(&mut self, out: &mut Outputs) {
+    pub(super) fn evict_oldest_unidentified(&mut self, out: &mut Outputs) {
         let strangers_max = self.settings.strangers_max;
-        let is_stranger = |link: &Link| {
+        let is_unidentified = |link: &Link| {
             link.direction == Direction::Accepted && matches!(link.stage, Stage::Unidentified { .. })
         };
-        // Connection ids only increase, so the first one is the oldest. Their number is bounded, so this loop is, too.
+        // Connection ids only increase, so the first match is the oldest. The number of connections is
+        // bounded, which bounds this scan.
         if self.links.len() >= strangers_max
-            && self.links.values().filter(|link| is_stranger(link)).count() >= strangers_max
-            && let Some(oldest) = self.links.iter().find(|(_, link)| is_stranger(link)).map(|(conn, _)| *conn)
+            && self.links.values().filter(|link| is_unidentified(link)).count() >= strangers_max
+            && let Some(oldest) =
+                self.links.iter().find(|(_, link)| is_unidentified(link)).map(|(conn, _)| *conn)
         {
             self.refuse(oldest, "too many connections without a first line", out);
         }

@@ -1,23 +1,26 @@
-//! The front of a service that a configuration has put on several boxes: it sends each request to the shard of its key,
-//! and each answer back to the client.
+//! The front of a service that runs on several boxes: a proxy that routes each request to the shard that owns
+//! its key, and returns the response to the client.
 //!
-//! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of shards, and
-//! each shard of members that agree on a log. Any member takes a request for its shard.
+//! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of
+//! shards, and each shard is a group of members that share a replicated log. Any member accepts requests for
+//! its shard.
 //!
-//! **State.** For each shard, its leader and how far its keys have moved. For each request without an answer, its client. None of
-//! it has to survive: clients repeat what is not answered, and services recognise repetitions. So there can be any number
-//! of fronts, and each may crash.
+//! **State.** The front tracks each shard's leader and key migration progress, and the client of each pending
+//! request. All of this is soft state: clients retry unanswered requests, and services deduplicate them. So
+//! there can be any number of fronts, and any of them may crash.
 //!
 //! **Invariants.**
-//! - A request goes to a shard that has its key, or had it and knows where it went ([`super::shard`]). A front that
-//!   knows nothing yet asks the first shard, which once had all keys.
-//! - If the routes name more shards than have keys, the front asks the shards to move keys, and carries their parcels.
-//! - A client gets one answer from a front for each time that it sends a request, or none.
-//! - A refusal is passed on only after three, or as many as the shard has members. Of several, one that leaves open whether
-//!   the request takes effect counts more.
+//! - A request goes to the shard that owns its key, or to a previous owner, which redirects it
+//!   ([`super::shard`]). A new front starts with the first shard, which originally owned all keys.
+//! - If the routes name shards that own no keys yet, the front starts a migration and relays its batches
+//!   between the shards.
+//! - A client gets at most one response from a front each time it sends a request.
+//! - The front forwards a refusal only after three refusals, or as many as the shard has members if that is
+//!   fewer. A refusal with an unknown outcome takes precedence over a definite one.
 //!
-//! **Routes.** `<port>/<shard>.<member>` leads to one member of a shard, each counted from 1, at the port to which clients
-//! send. While no leader is known, the members are asked in this order.
+//! **Routes.** The route `<port>/<shard>.<member>` leads to a client port of one member of a shard. Shards
+//! and members are numbered from 1. While a shard's leader is unknown, the front tries its members in that
+//! order.
 
 mod calls;
 mod shards;
@@ -36,17 +39,17 @@ use self::calls::{Call, Calls};
 use self::shards::ShardView;
 use crate::shard::Control;
 
-/// The front of a service.
+/// A proxy that routes requests to the shards of a service.
 pub struct Front {
     division: Division,
     shards: Vec<ShardView>,
-    /// The ports to which clients send.
+    /// The service's client ports.
     ports: BTreeSet<Port>,
-    /// The number of shards after the last move that is known to have finished.
+    /// The shard count after the last migration that is known to be complete.
     divided: u32,
     probe_at: Option<Time>,
     calls: Calls,
-    /// The client for commands of attached sessions.
+    /// The built-in client that executes the commands of attached sessions.
     console: Option<Box<dyn ErasedAgent>>,
     counts: Counts,
 }
@@ -69,7 +72,7 @@ impl fmt::Debug for Front {
 }
 
 impl Front {
-    /// The front of a service that `division` divides.
+    /// Creates the front of a service that is sharded according to `division`.
     pub fn configure(setup: &mut Setup<'_>, division: Division) -> Result<Self, Mistake> {
         let mut front = Self {
             division,
@@ -86,7 +89,7 @@ impl Front {
             None if !front.shards.is_empty() => Ok(front),
             gap => {
                 let name = route(Port(1), gap.unwrap_or_default(), 0);
-                Err(Mistake::in_route(&name, "is needed and missing"))
+                Err(Mistake::in_route(&name, "is required but missing"))
             }
         }
     }
@@ -101,7 +104,7 @@ impl Front {
         }
         let len = members.last_key_value().map_or(0, |(shard, _)| shard + 1);
         if len < self.shards.len() {
-            // Calls know their shards by number.
+            // Pending calls refer to shards by index, and some of those indexes are no longer valid.
             self.calls = Calls::default();
         }
         self.shards.resize(len, ShardView::default());
@@ -114,12 +117,12 @@ impl Front {
         u32::try_from(self.shards.len()).unwrap_or(u32::MAX)
     }
 
-    /// The port for questions of the front itself.
+    /// The port that the front uses for its own requests.
     fn own_port(&self) -> Port {
         self.ports.first().copied().unwrap_or(Port(1))
     }
 
-    /// A message of a client, of a shard, or of the console (then `from` is `None`).
+    /// Handles a message from a client, a shard, or the console. For the console, `from` is `None`.
     fn message(
         &mut self,
         now: Time,
@@ -143,25 +146,25 @@ impl Front {
         if let Some(before) = self.calls.remove(number).filter(|before| before.key == call.key) {
             self.counts.repeated += 1;
             self.failed(call.since, &before);
-            // Keys move only to shards with greater numbers.
+            // Keys only ever move to higher-numbered shards.
             call.shard = call.shard.max(before.shard);
             (call.refusals, call.refusal) = (before.refusals, before.refusal);
         }
-        self.pass_on(call, number, out);
+        self.forward(call, number, out);
     }
 
     /// Sends a request to the shard to which its key has moved.
     fn redirect(&mut self, number: u64, key: Key, shard: usize, out: &mut Outbox<AgentBytes>) {
         match self.calls.remove(number) {
             Some(call) if call.key == Some(key) && call.shard < shard => {
-                self.pass_on(Call { shard, ..call }, number, out);
+                self.forward(Call { shard, ..call }, number, out);
             }
             Some(call) => self.calls.insert(number, call),
             None => {}
         }
     }
 
-    fn pass_on(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
+    fn forward(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
         let Some(view) = self.shards.get(call.shard) else {
             // The configuration has fewer shards than the service.
             self.counts.dropped += 1;
@@ -172,7 +175,8 @@ impl Front {
         self.calls.insert(number, call);
     }
 
-    /// A request got no answer, or a refusal. Many such requests count as one against their member.
+    /// Records that a request timed out or was refused. All failures of one generation cause a single
+    /// failover.
     fn failed(&mut self, now: Time, call: &Call) {
         if call.generation == self.shards[call.shard].generation {
             self.suspect(now, call.shard);
@@ -188,7 +192,7 @@ impl Front {
         message: AgentBytes,
         out: &mut Outbox<AgentBytes>,
     ) {
-        // The answer to a repeated request may come twice.
+        // A retried request may be answered twice.
         let Some(mut call) = self.calls.remove(number) else { return };
         let mut answer = message;
         if outcome != Outcome::Final {
@@ -200,7 +204,7 @@ impl Front {
             };
             self.failed(now, &call);
             if call.refusals < self.shards[call.shard].members.min(REFUSALS_MAX) {
-                // The client repeats the request, and it goes to the next member.
+                // Hold the refusal back. The client will retry, and the retry goes to the next member.
                 call.refusal = Some((worst, refusal));
                 return self.calls.insert(number, call);
             }
@@ -214,7 +218,7 @@ impl Front {
         self.console(now, Input::Message { from, port: Port::ANSWERS, message: answer }, out);
     }
 
-    /// Gives an input to the client of the console, and carries out what it wants.
+    /// Passes an input to the console's client and executes its outputs.
     fn console(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         let Some(console) = &mut self.console else { return };
         let mut outbox = Outbox::new(out.tracing());
@@ -234,7 +238,7 @@ impl Front {
             return self.console(now, Input::Commands { commands }, out);
         }
         commands.obey(out, |_, _| {
-            Some("error this service takes messages of other agents and no commands".to_owned())
+            Some("error this service accepts messages from other agents, but no commands".to_owned())
         });
     }
 }
@@ -244,8 +248,8 @@ impl Agent for Front {
 
     fn handle(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         match input {
-            // The links of a box come up after its agents have started, and each is probed then.
-            Input::Start => self.probe_at = Some(now + shards::PROBE_AGAIN),
+            // A box's links come up after its agents have started. Each link is probed on `LinkUp`.
+            Input::Start => self.probe_at = Some(now + shards::PROBE_INTERVAL),
             Input::Timeout => {
                 if self.probe_at.is_some_and(|at| at <= now) {
                     self.probe(now, out);
@@ -254,13 +258,13 @@ impl Agent for Front {
             }
             Input::Rerouted { routes } => {
                 self.reroute(routes);
-                self.probe_at = Some(now + shards::PROBE_AGAIN);
+                self.probe_at = Some(now + shards::PROBE_INTERVAL);
             }
             Input::LinkUp { peer, .. } => out.send((peer, self.own_port()), Control::Probe.to_bytes()),
             Input::LinkDown { peer, .. } => {
                 (0..self.shards.len()).for_each(|shard| self.on_leadership(now, shard, peer, false, out));
             }
-            // Shards answer at this port, and clients send to others.
+            // Only shards send to `Port::ANSWERS`. Clients use the other ports.
             Input::Message { from, port, message } => match Control::of_bytes(&message.bytes) {
                 Some(Ok(control)) if port == Port::ANSWERS => {
                     self.on_control(now, from, &control, message, out);
@@ -296,12 +300,12 @@ impl Agent for Front {
     }
 }
 
-/// The name of the route to a member of a shard, both counted from 0.
+/// Returns the name of the route to a member of a shard. `shard` and `member` are zero-based.
 pub fn route(port: Port, shard: usize, member: u32) -> String {
     format!("{port}/{}.{}", shard + 1, member + 1)
 }
 
-/// The port, shard and member of a route, as [`route`] takes them.
+/// Parses a route name into its port, shard and member. This is the inverse of [`route`].
 pub fn parse_route(name: &str) -> Option<(Port, usize, u32)> {
     let (port, rest) = name.split_once('/')?;
     let (shard, member) = rest.split_once('.')?;
@@ -309,7 +313,7 @@ pub fn parse_route(name: &str) -> Option<(Port, usize, u32)> {
     Some((Port(port.parse().ok()?), shard, member.parse::<u32>().ok()?.checked_sub(1)?))
 }
 
-/// The most shards of a service.
+/// The maximum number of shards in a service.
 pub const SHARDS_MAX: u32 = 256;
-/// After so many refusals no other member is asked.
+/// The number of refusals after which the front stops trying other members.
 const REFUSALS_MAX: u32 = 3;

@@ -1,29 +1,34 @@
-//! A replicated log on a stream of NATS JetStream.
+//! A replicated log on a NATS JetStream stream.
 //!
-//! **The problem.** The servers of NATS order messages and keep them. But a message that is published may be lost, and
-//! one that is published again may be stored twice or late. They have no barriers, and elect none of their clients.
+//! **Problem.** The NATS servers order and persist messages. But a published message may be lost, and a
+//! republished one may be stored twice or late. JetStream also offers no read barriers and no leader election
+//! among its clients.
 //!
-//! **The state.** Each member reads the whole stream, and computes the same [`state`] from it: which records count, and
-//! which member leads. It copies the messages to its own [`disk`], under their sequence numbers, beside the rows of its
-//! service. No answer waits for that copy.
+//! **State.** Each member reads the whole stream and derives the same [`state`] from it: which records are
+//! committed, and which member is the leader. It also copies the messages to its own [`disk`], indexed by
+//! sequence number, next to the service's rows (the key-value pairs of its incremental snapshot). Responses
+//! never wait for that copy.
 //!
-//! **Messages.** Members publish their [`proposals`] and their claims to the [`leadership`] to the stream. They need each
-//! other only to begin a log, and for messages that the stream no longer has ([`peers`]).
+//! **Messages.** Members publish their [`proposals`] and [`leadership`] claims to the stream. They depend on
+//! each other only to bootstrap a log and to fetch messages that the stream has dropped ([`peers`]).
 //!
 //! **Invariants.**
-//! - A record is applied only after it was read from the stream. The acknowledgement of a publication proves nothing here.
-//! - Messages are applied in the order of their sequence numbers, and none is left out.
-//! - A member publishes only to a stream that continues what it has applied ([`reading`]).
-//! - A barrier is answered when bytes are applied that were first published after its request. No clock takes part.
+//! - A record is applied only after it has been read back from the stream. A publish acknowledgement is not
+//!   enough.
+//! - Messages are applied in sequence order, without gaps.
+//! - A member publishes only to a stream whose history matches the messages it has applied ([`consumer`]).
+//! - A barrier completes once the member applies bytes that it first published after the barrier was
+//!   requested. This does not depend on clocks.
 //!
-//! **Time.** Time limits are counted in ticks. So a member that was frozen reads its connection before it gives up on it.
+//! **Time.** Timeouts are measured in ticks. So a member that resumes after being frozen reads from its
+//! connection before the connection can time out.
 
+mod consumer;
 mod disk;
 mod leadership;
 mod nats;
 mod peers;
 mod proposals;
-mod reading;
 mod settings;
 mod state;
 
@@ -34,6 +39,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Read, Refusal, have_same_records};
 
+use self::consumer::Reading;
 use self::disk::Disk;
 pub(crate) use self::disk::later_records;
 use self::leadership::Leadership;
@@ -42,7 +48,6 @@ pub use self::nats::{Login, can_sync, protocol};
 pub use self::peers::Message;
 use self::peers::Peers;
 use self::proposals::Proposals;
-use self::reading::Reading;
 pub use self::settings::{Server, Settings};
 use self::state::State;
 use super::replicated::{
@@ -57,19 +62,19 @@ pub struct JetStream {
     /// Identifies this start of the member. Never 0.
     session: u64,
     rng: Rng,
-    /// The time of the current input, and that of the next tick.
+    /// The time of the current input. `tick_at` is the time of the next tick.
     now: Time,
     tick_at: Time,
-    /// The sum of all ticks. All time limits refer to it.
+    /// A logical clock that advances by one `TICK` per tick. All timeouts use it.
     clock: Time,
     /// Holds the caller's outbox while an input is being handled.
     out: LogOutbox<Message>,
     phase: Phase,
-    /// The latest obstacle, and since when there has been one.
-    obstacle: Option<(Obstacle, Time)>,
-    /// Since when all obstacles have been defects.
-    defect_since: Time,
-    /// The earliest time of the next warning about an obstacle.
+    /// The latest problem, and the time since which there has continuously been a problem.
+    problem: Option<(Problem, Time)>,
+    /// The time since which every reported problem has been `Problem::Permanent`.
+    permanent_since: Time,
+    /// The earliest time for the next warning about a problem.
     warn_at: Time,
 
     state: State,
@@ -86,27 +91,27 @@ pub struct JetStream {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     New,
-    /// The service is restored from the rows on the disk.
+    /// The service is being restored from the rows on disk.
     Restoring,
-    /// The messages behind the rows are read from the disk.
+    /// The messages after the snapshot are being replayed from disk.
     Replaying,
     Running,
-    /// The member has stopped until it is created again.
+    /// The member has stopped and must be restarted.
     Failed(String),
 }
 
-/// Why the stream cannot be used now. The member keeps trying.
+/// The reason why the stream is currently unusable. The member keeps retrying.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Obstacle {
-    /// It may end by itself, so proposals wait.
-    Outage(String),
-    /// An operator has to act, so new proposals are refused.
-    Defect(String),
+enum Problem {
+    /// The problem may clear by itself, so proposals wait.
+    Transient(String),
+    /// An operator must intervene, so new proposals are refused.
+    Permanent(String),
 }
 
-impl Obstacle {
+impl Problem {
     fn text(&self) -> &str {
-        let (Self::Outage(text) | Self::Defect(text)) = self;
+        let (Self::Transient(text) | Self::Permanent(text)) = self;
         text
     }
 }
@@ -116,14 +121,14 @@ struct Counters {
     published: u64,
     resent: u64,
     consumers: u64,
-    /// Messages in the stream that no member has published.
+    /// Messages in the stream that were not published by a member.
     foreign: u64,
-    /// Messages and parts of rows that came from other members.
+    /// Messages and snapshot chunks fetched from other members.
     fetched: u64,
 }
 
 impl JetStream {
-    /// Makes the member `name`, one of `members`. `seed` has to differ at each start.
+    /// Creates the member `name`, which is one of `members`. `seed` must differ on every start.
     pub fn new(settings: Settings, name: &str, members: Vec<String>, seed: u64) -> Self {
         let mut rng = Rng::new(seed ^ MemberId::of(name).0);
         Self {
@@ -134,8 +139,8 @@ impl JetStream {
             clock: Time::ZERO,
             out: LogOutbox::new(false),
             phase: Phase::New,
-            obstacle: None,
-            defect_since: Time::ZERO,
+            problem: None,
+            permanent_since: Time::ZERO,
             warn_at: Time::ZERO,
             state: State::default(),
             disk: Disk::default(),
@@ -151,13 +156,13 @@ impl JetStream {
         }
     }
 
-    /// The same member, which does nothing but report this error.
+    /// Puts the member into the failed state, in which it only reports the error `why`.
     #[must_use]
     pub fn failed(self, why: String) -> Self {
         Self { phase: Phase::Failed(why), ..self }
     }
 
-    /// Handles one input by `handle`, and then does what has become possible.
+    /// Runs `handle` for one input, then does the follow-up work that the input has enabled.
     fn step<T>(&mut self, now: Time, out: &mut LogOutbox<Message>, handle: impl FnOnce(&mut Self) -> T) -> T {
         self.now = self.now.max(now);
         std::mem::swap(&mut self.out, out);
@@ -208,7 +213,7 @@ impl JetStream {
             return self.out.push(LogOutput::Warning(why.clone()));
         }
         if self.settings.needs_sync && self.settings.monitors.is_empty() {
-            self.out.push(LogOutput::Warning(UNCHECKED.to_owned()));
+            self.out.push(LogOutput::Warning(SYNC_UNCHECKED_WARNING.to_owned()));
         }
         self.load();
     }
@@ -226,8 +231,8 @@ impl JetStream {
                 self.tick_proposals();
                 self.tick_leadership();
             }
-            if let Some(obstacle) = self.lasting_obstacle().filter(|_| self.warn_at <= self.clock) {
-                self.out.push(LogOutput::Warning(obstacle.text().to_owned()));
+            if let Some(problem) = self.lasting_problem().filter(|_| self.warn_at <= self.clock) {
+                self.out.push(LogOutput::Warning(problem.text().to_owned()));
                 self.warn_at = self.clock + WARNING_INTERVAL;
             }
         }
@@ -247,31 +252,34 @@ impl JetStream {
         }
     }
 
-    /// Whether this member is up to date, and what it publishes counts.
+    /// Whether this member has caught up and has an open session, so that its proposals take effect.
     fn is_ready(&self) -> bool {
         self.is_current() && self.proposals.has_session()
     }
 
-    fn report(&mut self, obstacle: Obstacle) {
-        self.out.note(|| format!("jetstream: {}", obstacle.text()));
-        if !matches!(self.obstacle, Some((Obstacle::Defect(_), _))) {
-            self.defect_since = self.clock;
+    fn report(&mut self, problem: Problem) {
+        self.out.note(|| format!("jetstream: {}", problem.text()));
+        if !matches!(self.problem, Some((Problem::Permanent(_), _))) {
+            self.permanent_since = self.clock;
         }
-        self.obstacle = Some((obstacle, self.obstacle.take().map_or(self.clock, |(_, since)| since)));
+        self.problem = Some((problem, self.problem.take().map_or(self.clock, |(_, since)| since)));
     }
 
-    /// Servers that have just started may give wrong answers about a stream, so an obstacle counts only after a while.
-    fn lasting_obstacle(&self) -> Option<&Obstacle> {
-        let (obstacle, since) = self.obstacle.as_ref()?;
-        let since = if matches!(obstacle, Obstacle::Defect(_)) { &self.defect_since } else { since };
-        (self.clock.since(*since) >= GRACE).then_some(obstacle)
+    /// Returns the current problem once it has outlasted the grace period. Servers that have just started may
+    /// briefly report wrong information about a stream.
+    fn lasting_problem(&self) -> Option<&Problem> {
+        let (problem, since) = self.problem.as_ref()?;
+        let since = if matches!(problem, Problem::Permanent(_)) { &self.permanent_since } else { since };
+        (self.clock.since(*since) >= GRACE_PERIOD).then_some(problem)
     }
 
-    /// Why new proposals are refused, if they are.
+    /// Returns the reason for refusing new proposals, if there is one.
     fn refusal(&self) -> Option<&String> {
-        match (&self.phase, &self.obstacle) {
+        match (&self.phase, &self.problem) {
             (Phase::Failed(why), _) => Some(why),
-            (_, Some((Obstacle::Defect(why), _))) if self.clock.since(self.defect_since) >= GRACE => {
+            (_, Some((Problem::Permanent(why), _)))
+                if self.clock.since(self.permanent_since) >= GRACE_PERIOD =>
+            {
                 Some(why)
             }
             _ => None,
@@ -297,7 +305,7 @@ impl ReplicatedLog for JetStream {
 
     fn handle_host_event(&mut self, now: Time, event: HostEvent<'_>, out: &mut LogOutbox<Message>) -> bool {
         match event {
-            HostEvent::Computed { token, done } => self.monitors.on_answer(token, done, self.clock),
+            HostEvent::Computed { token, done } => self.monitors.on_response(token, done, self.clock),
             HostEvent::Network(event) => {
                 let Some(events) = self.connection.on_event(event, self.clock) else { return false };
                 self.step(now, out, |log| {
@@ -317,7 +325,7 @@ impl ReplicatedLog for JetStream {
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::New | Phase::Failed(_) => None,
-            // The proposals of one turn of the host become one message.
+            // An immediate timeout batches all proposals of one event loop iteration into one message.
             _ if self.is_ready() && self.proposals.can_publish() => Some(self.now),
             _ => Some(self.tick_at),
         }
@@ -343,7 +351,7 @@ impl ReplicatedLog for JetStream {
             applied: self.state.position,
             records: self.state.records,
             kept: self.disk.kept,
-            trouble: failure.or(self.lasting_obstacle().map(Obstacle::text)).map(str::to_owned),
+            trouble: failure.or(self.lasting_problem().map(Problem::text)).map(str::to_owned),
             ..Status::default()
         }
     }
@@ -369,10 +377,10 @@ impl ReplicatedLog for JetStream {
 }
 
 const TICK: Duration = Duration::from_millis(100);
-const GRACE: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-const UNCHECKED: &str = "cannot check that the servers of NATS have `sync_interval: always`, without which a power failure \
-     loses acknowledged records: name their monitoring ports in \"monitors\"";
+const SYNC_UNCHECKED_WARNING: &str = "cannot check that the NATS servers have `sync_interval: always`, without which a power failure \
+     loses acknowledged records: list their monitoring ports in \"monitors\"";
 
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,14 @@
-//! A ledger: an append-only list of lines. It adds almost nothing to the log, and so measures what the log itself
-//! costs.
+//! A ledger: an append-only list of lines. It adds almost no overhead, so it is used to benchmark the log
+//! itself.
 //!
-//! **State.** A function of the records in its log: the number of lines, a digest of all lines, and the newest lines.
+//! **State.** The line count, a digest of all lines, and the most recent lines. All are derived from the
+//! log's records.
 //!
-//! **Invariants.** A line is acknowledged with its index once its record is committed. Reads and counts first pass a
-//! barrier of the log, so they include everything that was committed before the request.
+//! **Invariants.** A line is acknowledged with its index once its record is committed. Reads and counts wait
+//! for a read barrier, so they reflect everything that was committed before the request.
 //!
-//! A record is the line after two numbers that identify the proposal: the life of the ledger that proposed it, and a
-//! counter. So each ledger recognises its own records and answers their sessions.
+//! A record consists of a proposal ID followed by the line. The ID is the proposing ledger's incarnation and
+//! a counter. It lets each ledger recognise its own records and reply to the waiting client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -18,37 +19,38 @@ use ovid_agent::{
     Agent, Commands, Configure, Index, Input, Mistake, NoMessage, Outbox, Refusal, Request, Row, Setup,
 };
 
-/// The ledger: agent `ledger`.
+/// The `ledger` agent.
 #[derive(Debug)]
 pub struct Ledger {
-    /// A number that differs between ledgers and between restarts.
-    life: u64,
+    /// Identifies this ledger and this start of it.
+    incarnation: u64,
     proposed: u64,
-    /// The requests that wait for a proposal, with their deadlines.
+    /// The requests waiting for their proposal to commit, with their deadlines.
     appending: BTreeMap<u64, (Request, Time)>,
-    /// The requests that wait for a barrier, with their deadlines and questions.
-    reading: BTreeMap<u64, (Request, Time, Question)>,
-    barriers_made: u64,
-    /// The longest time that a session waits for its answer.
+    /// The requests waiting for a barrier, with their deadlines and queries.
+    reading: BTreeMap<u64, (Request, Time, Query)>,
+    last_barrier: u64,
+    /// The request timeout.
     timeout: Duration,
     count: Index,
     /// CRC-32 over the indexes and the lines.
     digest: u32,
     newest: VecDeque<Bytes>,
     newest_bytes: usize,
-    /// The most bytes of the newest lines that are kept in memory for reads.
+    /// The memory limit for the recent lines that are kept for reads.
     readable_bytes_max: usize,
-    /// With rows enabled, those that the log has not taken yet.
+    /// The snapshot rows that the log has not collected yet, or `None` if rows are disabled.
     rows: Option<Vec<Row>>,
-    /// Rows share their memory, because the disk thread frees them, and that is slow for many small allocations.
+    /// Rows are sliced from a shared buffer, because freeing many small allocations on the disk thread is
+    /// slow.
     row_chunk: BytesMut,
-    /// The error of the log, if it has failed.
+    /// The log's error, if it has failed.
     failed: Option<String>,
     refused: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Question {
+enum Query {
     Count,
     Read(Index),
 }
@@ -68,15 +70,16 @@ impl Configure for Ledger {
 }
 
 impl Ledger {
-    /// An empty ledger. `life` has to be unique. At most `readable_bytes_max` bytes of the newest lines can be read.
-    /// With `rows`, all lines are kept as rows, so that the log can be compacted.
-    pub fn new(life: u64, readable_bytes_max: usize, rows: bool) -> Self {
+    /// Creates an empty ledger. `incarnation` must be unique. Only the most recent `readable_bytes_max` bytes
+    /// of lines can be read. If `rows` is set, all lines are stored as snapshot rows, so that the log can be
+    /// compacted.
+    pub fn new(incarnation: u64, readable_bytes_max: usize, rows: bool) -> Self {
         Self {
-            life,
+            incarnation,
             proposed: 0,
             appending: BTreeMap::new(),
             reading: BTreeMap::new(),
-            barriers_made: 0,
+            last_barrier: 0,
             timeout: TIMEOUT_DEFAULT,
             count: Index(0),
             digest: 0,
@@ -90,7 +93,6 @@ impl Ledger {
         }
     }
 
-    /// Parses one command.
     fn parse(&mut self, line: &[u8]) -> Command {
         let (verb, rest) = match line.iter().position(|byte| *byte == b' ') {
             Some(end) => (&line[..end], &line[end + 1..]),
@@ -100,17 +102,19 @@ impl Ledger {
             b"append" if !rest.is_empty() => {
                 self.proposed += 1;
                 let mut record = Vec::with_capacity(HEADER_BYTES + rest.len());
-                record.extend_from_slice(&self.life.to_le_bytes());
+                record.extend_from_slice(&self.incarnation.to_le_bytes());
                 record.extend_from_slice(&self.proposed.to_le_bytes());
                 record.extend_from_slice(rest);
                 Command::Append(record)
             }
-            b"count" if rest.is_empty() => Command::Ask(Question::Count),
+            b"count" if rest.is_empty() => Command::Query(Query::Count),
             b"read" => match std::str::from_utf8(rest).ok().and_then(|text| text.trim().parse().ok()) {
-                Some(place) => Command::Ask(Question::Read(Index(place))),
-                None => Command::Wrong("error usage read wants the place of a line: read <index>".to_owned()),
+                Some(position) => Command::Query(Query::Read(Index(position))),
+                None => {
+                    Command::Invalid("error usage read needs the index of a line: read <index>".to_owned())
+                }
             },
-            _ => Command::Wrong(format!("error usage commands: {HELP}")),
+            _ => Command::Invalid(format!("error usage commands: {HELP}")),
         }
     }
 
@@ -119,16 +123,16 @@ impl Ledger {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         let (request, until) = (commands.will_answer(), now + self.timeout);
         match self.parse(line) {
-            Command::Wrong(text) => out.reply(request, text),
+            Command::Invalid(text) => out.reply(request, text),
             Command::Append(record) => {
                 self.appending.insert(self.proposed, (request, until));
                 out.propose(record);
             }
-            Command::Ask(_) if self.failed.is_some() => out.reply(request, self.failure()),
-            Command::Ask(question) => {
-                self.barriers_made += 1;
-                self.reading.insert(self.barriers_made, (request, until, question));
-                out.barrier(self.barriers_made);
+            Command::Query(_) if self.failed.is_some() => out.reply(request, self.failure()),
+            Command::Query(query) => {
+                self.last_barrier += 1;
+                self.reading.insert(self.last_barrier, (request, until, query));
+                out.barrier(self.last_barrier);
             }
         }
     }
@@ -164,7 +168,7 @@ impl Ledger {
         out.reply(request, format!("error {word} {why}"));
     }
 
-    /// The log has failed: requests that wait for a barrier get the error.
+    /// Records that the log has failed, and fails all requests that are waiting for a barrier.
     fn store_failed(&mut self, why: &str, out: &mut Outbox<NoMessage>) {
         self.failed = Some(why.to_owned());
         for (_, (request, ..)) in std::mem::take(&mut self.reading) {
@@ -176,28 +180,31 @@ impl Ledger {
         format!("error failed {}", Refusal::Failed(self.failed.clone().unwrap_or_default()))
     }
 
-    /// The request that waits for a record, found by the record's header.
+    /// Removes and returns the request that is waiting for the record with this header.
     fn take_request(&mut self, head: &[u8]) -> Option<Request> {
-        let (life, number) = head.split_first_chunk()?;
-        if u64::from_le_bytes(*life) != self.life {
+        let (incarnation, number) = head.split_first_chunk()?;
+        if u64::from_le_bytes(*incarnation) != self.incarnation {
             return None;
         }
         self.appending.remove(&u64::from_le_bytes(number.try_into().ok()?)).map(|(request, _)| request)
     }
 
-    /// Answers requests whose deadline has passed with an error.
+    /// Fails the requests whose deadline has passed.
     fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         let within = self.timeout.as_millis();
         while let Some(first) = self.appending.first_entry().filter(|first| first.get().1 <= now) {
             let (request, _) = first.remove();
             let text = format!(
-                "error unknown no answer of the log within {within} ms; the line may still be appended"
+                "error unknown the log did not respond within {within} ms; the line may still be appended"
             );
             out.reply(request, text);
         }
         while let Some(first) = self.reading.first_entry().filter(|first| first.get().1 <= now) {
             let (request, ..) = first.remove();
-            out.reply(request, format!("error timed-out no answer of the log within {within} ms: ask again"));
+            out.reply(
+                request,
+                format!("error timed-out the log did not respond within {within} ms: try again"),
+            );
         }
     }
 
@@ -216,16 +223,17 @@ impl Ledger {
         digest.update(line);
         self.digest = digest.finalize();
         self.newest.push_back(Bytes::copy_from_slice(line));
-        self.newest_bytes += line.len() + LINE_BYTES;
+        self.newest_bytes += line.len() + LINE_OVERHEAD_BYTES;
         while self.newest_bytes > self.readable_bytes_max
             && let Some(oldest) = self.newest.pop_front()
         {
-            self.newest_bytes -= oldest.len() + LINE_BYTES;
+            self.newest_bytes -= oldest.len() + LINE_OVERHEAD_BYTES;
         }
     }
 
-    /// Restores the lines from rows. Pending lines get the answer "unknown": the rows may include them, and then they
-    /// are not committed here again. Barriers are answered after the last row.
+    /// Restores the lines from a snapshot. Pending appends fail with "unknown", because the snapshot may
+    /// already include them, in which case they are never delivered here as committed records. Barriers
+    /// complete after the last row.
     fn restore(&mut self, rows: &[Row], first: bool, out: &mut Outbox<NoMessage>) {
         if first {
             for (_, (request, _)) in std::mem::take(&mut self.appending) {
@@ -237,16 +245,16 @@ impl Ledger {
             self.rows.iter_mut().for_each(Vec::clear);
         }
         for row in rows {
-            if let (Ok(place), Some(line)) = (row.key.as_ref().try_into(), &row.value) {
-                self.add(Index(u64::from_be_bytes(place)), line);
+            if let (Ok(position), Some(line)) = (row.key.as_ref().try_into(), &row.value) {
+                self.add(Index(u64::from_be_bytes(position)), line);
             }
         }
     }
 
-    fn answer(&self, question: Question) -> Bytes {
-        match question {
-            Question::Count => Bytes::from(format!("ok {} {:08x}", self.count, self.digest)),
-            Question::Read(index) => self.read(index),
+    fn answer(&self, query: Query) -> Bytes {
+        match query {
+            Query::Count => Bytes::from(format!("ok {} {:08x}", self.count, self.digest)),
+            Query::Read(index) => self.read(index),
         }
     }
 
@@ -258,8 +266,8 @@ impl Ledger {
             ));
         }
         let back = usize::try_from(self.count.0 - index.0).unwrap_or(usize::MAX);
-        let place = self.newest.len().checked_sub(back.saturating_add(1));
-        match place.and_then(|place| self.newest.get(place)) {
+        let position = self.newest.len().checked_sub(back.saturating_add(1));
+        match position.and_then(|position| self.newest.get(position)) {
             Some(line) => Bytes::from([b"ok ", line.as_ref()].concat()),
             None => Bytes::from(format!("error old line {index} is too old to be read here")),
         }
@@ -269,8 +277,8 @@ impl Ledger {
 /// A parsed command.
 enum Command {
     Append(Vec<u8>),
-    Ask(Question),
-    Wrong(String),
+    Query(Query),
+    Invalid(String),
 }
 
 impl Agent for Ledger {
@@ -283,8 +291,8 @@ impl Agent for Ledger {
             Input::Committed { index, record } => self.committed(index, record, out),
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             Input::Barrier { token } => {
-                if let Some((request, _, question)) = self.reading.remove(&token) {
-                    out.reply(request, self.answer(question));
+                if let Some((request, _, query)) = self.reading.remove(&token) {
+                    out.reply(request, self.answer(query));
                 }
             }
             Input::Restore { rows, first, .. } => self.restore(rows, first, out),
@@ -316,7 +324,7 @@ impl Agent for Ledger {
     }
 }
 
-/// `ok <index>`, built without formatting because it is sent for each line.
+/// Builds `ok <index>` without `format!`, because this runs for every line.
 fn ok(index: Index) -> Bytes {
     let mut text = BytesMut::with_capacity(24);
     text.extend_from_slice(b"ok ");
@@ -325,14 +333,14 @@ fn ok(index: Index) -> Bytes {
 }
 
 const CHUNK_BYTES: usize = 64 * 1024;
-const RESTORED: &str = "error unknown this server was behind and has got the lines of another one; yours may be among them, or still be appended";
+const RESTORED: &str = "error unknown this server fell behind and was restored from a snapshot; your line may be in it, or may still be appended";
 const HELP: &str = "append <text>, read <index>, count";
-/// The length of the two numbers before each line.
+/// The length of the proposal ID that precedes each line.
 const HEADER_BYTES: usize = 16;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 const READABLE_BYTES_DEFAULT: usize = 16 * 1024 * 1024;
-/// The memory of a line beside its bytes.
-const LINE_BYTES: usize = 48;
+/// The memory overhead of a line, excluding its contents.
+const LINE_OVERHEAD_BYTES: usize = 48;
 
 #[cfg(test)]
 mod tests {
@@ -340,8 +348,8 @@ mod tests {
 
     use super::*;
 
-    /// A ledger with a log that commits when the test says so.
-    struct Desk {
+    /// A ledger on a fake log that commits only when the test tells it to.
+    struct Harness {
         ledger: Ledger,
         proposed: Vec<Vec<u8>>,
         barriers: Vec<u64>,
@@ -349,7 +357,7 @@ mod tests {
         committed: u64,
     }
 
-    impl Desk {
+    impl Harness {
         fn new(ledger: Ledger) -> Self {
             let (proposed, barriers, replies) = Default::default();
             Self { ledger, proposed, barriers, replies, committed: 0 }
@@ -400,40 +408,40 @@ mod tests {
 
     #[test]
     fn a_line_is_acknowledged_when_it_is_committed_and_then_read() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, false));
-        desk.line("append one");
-        desk.line("append  two \r");
-        assert_eq!(desk.replies, [""; 0]);
-        desk.commit();
-        assert_eq!(std::mem::take(&mut desk.replies), ["ok 1", "ok 2"]);
-        assert_eq!((desk.ask("read 1"), desk.ask("read 2")), ("ok one".into(), "ok  two ".into()));
-        assert_eq!(desk.ask("read 3"), "error none there is no line 3; the last one is 2");
-        assert!(desk.ask("count").starts_with("ok 2 "));
+        let mut harness = Harness::new(Ledger::new(7, 1000, false));
+        harness.line("append one");
+        harness.line("append  two \r");
+        assert_eq!(harness.replies, [""; 0]);
+        harness.commit();
+        assert_eq!(std::mem::take(&mut harness.replies), ["ok 1", "ok 2"]);
+        assert_eq!((harness.ask("read 1"), harness.ask("read 2")), ("ok one".into(), "ok  two ".into()));
+        assert_eq!(harness.ask("read 3"), "error none there is no line 3; the last one is 2");
+        assert!(harness.ask("count").starts_with("ok 2 "));
         for wrong in ["append", "append ", "read x", "drop", ""] {
-            assert!(desk.ask(wrong).starts_with("error usage "), "{wrong}");
+            assert!(harness.ask(wrong).starts_with("error usage "), "{wrong}");
         }
-        assert_eq!(desk.ledger.take_rows(), []);
+        assert_eq!(harness.ledger.take_rows(), []);
     }
 
     #[test]
     fn lines_of_other_servers_are_counted_and_not_answered() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, false));
+        let mut harness = Harness::new(Ledger::new(7, 1000, false));
         let record = [&8_u64.to_le_bytes()[..], &1_u64.to_le_bytes(), b"theirs"].concat();
-        desk.line("append mine");
-        desk.input(Input::Committed { index: Index(1), record: &record });
-        desk.input(Input::Committed { index: Index(2), record: b"short" });
-        assert_eq!(desk.replies, [""; 0]);
-        assert_eq!(desk.ask("read 1"), "ok theirs");
+        harness.line("append mine");
+        harness.input(Input::Committed { index: Index(1), record: &record });
+        harness.input(Input::Committed { index: Index(2), record: b"short" });
+        assert_eq!(harness.replies, [""; 0]);
+        assert_eq!(harness.ask("read 1"), "ok theirs");
     }
 
     #[test]
-    fn a_refusal_is_one_word_and_a_sentence() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, false));
+    fn a_refusal_has_an_error_code_and_a_description() {
+        let mut harness = Harness::new(Ledger::new(7, 1000, false));
         let mut refuse = |why: Refusal| {
-            desk.line("append x");
-            let record = desk.proposed.pop().expect("a proposal");
-            desk.input(Input::NotCommitted { record: &record, why: &why });
-            desk.replies.pop().expect("an answer")
+            harness.line("append x");
+            let record = harness.proposed.pop().expect("a proposal");
+            harness.input(Input::NotCommitted { record: &record, why: &why });
+            harness.replies.pop().expect("an answer")
         };
         assert_eq!(refuse(Refusal::Busy), "error busy the log is busy");
         assert_eq!(refuse(Refusal::Failed("no space".into())), "error unknown the log has failed: no space");
@@ -441,69 +449,74 @@ mod tests {
 
     #[test]
     fn a_failed_log_answers_every_request_with_its_error() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, true));
-        desk.line("count");
-        desk.input(Input::StoreFailed { why: "the rows are lost" });
+        let mut harness = Harness::new(Ledger::new(7, 1000, true));
+        harness.line("count");
+        harness.input(Input::StoreFailed { why: "the rows are lost" });
         let why = "error failed the log has failed: the rows are lost";
-        assert_eq!(std::mem::take(&mut desk.replies), [why]);
-        assert_eq!((desk.ask("count"), desk.ask("read 1")), (why.to_owned(), why.to_owned()));
-        assert!(desk.ask("read x").starts_with("error usage "));
+        assert_eq!(std::mem::take(&mut harness.replies), [why]);
+        assert_eq!((harness.ask("count"), harness.ask("read 1")), (why.to_owned(), why.to_owned()));
+        assert!(harness.ask("read x").starts_with("error usage "));
     }
 
     #[test]
     fn requests_time_out() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, false));
-        assert_eq!(desk.ledger.deadline(), None);
-        desk.line("append x");
-        desk.line("count");
-        let until = desk.ledger.deadline().expect("somebody waits");
-        desk.input_at(Time::ZERO, Input::Timeout);
-        assert_eq!(desk.replies, [""; 0]);
-        desk.input_at(until, Input::Timeout);
+        let mut harness = Harness::new(Ledger::new(7, 1000, false));
+        assert_eq!(harness.ledger.deadline(), None);
+        harness.line("append x");
+        harness.line("count");
+        let until = harness.ledger.deadline().expect("requests are pending");
+        harness.input_at(Time::ZERO, Input::Timeout);
+        assert_eq!(harness.replies, [""; 0]);
+        harness.input_at(until, Input::Timeout);
         assert!(
-            desk.replies[0].starts_with("error unknown ") && desk.replies[1].starts_with("error timed-out ")
+            harness.replies[0].starts_with("error unknown ")
+                && harness.replies[1].starts_with("error timed-out ")
         );
-        assert_eq!(desk.ledger.deadline(), None);
-        desk.commit();
-        assert_eq!((desk.replies.len(), desk.ledger.count), (2, Index(1)), "it was appended all the same");
+        assert_eq!(harness.ledger.deadline(), None);
+        harness.commit();
+        assert_eq!(
+            (harness.replies.len(), harness.ledger.count),
+            (2, Index(1)),
+            "the line is still appended"
+        );
     }
 
     #[test]
     fn only_the_newest_lines_are_kept_in_memory() {
-        let mut desk = Desk::new(Ledger::new(7, 3 * (LINE_BYTES + 4), false));
+        let mut harness = Harness::new(Ledger::new(7, 3 * (LINE_OVERHEAD_BYTES + 4), false));
         for number in 0..10 {
-            desk.line(&format!("append {number:04}"));
+            harness.line(&format!("append {number:04}"));
         }
-        desk.commit();
-        assert_eq!((desk.ask("read 8"), desk.ask("read 10")), ("ok 0007".into(), "ok 0009".into()));
-        assert_eq!(desk.ask("read 7"), "error old line 7 is too old to be read here");
+        harness.commit();
+        assert_eq!((harness.ask("read 8"), harness.ask("read 10")), ("ok 0007".into(), "ok 0009".into()));
+        assert_eq!(harness.ask("read 7"), "error old line 7 is too old to be read here");
     }
 
     #[test]
     fn a_ledger_can_be_restored_from_its_rows() {
-        let mut desk = Desk::new(Ledger::new(7, 1000, true));
-        desk.line("append one");
-        desk.line("append two");
-        desk.commit();
-        let mut other = Desk::new(Ledger::new(8, 1000, true));
-        let rows = desk.ledger.take_rows();
-        assert_eq!(desk.ledger.take_rows(), [], "each row is given away once");
+        let mut harness = Harness::new(Ledger::new(7, 1000, true));
+        harness.line("append one");
+        harness.line("append two");
+        harness.commit();
+        let mut other = Harness::new(Ledger::new(8, 1000, true));
+        let rows = harness.ledger.take_rows();
+        assert_eq!(harness.ledger.take_rows(), [], "each row is returned only once");
         let (first, last) = rows.split_at(1);
         other.input(Input::Restore { rows: first, first: true, last: None });
         other.input(Input::Restore { rows: last, first: false, last: Some(Index(2)) });
-        assert_eq!(other.ask("count"), desk.ask("count"));
+        assert_eq!(other.ask("count"), harness.ask("count"));
         assert_eq!(other.ask("read 2"), "ok two");
-        assert_eq!(other.ledger.take_rows(), [], "what it has got is kept already");
+        assert_eq!(other.ledger.take_rows(), [], "restored rows are already stored");
         other.line("append lost?");
         other.line("count");
-        let count = other.barriers.pop().expect("a question");
+        let count = other.barriers.pop().expect("a barrier");
         other.input(Input::Restore { rows: &rows, first: true, last: Some(Index(2)) });
         assert!(other.replies.pop().is_some_and(|reply| reply.starts_with("error unknown ")));
         other.commit();
-        assert_eq!(other.replies, [""; 0], "it was appended all the same, and nobody waits any more");
+        assert_eq!(other.replies, [""; 0], "the request was already answered");
         other.input(Input::Barrier { token: count });
         assert!(other.replies.pop().is_some_and(|reply| reply.starts_with("ok 2 ")));
-        let other_lines = Desk::new(Ledger::new(7, 1000, true)).ask("count");
+        let other_lines = Harness::new(Ledger::new(7, 1000, true)).ask("count");
         assert_ne!(other_lines, other.ask("count"));
     }
 }

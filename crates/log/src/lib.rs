@@ -1,5 +1,6 @@
-//! Replicated logs and sharding. [`raft`] and `jetstream` implement a log, [`replicated`] runs any service on one,
-//! [`shard`] moves keys between logs, and [`front`] finds them.
+//! Replicated logs and sharding. [`raft`] and `jetstream` each implement a replicated log, [`replicated`]
+//! runs any service on such a log, [`shard`] migrates keys between logs, and [`front`] routes requests to the
+//! right shard.
 
 #![cfg_attr(not(feature = "full"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
 

@@ -1,51 +1,54 @@
-//! Raft, a replicated log (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", USENIX ATC
-//! 2014). The details follow Ongaro, "Consensus: Bridging Theory and Practice", 2014, here called "the thesis".
+//! Raft, a replicated log (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
+//! USENIX ATC 2014). The details follow Ongaro, "Consensus: Bridging Theory and Practice", 2014, cited as
+//! "thesis".
 //!
-//! **The problem.** Several servers keep the same log. Servers may crash and restart; the log stays available while a
-//! majority is up. An acknowledged record is never lost.
+//! **Problem.** Several servers keep the same log. Servers may crash and restart. The log stays available
+//! while a majority is up, and an acknowledged record is never lost.
 //!
-//! **The state.** Each member keeps its term, its vote, its log and the membership of the log on disk. In memory it
-//! keeps the commit index, the last applied entry and the current leader. A leader also tracks the progress of every
-//! other member.
+//! **State.** Each member persists its term, its vote, its log and the membership. In memory it keeps the
+//! commit index, the last applied index and the current leader. A leader also tracks the replication progress
+//! of every other member.
 //!
-//! **What differs from the papers.**
-//! - Services propose at any member, and followers forward proposals to the leader. Sessions make sure that each record
-//!   is applied once (thesis, section 6.3). A session is named by the log entry that opened it, so no two sessions
-//!   share a name.
-//! - Heartbeats are separate messages, answered without waiting for the disk. They carry the round numbers that confirm
-//!   reads.
-//! - A member with a damaged disk asks the leader for repair. The leader appends an entry of its own, which is
-//!   committed without counting members under repair. The damaged member votes again only once it has everything up to
-//!   that entry. Every entry that it may have acknowledged lies before that entry, and no candidate that it may have
-//!   voted for can still win (after Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST
-//!   2018).
+//! **Differences from the papers.**
+//! - Services may propose at any member, and followers forward proposals to the leader. Client sessions
+//!   ensure that each record is applied once (thesis, section 6.3). A session's ID is the index of the entry
+//!   that opened it, so IDs are unique.
+//! - Heartbeats are separate messages, which followers answer without waiting for the disk. They carry the
+//!   round numbers that confirm reads.
+//! - A member with a damaged disk asks the leader for repair. The leader appends a no-op and commits it
+//!   without counting members under repair. The damaged member votes again only when it has the log up to
+//!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
+//!   voted for can still win (based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
+//!   Storage", FAST 2018).
 //! - A follower whose link to the leader breaks does not wait for the full election timeout.
-//! - The election timeout grows after each failed election. So a leader is elected even where storing a vote takes
-//!   longer than the initial timeout.
-//! - The membership is stored beside term and vote, so that a restart does not have to read the whole log.
+//! - The election timeout backs off after each failed election, so a leader is elected even if persisting a
+//!   vote takes longer than the initial timeout.
+//! - The membership is stored with the term and vote, so that a restart does not have to read the whole log.
 //!
-//! **How to drive it.** Outgoing messages are batched. While a batch is pending, [`deadline`](ReplicatedLog::deadline)
-//! is not later than the time of the last input. The host passes all inputs of one turn and then
-//! [`Timeout`](LogInput::Timeout). This produces one message for each member and one batch of writes for all of these
-//! inputs.
+//! **Driving it.** Outgoing messages are batched. While a batch is pending,
+//! [`deadline`](ReplicatedLog::deadline) is no later than the time of the last input. The host passes in all
+//! inputs of one event loop iteration, followed by [`Timeout`](LogInput::Timeout). Together these inputs
+//! produce one message per member and one batch of writes.
 //!
-//! The log requests the rows of the service's state with [`WantsRows`](LogOutput::WantsRows). The host first carries
-//! out all outputs of that input, then answers with [`StoreRows`](LogInput::StoreRows) before any other input. If the
-//! disk holds rows, a `Restore` follows [`Start`](LogInput::Start) and precedes the first `Committed`.
+//! A service's snapshot is incremental and consists of key-value pairs, called rows. The log requests the
+//! changed rows with [`WantsRows`](LogOutput::WantsRows). The host first executes all outputs of that input,
+//! then responds with [`StoreRows`](LogInput::StoreRows) before any other input. If there is a snapshot on
+//! disk, a `Restore` follows [`Start`](LogInput::Start) and precedes the first `Committed`.
 
 mod apply;
 mod batching;
+mod bootstrap;
 mod change;
 mod disk;
 mod election;
 mod entry;
-mod following;
-mod founding;
+mod follower;
 mod goal;
 mod leadership;
 mod log;
 mod membership;
 mod message;
+mod offline;
 mod options;
 mod progress;
 mod proposals;
@@ -53,7 +56,7 @@ mod reads;
 mod recovery;
 mod repair;
 mod replication;
-mod restored;
+mod restore;
 mod rows;
 mod rules;
 mod sessions;
@@ -61,7 +64,6 @@ mod sessions;
 pub mod sim;
 mod snapshot;
 mod status;
-mod stopped;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,37 +71,37 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Entry, Found, Index, Lsn, Read, Refusal, Term, codec};
 
+use self::bootstrap::LogIdentity;
 use self::change::Changes;
 use self::disk::{Deferred, Disk};
 use self::election::Ballot;
-use self::founding::LogIdentity;
-use self::goal::Pursuit;
+use self::goal::GoalState;
 use self::leadership::Leadership;
 use self::log::Log;
 pub use self::membership::Membership;
 use self::membership::Memberships;
 pub use self::message::{Append, Candidacy, Founding, Message, Rejection, Snapshot};
+pub use self::offline::{LaterRecords, RecordReader, later_records};
 pub use self::options::{Options, OptionsError, Reads};
 use self::proposals::Proposals;
 use self::reads::PendingReads;
 use self::repair::Repair;
-pub use self::restored::{FromLocal, found_restored, log_number};
+pub use self::restore::{FromLocal, found_restored, log_number};
 use self::rows::Rows;
 pub use self::rules::RuleSwitches;
 use self::sessions::Sessions;
 use self::snapshot::Incoming;
 use self::status::Counters;
-pub use self::stopped::{LaterRecords, RecordReader, later_records};
 use crate::replicated::{ChangeError, Goal, LogInput, LogOutbox, LogOutput, MemberId, ReplicatedLog, Status};
 
-/// One member of a Raft.
+/// One member of a Raft group.
 #[derive(Debug)]
 pub struct Raft {
     options: Options,
     rules: RuleSwitches,
     id: MemberId,
     rng: Rng,
-    /// The time of the current input, or of the last one.
+    /// The time of the most recent input.
     now: Time,
     /// Holds the caller's outbox while an input is being handled.
     out: LogOutbox<Message>,
@@ -110,59 +112,59 @@ pub struct Raft {
     repair: Option<Repair>,
     identity: LogIdentity,
     members: Memberships,
-    /// The last write of the hard state: the fields above.
+    /// The LSN of the last write of the hard state, which consists of the fields from `term` to `members`.
     state_lsn: Lsn,
     log: Log,
     disk: Disk,
 
     committed: Index,
-    applying: Applying,
+    applying: ApplyState,
     election: Election,
-    following: Following,
+    follower: FollowerState,
     leadership: Option<Box<Leadership>>,
     up: BTreeSet<MemberId>,
 
     proposals: Proposals,
     pending_reads: PendingReads,
     changes: Changes,
-    goal: Option<Pursuit>,
+    goal: Option<GoalState>,
     batch: Batch,
 
     heartbeat_at: Option<Time>,
-    /// When requests that the leader has not answered are sent again.
+    /// When to retransmit the requests that the leader has not answered.
     retry_at: Option<Time>,
     counters: Counters,
 }
 
-/// What the service has got of the committed entries.
+/// The state of applying committed entries to the service.
 #[derive(Debug, Default)]
-struct Applying {
+struct ApplyState {
     applied: Index,
-    /// The number of records applied since the log began.
+    /// The number of service records applied since the start of the log.
     records: Index,
     sessions: Sessions,
     rows: Rows,
-    /// The snapshot that the leader is sending.
+    /// The snapshot that is being received from the leader.
     incoming: Option<Incoming>,
-    /// Entries being read from the disk: the first index of each read, and who needs them.
+    /// The disk reads in flight, keyed by their first index.
     disk_reads: BTreeMap<Index, Readers>,
 }
 
-/// This member's own attempts to become leader.
+/// This member's state as a candidate.
 #[derive(Debug, Default)]
 struct Election {
-    /// The election under way.
+    /// The election in progress.
     ballot: Option<Ballot>,
-    /// Failed elections since this member last knew a leader.
+    /// The number of failed elections since this member last knew a leader.
     failures: u32,
     deadline: Option<Time>,
 }
 
-/// What this member knows as a follower of its leader.
+/// This member's state as a follower.
 #[derive(Debug, Default)]
-struct Following {
+struct FollowerState {
     leader: Option<MemberId>,
-    /// When the last message of this term's leader arrived.
+    /// When the last message from this term's leader arrived.
     last_contact: Option<Time>,
     /// The last entry that is known to match the leader's log.
     agreed: Index,
@@ -170,11 +172,11 @@ struct Following {
     acknowledged: Index,
 }
 
-/// Records and messages that are sent together at the end of a turn.
+/// The records and messages to send together at the end of the event loop iteration.
 #[derive(Debug, Default)]
 struct Batch {
     is_due: bool,
-    /// The bytes of its records.
+    /// The total size of the batched records.
     bytes: usize,
 }
 
@@ -182,28 +184,28 @@ struct Batch {
 enum Phase {
     /// Nothing has been recovered from the disk yet.
     New,
-    /// The disk has been examined; these changes have to be written at the start.
+    /// Recovery has examined the disk. The plan is executed on `Start`.
     Recovered(recovery::RecoveryPlan),
     Running,
-    /// The disk has failed, or its contents contradict each other.
+    /// The disk has failed, or its contents are inconsistent.
     Failed(String),
 }
 
-/// Who needs the entries that are being read from the disk.
+/// The consumers of a disk read that is in flight.
 #[derive(Clone, Debug, Default)]
 struct Readers {
-    /// This member applies them.
+    /// Whether this member applies the entries.
     apply: bool,
-    /// They are sent to these members.
+    /// The followers to which the entries are sent.
     members: BTreeSet<MemberId>,
 }
 
-/// The longest record that a service may propose.
+/// The maximum size of a record that a service may propose.
 pub const RECORD_BYTES_MAX: usize = 1024 * 1024;
 
 impl Raft {
-    /// Makes the member `name`. `voters` are the first voters of the log and count only on an empty disk; every member
-    /// has to be given the same ones. `seed` has to differ at each start.
+    /// Creates the member `name`. `voters` is the initial membership. It is used only if the disk is empty,
+    /// and must be the same on every member. `seed` must differ on every start.
     pub fn new<S: AsRef<str>>(
         options: Options,
         name: &str,
@@ -230,9 +232,9 @@ impl Raft {
             state_lsn: Lsn(0),
             disk: Disk::default(),
             committed: Index(0),
-            applying: Applying::default(),
+            applying: ApplyState::default(),
             election: Election::default(),
-            following: Following::default(),
+            follower: FollowerState::default(),
             leadership: None,
             up: BTreeSet::new(),
             proposals,
@@ -246,7 +248,7 @@ impl Raft {
         }
     }
 
-    /// Switches off some safety rules, to test that checkers detect the damage.
+    /// Disables some safety rules, to test that the checkers detect the resulting violations.
     #[must_use]
     pub fn with_rules(mut self, rules: RuleSwitches) -> Self {
         self.rules = rules;
@@ -257,17 +259,17 @@ impl Raft {
         self.id
     }
 
-    /// The known terms, each with its first entry; for checkers.
+    /// Returns the first index of each known term. Used by checkers.
     pub fn terms(&self) -> &[(Index, Term)] {
         self.log.runs()
     }
 
-    /// The newest entries, as far as they are in memory; for checkers.
+    /// Returns the recent entries that are cached in memory. Used by checkers.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.log.cache()
     }
 
-    /// The candidate that got this member's vote in the current term; for checkers.
+    /// Returns the candidate that this member voted for in the current term. Used by checkers.
     pub fn voted(&self) -> Option<MemberId> {
         self.voted_for
     }
@@ -289,7 +291,7 @@ impl Raft {
             LogInput::Barrier { token } => self.read_barrier(token),
             LogInput::Change { token, change } => self.request_change(token, change),
             LogInput::StoreRows { rows } => self.on_rows(rows),
-            // The current rows are about to be replaced, and the service does not know the new ones yet.
+            // Drop the scan: a snapshot is replacing the rows, and the service has not seen the new ones yet.
             LogInput::Scan(_) if self.applying.rows.is_restoring() => {}
             LogInput::Scan(scan) => self.out.push(LogOutput::Read(Read::Look(scan))),
             LogInput::Stored(upto) => self.stored(upto),
@@ -305,7 +307,7 @@ impl Raft {
         self.log.shrink();
     }
 
-    /// Handles an input before the start or after a failure.
+    /// Handles an input before `Start` or after a failure.
     fn on_input_while_stopped(&mut self, input: LogInput<'_, Message>) {
         match input {
             LogInput::Recovered(recovered) => self.recover(recovered),
@@ -338,7 +340,7 @@ impl Raft {
         if let Message::Joining { founding, members } = message {
             return self.on_joining(&founding, members);
         }
-        if self.identity.is_waiting() || self.identity.is_stranger(from) {
+        if self.identity.is_waiting() || self.identity.is_foreign(from) {
             return;
         }
         match message {
@@ -385,7 +387,7 @@ impl Raft {
         }
         if self.is_due(self.heartbeat_at) {
             self.send_heartbeats();
-            self.pursue_goal();
+            self.reconcile_goal();
         }
         if self.is_due(self.identity.greet_at()) {
             self.greet_all();
@@ -397,7 +399,7 @@ impl Raft {
         if self.is_due(self.retry_at) {
             self.retry();
         }
-        // Send what the steps above have batched now, not at the next timeout.
+        // Flush anything that the steps above batched, instead of waiting for the next timeout.
         if self.batch.is_due {
             self.flush();
         }
@@ -411,12 +413,12 @@ impl Raft {
         self.up.insert(id);
         self.greet(id);
         self.probe(id);
-        if self.following.leader == Some(id) {
-            self.proposals.forget_sent();
-            self.pending_reads.forget_sent();
+        if self.follower.leader == Some(id) {
+            self.proposals.mark_unsent();
+            self.pending_reads.mark_unsent();
             self.batch.is_due = true;
         }
-        self.ask_for_repair();
+        self.request_repair();
     }
 
     fn member_down(&mut self, id: MemberId) {
@@ -424,18 +426,18 @@ impl Raft {
         self.identity.forget(id);
         self.end_snapshot(id);
         self.probe(id);
-        if self.following.leader == Some(id) {
+        if self.follower.leader == Some(id) {
             self.on_leader_link_down();
         }
     }
 
-    /// The writes up to this one are durable: continues what waited for them.
+    /// Runs the actions that were waiting for the writes up to `upto` to become durable.
     fn stored(&mut self, upto: Lsn) {
         self.disk.advance(upto);
         while let Some(what) = self.disk.due() {
             match what {
                 Deferred::Send(to, message) => self.send(to, message),
-                Deferred::Campaign(term) => self.ask_for_votes(term),
+                Deferred::Campaign(term) => self.request_votes(term),
                 Deferred::RowsStored(index) => self.on_rows_stored(index),
                 Deferred::Greet => self.greet_all(),
                 Deferred::Elect => self.election.deadline = Some(self.now),
@@ -450,7 +452,7 @@ impl Raft {
         self.check_repaired();
     }
 
-    /// The disk has failed: this member stops, and pending requests get an error.
+    /// Stops this member after a disk failure, and fails its pending requests.
     fn fail(&mut self, why: String) {
         if self.leadership.is_some() {
             self.request_takeover();
@@ -461,8 +463,8 @@ impl Raft {
         }
         self.fail_changes();
         self.election.ballot = None;
-        self.following.leader = None;
-        self.disk.forget_sends();
+        self.follower.leader = None;
+        self.disk.drop_deferred_sends();
         self.out.note(|| format!("raft: failed: {why}"));
         self.phase = Phase::Failed(why);
     }
@@ -506,7 +508,7 @@ impl ReplicatedLog for Raft {
     }
 
     fn set_goal(&mut self, goal: &Goal) {
-        self.goal = Some(Pursuit::of(goal));
+        self.goal = Some(GoalState::of(goal));
     }
 
     fn number(&self) -> Option<u64> {

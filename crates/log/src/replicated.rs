@@ -1,25 +1,27 @@
-//! Services on a replicated log.
+//! State machine replication: runs any service on a replicated log.
 //!
-//! **Problem.** A service proposes records and receives the committed ones in one order. To replicate it, each server
-//! runs the same service beside a member of the log. The service itself does not change.
+//! **Problem.** A service proposes records and receives the committed records in a total order. To replicate
+//! it, each server runs the same service next to a member of the log. The service itself needs no changes.
 //!
-//! **State.** [`Replicated`] owns a log and a service, and maps the outputs of each to inputs of the other or outputs
-//! to the host. [`ReplicatedLog`] is the interface of the log: the embedded [`Raft`](super::raft), or another engine.
+//! **State.** [`Replicated`] owns a log and a service. It turns the outputs of each into inputs for the
+//! other, or into outputs for the host. The log implements [`ReplicatedLog`], and is either the built-in
+//! [`Raft`](super::raft) or another engine.
 //!
-//! **Messages.** Messages of the log arrive on [`Port::LOG`], all others belong to the service. A member is named after
-//! the id of its agent. Members learn which [`Peer`] is which member from greetings ([`ReplicatedMessage::Hello`]),
-//! sent over the route [`LOG_ROUTE`] when a link comes up. On carriers without links they are sent periodically until
-//! all members are known.
+//! **Messages.** The log's messages arrive on [`Port::LOG`], and all other messages belong to the service. A
+//! member's name is its agent ID. Members learn which [`Peer`] is which member from
+//! [`ReplicatedMessage::Hello`] greetings, which they send over [`LOG_ROUTE`] when a link comes up. On
+//! carriers without links, they send greetings periodically until all members are known.
 //!
 //! **Invariants.**
-//! - All outputs of an input are carried out in order before the same state machine, log or service, gets its next
-//!   input.
-//! - For the log, a member is up only while that member's agent runs and its messages arrive. A restarted member was
-//!   down in between.
-//! - The service starts after its stored rows are restored. While rows of another server replace its state later, it
-//!   receives no input that needs a state.
+//! - All outputs of an input are executed in order before the same state machine (log or service) gets its
+//!   next input.
+//! - The log sees a member as up only while that member's agent is running and its messages arrive. A restart
+//!   is always reported as down, then up.
+//! - The service starts after its snapshot rows (key-value pairs) are restored. If a snapshot from another
+//!   server later replaces its state, the service gets no input that depends on that state until the restore
+//!   is complete.
 //! - The rows that the service gives to the log reflect exactly the records applied so far.
-//! - Commands whose first word is `log` belong to the log, even if the service has such a command.
+//! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
 mod commands;
 mod goal;
@@ -51,18 +53,19 @@ use self::preference::Preference;
 /// The route from each member of a log to the others.
 pub const LOG_ROUTE: &str = "log";
 
-/// The state beside a log on JetStream, by which Raft knows that a folder is not its own.
+/// The marker that a JetStream log stores as its hard state. It tells Raft that the folder belongs to another
+/// engine.
 pub(crate) const JETSTREAM_STATE: &[u8] = b"jetstream 1";
 
 /// The identity of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The id of its agent.
+    /// The member's agent ID.
     pub name: String,
-    /// A number that differs at each start of this member.
+    /// The incarnation: a number that differs on every start of this member.
     pub life: u64,
-    /// On carriers without link events: the interval between greetings until all other members are known, and the
-    /// number of those members.
+    /// For carriers without link events: the greeting interval and the number of other members. Greetings
+    /// repeat until that many members are known.
     pub greets: Option<(Duration, usize)>,
 }
 
@@ -73,24 +76,25 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     service: A,
     members: Members,
     phase: Phase,
-    /// The current links, and the routes if they have changed: reported to the service when it starts.
+    /// The current links. They are reported to the service when it starts, as are `routes` if they have
+    /// changed.
     links: BTreeMap<Peer, Epoch>,
     routes: Option<Vec<String>>,
-    /// Requests of the service that were not passed to the log yet.
+    /// The service's requests that have not been passed to the log yet.
     log_requests: VecDeque<LogRequest>,
     /// Whether the log has requested the service's rows.
     rows_wanted: bool,
-    /// The service's tokens of its unanswered range scans, by a number of our own. Scans of a replaced state are
-    /// forgotten.
+    /// Maps an internal scan ID to the service's token, for each pending range scan. Pending scans are
+    /// dropped when a snapshot replaces the state.
     scans: BTreeMap<u64, u64>,
-    scans_made: u64,
-    /// Whether this member leads, and what was last reported to the service.
+    last_scan_id: u64,
+    /// Whether this member is the leader. `leads_reported` is the value last reported to the service.
     leads: bool,
     leads_reported: bool,
-    /// The requests that wait for the result of a change.
+    /// The commands that are waiting for the result of a change.
     changes: BTreeMap<u64, Request>,
-    changes_made: u64,
-    /// Set if this member should lead.
+    last_change_id: u64,
+    /// Set if this member is the preferred leader.
     preference: Option<Preference>,
     goal: Option<Goal>,
     log_out: LogOutbox<L::Msg>,
@@ -101,19 +105,19 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
 /// The phase of the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// The host has not started this agent yet. `restoring`: rows have to be restored first.
+    /// The host has not started this agent yet. `restoring` is set if a snapshot has to be restored first.
     New { restoring: bool },
-    /// The agent has started without records, and should get none. The service starts when that changes.
+    /// The agent is a standby without records. The service starts only when the agent stops being a standby.
     Standby,
-    /// The agent has started, and the service's rows are being restored.
+    /// The agent has started, and the service's snapshot is being restored.
     Restoring,
-    /// The service runs.
+    /// The service is running.
     Running,
-    /// The service runs, and rows of another server are replacing its state.
+    /// The service is running, but a snapshot from another server is replacing its state.
     Replacing,
 }
 
-/// A request of the service to the log.
+/// A request from the service to the log.
 #[derive(Debug)]
 enum LogRequest {
     Propose(Bytes),
@@ -125,14 +129,14 @@ enum LogRequest {
 struct Counts {
     /// Messages and commands that arrived before the service was restored.
     early: u64,
-    /// How often rows of another server have replaced the state.
+    /// Snapshots from other servers that replaced the state.
     replaced: u64,
-    /// Outputs that a replicated service may not use.
+    /// Outputs that were dropped because a replicated service may not use them.
     refused: u64,
 }
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
-    /// The member `identity`, which runs `service` on `log`.
+    /// Creates the member `identity`, which runs `service` on `log`.
     pub fn new(log: L, service: A, identity: Identity) -> Self {
         Self {
             log,
@@ -144,11 +148,11 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             log_requests: VecDeque::new(),
             rows_wanted: false,
             scans: BTreeMap::new(),
-            scans_made: 0,
+            last_scan_id: 0,
             leads: false,
             leads_reported: false,
             changes: BTreeMap::new(),
-            changes_made: 0,
+            last_change_id: 0,
             preference: None,
             goal: None,
             log_out: LogOutbox::new(false),
@@ -157,7 +161,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// The same member of a log whose voters and leader follow a configuration.
+    /// Makes the log's voters and leader follow `goal`.
     #[must_use]
     pub fn with_goal(mut self, goal: Goal) -> Self {
         self.set_goal(goal);
@@ -191,7 +195,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
             self.log_out = LogOutbox::new(out.tracing());
             self.service_out = Outbox::new(out.tracing());
         }
-        self.take(now, input, out);
+        self.dispatch(now, input, out);
         self.flush_log_requests(now, out);
     }
 
@@ -246,7 +250,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Dispatches an input to the log or the service.
-    fn take(
+    fn dispatch(
         &mut self,
         now: Time,
         input: Input<'_, <Self as Agent>::Msg>,
@@ -287,7 +291,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             Input::Computed { token, done } => {
                 self.pass_to_service(now, Input::Computed { token, done }, out);
             }
-            // Events of the host's log. An agent with its own log uses none.
+            // These inputs come from a log that the host provides, and this agent has its own log.
             Input::Leads { .. }
             | Input::Looked { .. }
             | Input::Committed { .. }
@@ -320,7 +324,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Starts the service, and reports routes and links that changed before.
+    /// Starts the service, and reports the route and link changes that happened before it started.
     fn start_service(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         self.phase = Phase::Running;
         self.pass_to_service(now, Input::Start, out);
@@ -352,9 +356,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             && let Some(preference) = &mut self.preference
             && let Some(change) = preference.change(now, &self.members.own().name, &self.log.status())
         {
-            // Nobody waits for the result.
-            self.changes_made += 1;
-            self.pass_to_log(now, LogInput::Change { token: self.changes_made, change }, out);
+            // No request is registered, so the result is discarded.
+            self.last_change_id += 1;
+            self.pass_to_log(now, LogInput::Change { token: self.last_change_id, change }, out);
         }
         if self.members.take_greeting_due(now) {
             self.greet(Greeting::Everyone, false, out);
@@ -404,8 +408,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Updates the members after a message of `member` from `peer`, and reports changes to the log. A greeting carries
-    /// the member's name and life.
+    /// Updates the peer table after a message from `member` via `peer`, and reports any changes to the log.
+    /// `greeting` is the member's name and incarnation if the message was a greeting.
     fn update_member(
         &mut self,
         now: Time,
@@ -463,8 +467,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         let status = self.log.status();
         match commands::parse(&String::from_utf8_lossy(line), &status, self.log.number(), &self.members) {
             Ok(commands::LogCommand::Change(change)) => {
-                self.changes_made += 1;
-                let token = self.changes_made;
+                self.last_change_id += 1;
+                let token = self.last_change_id;
                 self.changes.insert(token, request);
                 self.pass_to_log(now, LogInput::Change { token, change }, out);
             }
@@ -474,7 +478,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
 }
 
 const STANDBY: &str = "error standby this box has no replica of the service: ask another one";
-/// The answer to commands while the service is being restored.
+/// The reply to commands while the service is being restored.
 const RESTORING: &str = "error restoring the service is being restored from what was kept of it: ask again";
 
 #[cfg(test)]

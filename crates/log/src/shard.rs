@@ -1,28 +1,36 @@
-//! One shard of a service that is divided by keys. It moves keys to new shards while clients use them.
+//! One shard of a service that is partitioned by key. It migrates keys to new shards while clients keep using
+//! them.
 //!
-//! **Problem.** A service grows from `from` shards to `to`. Each old shard has to give some keys to the new ones
-//! ([`Key::shard`]). No request may be lost or applied twice, and no key may be served by two shards.
+//! **Problem.** A service grows from `from` shards to `to` shards. Each old shard has to hand some of its
+//! keys over to the new shards ([`Key::shard`]). No request may be lost or applied twice, and no key may be
+//! served by two shards. Such a migration is called a move.
 //!
-//! **State.** [`Shard`] owns the service, and shares its log and its rows. An old shard goes through its keys in order, one
-//! batch at a time (`ownership`). Keys before the batch have moved, those in it are frozen, and the rest are served.
+//! **State.** [`Shard`] wraps the service, and shares its log and its snapshot rows. An old shard works
+//! through its keys in order, one batch at a time (`ownership`). Keys before the current batch have moved,
+//! keys in it are frozen, and later keys are still served locally.
 //!
-//! **Messages.** Shards have no routes to each other. [Fronts](super::front) begin a move, and carry its messages:
-//! 1. A record freezes a batch.
-//! 2. The leader sends each new shard a parcel with its keys of the batch (`sending`).
-//! 3. The new shard commits the parcel, and sends a receipt.
-//! 4. With all receipts, one record removes the batch and freezes the next one.
+//! **Messages.** Shards have no routes to each other, so [fronts](super::front) start a move and relay its
+//! messages:
+//! 1. The old shard commits a record that freezes a batch.
+//! 2. Its leader sends each new shard a parcel with that shard's keys from the batch (`transfer`).
+//! 3. The new shard commits the parcel and sends a receipt.
+//! 4. When all receipts have arrived, the old shard commits a record that deletes the batch and freezes the
+//!    next one.
 //!
 //! **Invariants.**
-//! - Whether a request is served is decided when its record is applied, so all members decide the same.
-//! - A shard names the new place of a key only after the key was committed there. Fronts go there directly only after
-//!   all old shards have finished. So a new shard has every key for which it gets a request.
-//! - The first shard decides on each move, and only after the last one has finished. The number of shards never falls.
-//! - Every step may be repeated. Only records change the state, so any leader and any front can continue a move.
+//! - Whether to serve a request is decided when its record is applied, so all members make the same decision.
+//! - A shard redirects to a key's new owner only after the key has been committed there. Fronts route to the
+//!   new owner directly only after all old shards have finished. So a new shard has every key for which it
+//!   receives a request.
+//! - The first shard decides on each move, and only after the previous move has finished. The number of
+//!   shards never decreases.
+//! - Every step is idempotent. Only records change the state, so any leader and any front can continue a
+//!   move.
 
 mod history;
 mod message;
 mod ownership;
-mod sending;
+mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,51 +46,59 @@ use ovid_agent::{
 pub use self::history::{Misfit, MoveHistory};
 pub use self::message::{BatchSize, Control, MARK, Parcel, Progress, ShardMessage};
 use self::message::{Record, marked, unmarked};
-use self::ownership::{Ownership, Whereabouts};
-use self::sending::Sending;
+use self::ownership::{KeyLocation, Ownership};
+use self::transfer::Transfer;
 
-/// A service that a configuration can divide among `shards`. Its [`Configure::division`] returns [`division`].
+/// A service that a configuration can partition across `shards`. Its [`Configure::division`] must return
+/// [`division`].
 ///
-/// The service proposes each request that has a key, reads too, unchanged as a record, and answers when that is
-/// committed. It ignores empty records: they stand in for those that are not meant for it. If a request's key has left,
-/// all members get [`Refusal::Busy`] for its record.
+/// The service must propose every request that has a key, including reads, unchanged as a record, and respond
+/// when that record is committed. It must ignore empty records, which are placeholders for records that are
+/// not meant for it. If a request's key has moved away, every member gets [`Refusal::Busy`] for that record.
 pub trait Divisible: Agent {
-    /// Whether a message is a request or an answer, and its key. It has to depend on the message only.
+    /// Classifies a message as a request or a response, and returns its key. The result must depend only on
+    /// the message.
     fn route(message: &Self::Msg) -> Routed<&str>;
 
-    /// The same for an encoded message, if that is faster than to decode it. Fronts read each request and each answer.
+    /// Like [`route`](Self::route), but for an encoded message. Implement this if it is faster than decoding,
+    /// because fronts inspect every request and response.
     fn route_bytes(_bytes: &[u8]) -> Option<Routed<&str>> {
         None
     }
 
-    /// The stored keys from `first` on, ascending, each with the bytes of its data.
+    /// Returns the stored keys starting at `first`, in ascending order, each with the size of its data.
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)>;
 
-    /// The data of `keys`, and what another shard needs to recognise repeated requests. That part has at most 400 KiB, and
-    /// is needed without keys, too: a request may have deleted its key.
+    /// Serializes the data of `keys`, together with the state that another shard needs to deduplicate
+    /// requests. The deduplication state may take at most 400 KiB. It is needed even if `keys` is empty,
+    /// because a request may have deleted its key.
     fn export(&self, keys: &[&str]) -> Vec<u8>;
 
-    /// Adds what another shard has exported.
+    /// Imports data that another shard has exported.
     fn import(&mut self, exported: &[u8]) -> Result<(), WireError>;
 
     /// Removes a key that another shard has imported.
     fn remove(&mut self, key: &str);
 
-    /// The client that obeys the commands of sessions which are attached to a front. It sends its requests to any route,
-    /// and gets the answers at [`Port::ANSWERS`].
+    /// Returns the client that executes the commands of sessions attached to a front. It may send its
+    /// requests to any route, and receives the responses on [`Port::ANSWERS`].
     fn console(_rng: Rng) -> Option<Box<dyn ErasedAgent>> {
         None
     }
 
-    /// Among how many shards the keys were divided before the first move. Only older stores of `kvs` began with several.
+    /// Returns the number of shards before the first move. Only older `kvs` stores started with more than
+    /// one.
     #[doc(hidden)]
     fn first_shards(&self) -> u32 {
         1
     }
 }
 
-/// How a service of the type `A` is divided.
-#[expect(clippy::redundant_closure_for_method_calls, reason = "the method takes keys of one lifetime only")]
+/// Returns the sharding hooks for the service type `A`.
+#[expect(
+    clippy::redundant_closure_for_method_calls,
+    reason = "the method is not generic over the key's lifetime"
+)]
 pub fn division<A: Divisible + Configure<Msg: Send>>() -> Division {
     Division {
         read: |port, bytes| with_route::<A, _>(port, bytes, |routed| routed.hashed()),
@@ -91,7 +107,7 @@ pub fn division<A: Divisible + Configure<Msg: Send>>() -> Division {
     }
 }
 
-/// Passes the route of an encoded message to `then`.
+/// Calls `then` with the routing information of an encoded message.
 fn with_route<A: Divisible, T>(
     port: Port,
     bytes: &[u8],
@@ -108,7 +124,7 @@ fn with_route<A: Divisible, T>(
 pub struct Shard<A: Divisible> {
     pub service: A,
     service_out: Outbox<A::Msg>,
-    /// Which shard this is, counted from 0.
+    /// The zero-based shard number.
     pub number: u32,
     pub ownership: Ownership,
     /// Whether `ownership` has changed since rows were last taken.
@@ -118,19 +134,20 @@ pub struct Shard<A: Divisible> {
     leads: bool,
     /// The fronts that have probed this member.
     fronts: BTreeSet<Peer>,
-    /// The requests for frozen keys, by their numbers.
+    /// The keys of the requests that hit the frozen batch, by call number.
     held: BTreeMap<u64, Key>,
-    sending: Option<Sending>,
-    /// Counts through `fronts` to choose the one that carries parcels.
-    carrier: usize,
-    /// The parcels that this member has proposed, by shard and batch, each with the front that waits for its receipt.
+    transfer: Option<Transfer>,
+    /// The round-robin index into `fronts` of the front that relays parcels.
+    relay: usize,
+    /// The parcels that this member has proposed, keyed by source shard and batch. The value is the front
+    /// that awaits the receipt.
     proposed: BTreeMap<(u32, u64), Peer>,
 }
 
 type Out<A> = Outbox<ShardMessage<<A as Agent>::Msg>>;
 
 impl<A: Divisible> Shard<A> {
-    /// The shard `number`, counted from 0, with a log of this kind.
+    /// Creates a member of the zero-based shard `number`. `log` is the kind of log that it runs on.
     pub fn new(service: A, number: u32, log: LogKeeper) -> Self {
         Self {
             service,
@@ -143,13 +160,13 @@ impl<A: Divisible> Shard<A> {
             leads: log != LogKeeper::Members,
             fronts: BTreeSet::new(),
             held: BTreeMap::new(),
-            sending: None,
-            carrier: 0,
+            transfer: None,
+            relay: 0,
             proposed: BTreeMap::new(),
         }
     }
 
-    /// The same with other batches. Simulations have few keys, and need small ones.
+    /// Overrides the batch size. Simulations have few keys, so they need small batches.
     #[must_use]
     pub fn with_batch_size(self, batch_size: BatchSize) -> Self {
         Self { batch_size, ..self }
@@ -167,18 +184,19 @@ impl<A: Divisible> Shard<A> {
         self.service_out.drain().for_each(|output| out.push(output.map(ShardMessage::Service)));
     }
 
-    /// Whether the service may have this message. If not, the fronts learn where it belongs, now or after this batch.
-    /// `from` is the sender of a message that has just arrived.
+    /// Returns whether the service may handle this message. If not, the fronts are redirected to the key's
+    /// owner, either now or when the current batch has moved. `from` is the sender if the message has just
+    /// arrived, or `None` for a committed record.
     fn admits(&mut self, routed: Routed<&str>, from: Option<Peer>, out: &mut Out<A>) -> bool {
         let Routed::Request { key: Some(text), call } = routed else { return true };
         match self.ownership.find(text, self.number, self.progress()) {
-            Whereabouts::Here => return true,
-            Whereabouts::Frozen if self.leads && self.held.len() < HELD_MAX => {
+            KeyLocation::Here => return true,
+            KeyLocation::Frozen if self.leads && self.held.len() < HELD_MAX => {
                 self.held.insert(call, Key::of(text));
             }
-            // The client repeats it.
-            Whereabouts::Frozen => {}
-            Whereabouts::Shard(shard) => {
+            // Drop the request. The client will retry it.
+            KeyLocation::Frozen => {}
+            KeyLocation::Shard(shard) => {
                 let moved = Control::Moved { call, key: Key::of(text), shard };
                 match from {
                     Some(front) => out.send(front, ShardMessage::Control(moved)),
@@ -233,7 +251,7 @@ impl<A: Divisible> Shard<A> {
             }
             return;
         }
-        // A shard that has never given keys away need not look at its records.
+        // A shard that has never given keys away does not need to inspect its records.
         if self.progress().to > 1
             && with_route::<A, _>(Port::ANSWERS, record, |routed| self.admits(routed, None, out)) == Ok(false)
         {
@@ -263,7 +281,7 @@ impl<A: Divisible> Shard<A> {
         if self.leads && self.progress() != before {
             self.notify_fronts(&self.status(), out);
         }
-        self.restart_sending(now, out);
+        self.restart_transfer(now, out);
         Ok(())
     }
 
@@ -281,7 +299,7 @@ impl<A: Divisible> Shard<A> {
 
     fn restore(&mut self, now: Time, rows: &[Row], first: bool, last: Option<Index>, out: &mut Out<A>) {
         if first {
-            (self.ownership, self.is_changed, self.sending) = (Ownership::default(), false, None);
+            (self.ownership, self.is_changed, self.transfer) = (Ownership::default(), false, None);
             self.held.clear();
             self.proposed.clear();
         }
@@ -293,7 +311,7 @@ impl<A: Divisible> Shard<A> {
         }
         self.pass(now, Input::Restore { rows: &rows, first, last }, out);
         if last.is_some() {
-            self.restart_sending(now, out);
+            self.restart_transfer(now, out);
         }
     }
 }
@@ -322,14 +340,14 @@ impl<A: Divisible> Agent for Shard<A> {
             }
             Input::Start => {
                 self.has_started = true;
-                self.restart_sending(now, out);
+                self.restart_transfer(now, out);
             }
             Input::Leads { leads } => {
                 self.leads = leads;
                 self.notify_fronts(&self.status(), out);
-                self.restart_sending(now, out);
+                self.restart_transfer(now, out);
             }
-            Input::Timeout => self.send_again(now, out),
+            Input::Timeout => self.retransmit(now, out),
             _ => {}
         }
         if let Ok(input) = input.try_map(|_, _| Err(())) {
@@ -338,7 +356,12 @@ impl<A: Divisible> Agent for Shard<A> {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.sending.as_ref().map(|sending| sending.again_at).into_iter().chain(self.service.deadline()).min()
+        self.transfer
+            .as_ref()
+            .map(|transfer| transfer.retransmit_at)
+            .into_iter()
+            .chain(self.service.deadline())
+            .min()
     }
 
     fn keeps_rows(&self) -> bool {
@@ -370,5 +393,5 @@ impl<A: Divisible> Agent for Shard<A> {
     }
 }
 
-/// The most requests that wait for the end of a batch.
+/// The maximum number of requests that wait for a frozen batch to move.
 const HELD_MAX: usize = 4096;

@@ -1,11 +1,11 @@
-//! The agent types that a configuration can contain after its services are expanded: the registered ones, and the
-//! fronts and shard members derived from them.
+//! The agent types that a configuration can contain after its services are expanded: the registered types,
+//! and the fronts and shard members derived from them.
 
 use ovid_agent::{Division, ErasedAgent, FRONT, Mistake, Registry, Setup};
 
 use crate::front::Front;
 
-/// Makes an agent of the type `name`; `None` if there is no such type.
+/// Creates an agent of type `name`, or returns `None` if there is no such type.
 pub fn make_any(
     registry: &Registry,
     name: &str,

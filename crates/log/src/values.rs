@@ -1,4 +1,5 @@
-//! Named values, as agents keep them over a restart: their changes are records of the log, and the values themselves are its rows.
+//! Named values that an agent persists across restarts. Each change is a log record, and the current values
+//! are the snapshot rows.
 
 use std::collections::BTreeMap;
 
@@ -6,24 +7,24 @@ use bytes::Bytes;
 use ovid_agent::Row;
 use ovid_agent::codec::{Encoded, Reader, encoded};
 
-/// One record.
+/// A log record that changes some values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Tells the agent what to do when the record is stored.
+    /// Tells the agent which action to complete when the record is stored.
     pub token: u64,
-    /// New values. `None` removes one.
+    /// The new values by name. `None` deletes a value.
     pub values: Vec<(String, Option<Bytes>)>,
 }
 
 encoded! { struct Change { token, values } }
 
 impl Change {
-    /// `None` if the record is none of these.
+    /// Decodes a record, or returns `None` if it is not a `Change`.
     pub fn read(record: &[u8]) -> Option<Self> {
         Reader::copying(record).read_all().ok()
     }
 
-    /// The token of a record.
+    /// Decodes only the token of a record.
     pub fn token_of(record: &[u8]) -> Option<u64> {
         Reader::copying(record).read().ok()
     }
@@ -33,7 +34,7 @@ impl Change {
     }
 }
 
-/// Sets a value, or removes it.
+/// Sets a value, or deletes it if `value` is `None`.
 pub fn set(values: &mut BTreeMap<String, Bytes>, name: &str, value: Option<Bytes>) {
     match value {
         Some(value) => drop(values.insert(name.to_owned(), value)),
@@ -41,7 +42,7 @@ pub fn set(values: &mut BTreeMap<String, Bytes>, name: &str, value: Option<Bytes
     }
 }
 
-/// Takes a part of a snapshot.
+/// Loads one chunk of a snapshot into `values`.
 pub fn restore(values: &mut BTreeMap<String, Bytes>, rows: &[Row], is_first: bool) {
     if is_first {
         values.clear();
@@ -53,11 +54,11 @@ pub fn restore(values: &mut BTreeMap<String, Bytes>, rows: &[Row], is_first: boo
     }
 }
 
-/// The values whose names begin with `prefix`, with the rest of the name.
+/// Returns the values whose names start with `prefix`, with the prefix stripped from the names.
 pub fn under<'v>(
     values: &'v BTreeMap<String, Bytes>,
     prefix: &'v str,
 ) -> impl Iterator<Item = (&'v str, &'v Bytes)> {
-    let behind = values.range(prefix.to_owned()..);
-    behind.map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
+    let range = values.range(prefix.to_owned()..);
+    range.map_while(move |(name, value)| Some((name.strip_prefix(prefix)?, value)))
 }

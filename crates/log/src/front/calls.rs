@@ -1,24 +1,24 @@
-//! The requests that a front has passed on and that are not answered.
+//! The requests that a front has forwarded and that still await a response.
 
 use std::collections::BTreeMap;
 
 use ovid_agent::time::Time;
 use ovid_agent::{AgentBytes, Key, Outcome, Peer, Port};
 
-/// A request without an answer.
+/// A pending request.
 #[derive(Debug)]
 pub(super) struct Call {
-    /// Where its answer goes; `None` if the console of the front has sent it.
+    /// The recipient of the response, or `None` if the front's console sent the request.
     pub(super) client: Option<Peer>,
     pub(super) port: Port,
     pub(super) shard: usize,
     pub(super) key: Option<Key>,
     pub(super) message: AgentBytes,
-    /// When its client has last sent it.
+    /// When the client last sent the request.
     pub(super) since: Time,
-    /// The generation of the shard's view when it was passed on.
+    /// The generation of the `ShardView` when the request was forwarded.
     pub(super) generation: u64,
-    /// How many members have refused it, and the most serious of their answers.
+    /// The number of refusals so far. `refusal` holds the most severe one.
     pub(super) refusals: u32,
     pub(super) refusal: Option<(Outcome, AgentBytes)>,
 }
@@ -35,10 +35,12 @@ impl Call {
     }
 }
 
-/// At most [`CALLS_MAX`] such requests, of [`BYTES_MAX`] together. The oldest are forgotten first: their clients repeat them, or have given up.
+/// The pending requests, limited to [`CALLS_MAX`] requests and [`BYTES_MAX`] bytes in total. The oldest are
+/// evicted first, because their clients will retry or have given up.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// Each with a count that gives the order of arrival. Numbers are random, so the map moves entries all the time; hence the box.
+    /// Each call is stored with its insertion sequence number. Call numbers are random, so the map moves
+    /// entries often, and boxing keeps those moves cheap.
     by_number: BTreeMap<u64, (u64, Box<Call>)>,
     inserted: u64,
     bytes: usize,
@@ -53,11 +55,11 @@ impl Calls {
         self.by_number.values_mut().map(|(_, call)| &mut **call)
     }
 
-    /// Adds a call that is not there.
+    /// Inserts a call. `number` must not be in the map yet.
     pub(super) fn insert(&mut self, number: u64, call: Call) {
         self.bytes += call.message.bytes.len();
         if self.len() >= CALLS_MAX || self.bytes > BYTES_MAX {
-            self.forget_oldest();
+            self.evict_oldest();
         }
         self.inserted += 1;
         self.by_number.insert(number, (self.inserted, Box::new(call)));
@@ -69,8 +71,8 @@ impl Calls {
         Some(*call)
     }
 
-    /// Frees an eighth of the room, so that the calls have to be sorted only seldom.
-    fn forget_oldest(&mut self) {
+    /// Evicts calls until an eighth of the capacity is free, which amortizes the cost of sorting.
+    fn evict_oldest(&mut self) {
         let mut by_age: Vec<(u64, u64)> =
             self.by_number.iter().map(|(number, (at, _))| (*at, *number)).collect();
         by_age.sort_unstable();
@@ -91,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_calls_are_forgotten_first() {
+    fn the_oldest_calls_are_evicted_first() {
         for (bytes, room) in [(3, CALLS_MAX), (BYTES_MAX / 16, 16)] {
             let (mut calls, message) =
                 (Calls::default(), AgentBytes { kind: "", bytes: vec![0; bytes].into() });

@@ -1,4 +1,4 @@
-//! What a front knows about the shards: which member leads each, and how far keys have moved.
+//! A front's view of the shards: their leaders and the progress of key migration.
 
 use std::time::Duration;
 
@@ -12,19 +12,20 @@ use crate::shard::{Control, Progress};
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ShardView {
     pub(super) members: u32,
-    /// The member that gets the requests while no leader is known, counted from 0.
+    /// The zero-based index of the member that receives requests while the leader is unknown.
     pub(super) current: u32,
     pub(super) leader: Option<Peer>,
-    /// Grows whenever requests go to another member.
+    /// Incremented whenever requests switch to another member.
     pub(super) generation: u64,
     progress: Option<Progress>,
-    /// The member that has sent the last parcel. It gets the receipts even while it is suspected: requests for frozen keys
-    /// are repeated until the receipts arrive.
+    /// The member that sent the last parcel. Receipts go to this member even while it is suspected, because
+    /// requests for frozen keys are retried until the receipts arrive.
     sender: Option<Peer>,
 }
 
 impl Front {
-    /// Sends a message to the leader of a shard, or else to any member: members pass their proposals on.
+    /// Sends a message to the shard's leader. If the leader is unknown, any member will do, because members
+    /// forward proposals.
     pub(super) fn send(&self, port: Port, shard: usize, message: AgentBytes, out: &mut Outbox<AgentBytes>) {
         match self.shards.get(shard) {
             Some(ShardView { leader: Some(leader), .. }) => out.send((*leader, port), message),
@@ -33,7 +34,7 @@ impl Front {
         }
     }
 
-    /// The member that gets a shard's requests is of no use: tries the next one until a leader answers.
+    /// Fails over to the shard's next member, and schedules a probe to find the leader.
     pub(super) fn suspect(&mut self, now: Time, shard: usize) {
         let view = &mut self.shards[shard];
         (view.leader, view.current) = (None, (view.current + 1) % view.members.max(1));
@@ -41,20 +42,21 @@ impl Front {
         self.probe_at.get_or_insert(now);
     }
 
-    /// Asks for the status of the shards without a known leader, and of all shards while keys have to move.
+    /// Requests the status of each shard whose leader is unknown, or of all shards while a migration is
+    /// pending.
     pub(super) fn probe(&mut self, now: Time, out: &mut Outbox<AgentBytes>) {
         let grows = self.divided < self.shard_count();
         self.probe_at = None;
         for (shard, view) in self.shards.iter().enumerate().filter(|(_, view)| grows || view.leader.is_none())
         {
-            self.probe_at = Some(now + PROBE_AGAIN);
+            self.probe_at = Some(now + PROBE_INTERVAL);
             for member in 0..view.members {
                 out.send(route(self.own_port(), shard, member), Control::Probe.to_bytes());
             }
         }
     }
 
-    /// Handles a message of a shard. `bytes` is the same message as it has arrived.
+    /// Handles a control message from a shard. `bytes` is its original encoding, for forwarding.
     pub(super) fn on_control(
         &mut self,
         now: Time,
@@ -96,8 +98,8 @@ impl Front {
             (false, true) => {
                 view.leader = Some(member);
                 view.generation += 1;
-                // Clients would repeat these, but later.
-                let is_recent = |since: Time| now.since(since) < RESEND_LIMIT;
+                // Resend pending requests now instead of waiting for the clients to retry.
+                let is_recent = |since: Time| now.since(since) < ABANDON_TIMEOUT;
                 for call in self.calls.iter_mut().filter(|call| call.shard == shard && is_recent(call.since))
                 {
                     call.generation = view.generation;
@@ -108,7 +110,7 @@ impl Front {
         }
     }
 
-    /// Notes how far a shard is, and asks it to begin a move that is due.
+    /// Records a shard's migration progress, and tells it to begin the next migration if one is due.
     fn on_progress(&mut self, shard: usize, progress: Progress, out: &mut Outbox<AgentBytes>) {
         self.shards[shard].progress = self.shards[shard].progress.max(Some(progress));
         let Some(latest) = self.shards.iter().filter_map(|view| view.progress).max() else { return };
@@ -116,7 +118,7 @@ impl Front {
         let sources = self.shards.get(..latest.from as usize);
         let is_over = sources.is_some_and(|sources| sources.iter().all(|view| view.progress == finished));
         self.divided = self.divided.max(if is_over { latest.to } else { latest.from });
-        // Keys are frozen only if the shards that have to take them run.
+        // A migration freezes keys, so start one only if the target shards are running.
         let may_grow = shard == 0 && self.shards.iter().all(|view| view.leader.is_some());
         let to = if self.divided >= latest.to && may_grow { self.shard_count() } else { latest.to };
         if shard < self.divided as usize && progress.may_begin(self.divided, to) {
@@ -125,6 +127,6 @@ impl Front {
     }
 }
 
-pub(super) const PROBE_AGAIN: Duration = Duration::from_millis(200);
-/// A request that its client has not repeated for this long is given up.
-const RESEND_LIMIT: Duration = Duration::from_secs(3);
+pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// A request counts as abandoned if its client has not retried it for this long.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(3);

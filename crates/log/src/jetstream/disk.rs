@@ -1,8 +1,8 @@
-//! The disk of a member: a copy of the stream, and the rows of the service.
+//! A member's local storage: a copy of the stream, and the service's snapshot rows.
 //!
-//! An entry has the sequence number of its message as index. Its record is the digest of all earlier messages, and then the
-//! message. So an entry fits only behind the right ones, also at another member. Damaged entries are cut off and read from the
-//! stream again.
+//! An entry's index is the sequence number of its message. Its record is the digest of all earlier messages,
+//! followed by the message. The digest ensures that an entry is only applied after the right history, even on
+//! another member. Damaged entries are truncated and read from the stream again.
 
 use std::collections::VecDeque;
 
@@ -16,30 +16,32 @@ use crate::replicated::{JETSTREAM_STATE, LogOutput};
 
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// The first entry, the last durable one, and the last one that the rows cover.
+    /// The first entry on disk. `stored` is the last durable entry, and `kept` is the last entry in the
+    /// snapshot.
     pub(super) first: Index,
     pub(super) stored: Index,
     pub(super) kept: Index,
-    /// What has to be written at the start.
+    /// The writes that recovery found necessary. They are issued at startup.
     repairs: Vec<Write>,
     written: Lsn,
     durable: Lsn,
-    /// The entries that are not durable, each with its bytes, and the sum of these.
+    /// The entries that are not yet durable, with their sizes. `append_bytes` is their total size.
     appends: VecDeque<(Lsn, Index, usize)>,
     append_bytes: usize,
-    /// The bytes applied since the last request for rows, and the time of the next request.
+    /// The bytes applied since rows were last requested. `rows_at` is when they are requested next.
     rows_bytes: usize,
     rows_at: Option<Time>,
-    /// A service that keeps no rows never answers, and is not asked again.
+    /// Whether a request for rows is outstanding. A service without rows never responds, so it is asked only
+    /// once.
     awaits_rows: bool,
     rows_written: Lsn,
-    /// Where the next compaction ends, and the bytes applied since that was set.
+    /// The last index of the next compaction. `compact_bytes` counts the bytes applied since this was set.
     compact_upto: Index,
     compact_bytes: u64,
 }
 
 impl Disk {
-    /// Whether so much waits for the disk that no more should be received.
+    /// Whether the write backlog is so large that the consumer should pause.
     pub(super) fn is_busy(&self) -> bool {
         self.append_bytes > APPEND_BYTES_MAX
     }
@@ -57,7 +59,7 @@ impl Disk {
         }
     }
 
-    /// A message was applied. The rows are requested at `by` at the latest.
+    /// Accounts for an applied message, and schedules a request for rows no later than `by`.
     pub(super) fn count_applied(&mut self, bytes: usize, by: Time) {
         self.rows_bytes = self.rows_bytes.saturating_add(bytes);
         self.compact_bytes += bytes as u64;
@@ -69,15 +71,14 @@ impl JetStream {
     pub(super) fn recover(&mut self, recovered: &Recovered) -> Result<(), String> {
         let Recovered { applied, first, last, damaged, .. } = recovered;
         let is_marked = recovered.state.as_deref() == Some(JETSTREAM_STATE);
-        // The entries of Raft have terms, which shows whose they are if the state is lost.
+        // Only Raft entries have non-zero terms, which identifies a Raft log even if its state is lost.
         if !is_marked && (recovered.state.is_some() || recovered.terms.iter().any(|(_, term)| term.0 > 0)) {
-            return Err("its folder has a log of the built-in Raft, which cannot move to JetStream: take \"jetstream\" away, \
-                 or move the folder away to begin without its records"
+            return Err("its folder has a log of the built-in Raft, which cannot move to JetStream: remove \"jetstream\", \
+                 or move the folder away to start without its records"
                 .to_owned());
         }
-        let unusable = |why: String| {
-            format!("{why}: move its folder away and start it again, and it reads the log anew")
-        };
+        let unusable =
+            |why: String| format!("{why}: move its folder away and restart it to read the log again");
         self.state =
             state_of(applied).map_err(|error| unusable(format!("its rows cannot be used ({error})")))?;
         let next = Index(applied.index.0 + 1);
@@ -98,7 +99,7 @@ impl JetStream {
         Ok(())
     }
 
-    /// Begins to bring the service to the state on the disk.
+    /// Starts restoring the service from disk.
     pub(super) fn load(&mut self) {
         for write in std::mem::take(&mut self.disk.repairs) {
             self.write(write);
@@ -116,7 +117,7 @@ impl JetStream {
             self.read_entries(Index(self.state.position.0 + 1), self.disk.stored);
         } else {
             self.phase = Phase::Running;
-            self.greet_all();
+            self.broadcast_position();
         }
     }
 
@@ -147,7 +148,7 @@ impl JetStream {
     fn replay_entries(&mut self, entries: &[Entry]) {
         let before = self.state.position;
         for entry in entries {
-            let Some(message) = message_behind(&self.state, &entry.record) else { break };
+            let Some(message) = message_after(&self.state, &entry.record) else { break };
             self.apply(&message);
             if self.phase != Phase::Replaying {
                 return;
@@ -160,12 +161,12 @@ impl JetStream {
         self.replay();
     }
 
-    /// Applies the next message, and copies it to the disk unless the member fails by it.
+    /// Applies the next message and writes it to disk, unless applying it has failed the member.
     pub(super) fn append(&mut self, message: &[u8]) {
         let record = Bytes::from([&self.state.digest.to_be_bytes(), message].concat());
         self.apply(&record.slice(DIGEST_BYTES..));
         if self.phase == Phase::Running {
-            let (index, bytes) = (self.state.position, record.len() + ENTRY_COST_BYTES);
+            let (index, bytes) = (self.state.position, record.len() + ENTRY_OVERHEAD_BYTES);
             let lsn = self.write(Write::Append { entry: Entry { index, term: Term(0), record } });
             self.disk.appends.push_back((lsn, index, bytes));
             self.disk.append_bytes += bytes;
@@ -198,7 +199,7 @@ impl JetStream {
         }
     }
 
-    /// Replaces everything by the rows that another member has sent.
+    /// Replaces the local state with a snapshot received from another member.
     pub(super) fn install(&mut self, applied: Applied, state: State) {
         let index = applied.index;
         let lsn = self.write(Write::Install { applied });
@@ -223,11 +224,12 @@ impl JetStream {
     }
 }
 
-/// The records in the `entries` behind the rows of a stopped member. All of them are committed.
+/// Returns the records in `entries`, which follow the snapshot of a stopped member. All of them are
+/// committed.
 pub(crate) fn later_records(applied: &Applied, entries: &[Entry]) -> Result<Vec<Bytes>, WireError> {
     let (mut state, mut records) = (state_of(applied)?, Vec::new());
     for entry in entries {
-        let message = message_behind(&state, &entry.record);
+        let message = message_after(&state, &entry.record);
         let message =
             message.ok_or_else(|| WireError::new(format!("entry {} belongs to another log", entry.index)))?;
         state.apply(&message, |_, record| records.push(record));
@@ -235,8 +237,9 @@ pub(crate) fn later_records(applied: &Applied, entries: &[Entry]) -> Result<Vec<
     Ok(records)
 }
 
-/// The message in the record of an entry, if that continues `state`.
-pub(super) fn message_behind(state: &State, record: &Bytes) -> Option<Bytes> {
+/// Extracts the message from an entry's record, or returns `None` if the record's digest does not match
+/// `state`.
+pub(super) fn message_after(state: &State, record: &Bytes) -> Option<Bytes> {
     record.starts_with(&state.digest.to_be_bytes()).then(|| record.slice(DIGEST_BYTES..))
 }
 
@@ -244,11 +247,11 @@ pub(super) fn state_of(applied: &Applied) -> Result<State, WireError> {
     if applied.index == Index(0) { Ok(State::default()) } else { state::decode(&applied.meta) }
 }
 
-/// The token with which a member reads its own rows. Those of readings for other members are greater.
+/// The token for reading the member's own snapshot. Reads on behalf of other members use higher tokens.
 const OWN_TOKEN: u64 = 0;
 const DIGEST_BYTES: usize = 4;
 const PART_BYTES: usize = 256 * 1024;
 const ROWS_AFTER_BYTES: usize = 4 * 1024 * 1024;
 const APPEND_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// About the memory that a waiting entry needs beside its record.
-const ENTRY_COST_BYTES: usize = 128;
+/// The approximate memory overhead of a pending entry, excluding its record.
+const ENTRY_OVERHEAD_BYTES: usize = 128;

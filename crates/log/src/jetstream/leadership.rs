@@ -1,8 +1,9 @@
-//! The leader among the members, and the changes that operators request.
+//! Leader election among the members, and changes requested by operators.
 //!
-//! The log needs no leader, but services have work for only one member. The first claim to a term in the stream wins. The
-//! leader's heartbeats pass through NATS, unstored. So it is replaced when it loses the servers, and not when members only
-//! lose each other.
+//! The log itself needs no leader, but services have tasks that only one member should run. The first claim
+//! to a term in the stream wins. The leader sends its heartbeats through core NATS, which does not store
+//! them. So a leader is replaced when it loses contact with the NATS servers, but not when members only lose
+//! contact with each other.
 
 use std::time::Duration;
 
@@ -16,14 +17,14 @@ use crate::replicated::{Change, ChangeError, LogOutput, MemberId};
 
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
-    /// The term in which the service was notified that it leads.
+    /// The term for which the service was told that it is the leader.
     reported: Option<Term>,
-    /// When this member claims the term after the given one.
+    /// The election timer: at the given time, this member claims the term after the given one.
     claim: Option<(Term, Time)>,
     change: Option<PendingChange>,
 }
 
-/// A change that is done when `leader` leads, or without one, when this member is ready.
+/// A change that completes when `leader` is elected or, if `leader` is `None`, when this member is ready.
 #[derive(Debug)]
 struct PendingChange {
     token: u64,
@@ -51,7 +52,8 @@ impl JetStream {
             None if self.state.leader.is_some() => {}
             _ => self.publish(Body::Lead { term: term.next(), member: self.name.clone() }),
         }
-        self.leadership.claim = Some((term, self.clock + self.rng.duration(ELECTION, 2 * ELECTION)));
+        self.leadership.claim =
+            Some((term, self.clock + self.rng.duration(ELECTION_TIMEOUT, 2 * ELECTION_TIMEOUT)));
     }
 
     pub(super) fn on_heartbeat(&mut self, bytes: &[u8]) {
@@ -64,14 +66,14 @@ impl JetStream {
         }
     }
 
-    /// The link to a member is down. If it leads, it has only a short time for its next heartbeat.
+    /// Handles a lost link to member `id`. If that member is the leader, shortens the election timeout.
     pub(super) fn suspect_leader(&mut self, id: MemberId) {
         if self.state.leader.as_deref().map(MemberId::of) == Some(id) {
             self.leadership.claim = Some((self.state.term, self.clock + 3 * TICK));
         }
     }
 
-    /// Reports a change of the leadership, and the result of a requested change.
+    /// Reports leadership changes and the result of a pending change.
     pub(super) fn settle_leadership(&mut self) {
         let leads = self.leads().then_some(self.state.term);
         if leads != self.leadership.reported {
@@ -96,7 +98,7 @@ impl JetStream {
 
     pub(super) fn request_change(&mut self, token: u64, change: Change) {
         let leader = match change {
-            // Nobody votes, so only the list in the status changes.
+            // Members do not vote, so this only changes the list shown in the status.
             Change::SetVoters(members) => {
                 self.announce_members(members);
                 return self.out.push(LogOutput::Changed { token, result: Ok(()) });
@@ -113,7 +115,7 @@ impl JetStream {
         match leader {
             Ok(leader) => {
                 self.leadership.change =
-                    Some(PendingChange { token, leader, until: self.clock + CHANGE_LIMIT });
+                    Some(PendingChange { token, leader, until: self.clock + CHANGE_TIMEOUT });
             }
             Err(error) => self.out.push(LogOutput::Changed { token, result: Err(error) }),
         }
@@ -124,7 +126,7 @@ impl JetStream {
             return Err(ChangeError::NoLeader);
         }
         if member != self.name && !self.peers.is_up(MemberId::of(member)) {
-            return Err(ChangeError::Refused(format!("{member} is no member that runs")));
+            return Err(ChangeError::Refused(format!("{member} is not a running member")));
         }
         if self.state.leader.as_deref() != Some(member) {
             self.publish(Body::Lead { term: self.state.term.next(), member: member.to_owned() });
@@ -132,10 +134,10 @@ impl JetStream {
         Ok(())
     }
 
-    /// Allows this member to make a lost stream again, which continues behind its last message.
+    /// Allows this member to recreate a lost stream. The new stream continues after the last applied message.
     fn recreate_stream(&mut self, member: &str) -> Result<(), String> {
         if member != self.name {
-            return Err(format!("this is {}: type the command at {member}", self.name));
+            return Err(format!("this is {}: run the command on {member}", self.name));
         }
         if !self.reading.is_stream_missing {
             let stream = &self.settings.stream;
@@ -145,7 +147,7 @@ impl JetStream {
         }
         if self.furthest_position() > self.state.position {
             return Err(
-                "another member has applied more: type the command at the one with the greatest `applied`"
+                "another member has applied more: run the command on the member with the highest `applied`"
                     .to_owned(),
             );
         }
@@ -154,6 +156,6 @@ impl JetStream {
     }
 }
 
-/// A member claims the leadership after one to two times this without a heartbeat.
-const ELECTION: Duration = Duration::from_secs(1);
-const CHANGE_LIMIT: Duration = Duration::from_secs(10);
+/// The election timeout is chosen at random between this value and twice this value.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,4 +1,5 @@
-//! A client of NATS without sockets, with the part of JetStream's API that a log needs. It knows nothing of records.
+//! A sans-io NATS client with the subset of the JetStream API that a log needs. It knows nothing about
+//! records.
 
 pub(super) mod api;
 mod connection;
@@ -12,5 +13,5 @@ pub(super) use self::monitors::Monitors;
 pub use self::monitors::can_sync;
 pub(super) use self::protocol::NatsMessage;
 
-/// Servers and streams that limit messages to less are refused.
+/// Servers and streams with a lower message size limit are rejected.
 const PAYLOAD_BYTES_MIN: usize = 1024;

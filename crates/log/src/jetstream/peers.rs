@@ -1,8 +1,10 @@
-//! What members need from each other.
+//! Direct communication between members.
 //!
-//! - Each reports its log and its position. So a member with an empty disk does not take a lost stream for a new one.
-//! - A member fetches the messages that the stream has dropped from another one: as entries, or as rows if those are compacted.
-//!   It asks for one part at a time, when the last one is on its disk.
+//! - Each member reports its log ID and position. This keeps a member with an empty disk from mistaking a
+//!   lost stream for a new one.
+//! - If the stream has dropped messages that a member needs, the member fetches them from a peer: as entries,
+//!   or as a snapshot if the peer has compacted them. It requests the next chunk only when the previous one
+//!   is on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,24 +14,24 @@ use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 use ovid_agent::time::Time;
 use ovid_agent::{Applied, Entry, Index, Port, Read, Row, Wire, WireError, Write};
 
-use super::disk::{message_behind, state_of};
-use super::{JetStream, Obstacle, Phase};
+use super::disk::{message_after, state_of};
+use super::{JetStream, Phase, Problem};
 use crate::replicated::{LogOutput, MemberId};
 
-/// A message between members. `id` is the same in a request and its answers.
+/// A message between members. A response carries the `id` of its request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Message {
-    /// The number of the sender's log, or 0, and the last message that it has applied.
+    /// The sender's log ID (0 if it has no log) and the last message that it has applied.
     Position {
         log: u64,
         position: Index,
     },
-    /// The names of all members have changed.
+    /// Announces a new member list.
     Members {
         names: Vec<String>,
     },
-    /// Asks for the entries from this one on.
+    /// Requests the entries starting at `from`.
     Fetch {
         id: u64,
         from: Index,
@@ -39,7 +41,7 @@ pub enum Message {
         id: u64,
         records: Vec<Bytes>,
     },
-    /// A part of the sender's rows. The last one says what they cover.
+    /// A chunk of the sender's snapshot. In the final chunk, `last` holds the snapshot's metadata.
     Rows {
         id: u64,
         part: u64,
@@ -52,7 +54,7 @@ pub enum Message {
     },
 }
 
-// Raft has none of these tags, so members with different engines do not misread each other.
+// Raft uses none of these tags, so members with different engines cannot misinterpret each other.
 encoded! {
     enum Message {
         200 "position" => Position { log as Fixed, position },
@@ -82,9 +84,9 @@ impl Wire for Message {
 pub(super) struct Peers {
     /// The names of all members.
     pub(super) members: Vec<String>,
-    /// The other members that are up, with the log and the position that each has reported.
+    /// The connected peers, with the log ID and position that each has reported.
     up: BTreeMap<MemberId, Option<(u64, Index)>>,
-    greet_at: Time,
+    broadcast_at: Time,
     fetching: Option<Fetching>,
     serving: BTreeMap<MemberId, Serving>,
     tokens: u64,
@@ -94,11 +96,11 @@ pub(super) struct Peers {
 struct Fetching {
     source: MemberId,
     id: u64,
-    /// The last message that the stream lacks.
+    /// The sequence number of the last message to fetch.
     upto: Index,
-    /// The next part of rows.
+    /// The number of the next snapshot chunk.
     part: u64,
-    /// When the request is given up; `None` while the next request waits for the disk.
+    /// The deadline of the request, or `None` while the next request waits for the disk.
     until: Option<Time>,
 }
 
@@ -106,7 +108,7 @@ struct Fetching {
 struct Serving {
     id: u64,
     from: Index,
-    /// The token of the reading, if rows are sent.
+    /// The token of the snapshot read, if a snapshot is being sent.
     token: Option<u64>,
     until: Time,
 }
@@ -125,11 +127,11 @@ impl Peers {
     }
 }
 
-/// Positions.
+/// Exchanging positions.
 impl JetStream {
     pub(super) fn member_up(&mut self, id: MemberId) {
         self.peers.up.insert(id, None);
-        self.greet_all();
+        self.broadcast_position();
     }
 
     pub(super) fn member_down(&mut self, id: MemberId) {
@@ -138,9 +140,9 @@ impl JetStream {
         self.end_serving(|member, _| member == id);
     }
 
-    pub(super) fn greet_all(&mut self) {
-        self.peers.greet_at = self.clock + GREETING_INTERVAL;
-        // Before its disk is read, a member does not know whether it has a log.
+    pub(super) fn broadcast_position(&mut self) {
+        self.peers.broadcast_at = self.clock + POSITION_INTERVAL;
+        // A member does not know whether it has a log until it has read its disk.
         for id in self.peers.up.keys().filter(|_| self.phase == Phase::Running) {
             self.out.push(LogOutput::Send(
                 *id,
@@ -149,7 +151,7 @@ impl JetStream {
         }
     }
 
-    /// A member that is down finds the names in its configuration when it starts.
+    /// Sends the member list to the connected peers. The others read it from their configuration at startup.
     pub(super) fn announce_members(&mut self, names: Vec<String>) {
         for id in self.peers.up.keys() {
             self.out.push(LogOutput::Send(*id, Message::Members { names: names.clone() }));
@@ -159,8 +161,8 @@ impl JetStream {
 
     pub(super) fn tick_peers(&mut self) {
         let clock = self.clock;
-        if self.peers.greet_at <= clock {
-            self.greet_all();
+        if self.peers.broadcast_at <= clock {
+            self.broadcast_position();
         }
         self.peers.fetching.take_if(|fetching| fetching.until.is_some_and(|until| until <= clock));
         self.end_serving(|_, serving| serving.until <= clock);
@@ -174,9 +176,10 @@ impl JetStream {
             Message::Fetch { id, from } => {
                 self.end_serving(|other, _| other == member);
                 if (Index(1)..=self.state.position).contains(&from) {
-                    self.peers
-                        .serving
-                        .insert(member, Serving { id, from, token: None, until: self.clock + ANSWER_LIMIT });
+                    self.peers.serving.insert(
+                        member,
+                        Serving { id, from, token: None, until: self.clock + REQUEST_TIMEOUT },
+                    );
                     self.read_entries(from, self.state.position);
                 }
             }
@@ -184,7 +187,7 @@ impl JetStream {
                 if let Some(serving) = self.peers.serving.get_mut(&member).filter(|serving| serving.id == id)
                     && let Some(token) = serving.token
                 {
-                    serving.until = self.clock + ANSWER_LIMIT;
+                    serving.until = self.clock + REQUEST_TIMEOUT;
                     self.read_rows(token, part);
                 }
             }
@@ -193,7 +196,8 @@ impl JetStream {
         }
     }
 
-    /// The positions of the other members of this log, or of any log if this member has none.
+    /// Returns the positions of the peers that share this member's log, or of all peers with a log if this
+    /// member has none.
     fn positions(&self) -> impl Iterator<Item = (MemberId, Index)> {
         self.peers.up.iter().filter_map(|(id, reported)| {
             let (log, position) = (*reported)?;
@@ -201,33 +205,36 @@ impl JetStream {
         })
     }
 
-    /// The last message that some member is known to have applied.
+    /// Returns the highest position that any member is known to have applied.
     pub(super) fn furthest_position(&self) -> Index {
         self.positions().map(|(_, position)| position).fold(self.state.position, Index::max)
     }
 
-    /// Whether this member may join the log that it has read, or begin one if it has read none. As with Raft, a log begins when
-    /// all members are known to have none, or after a while a majority.
-    pub(super) fn check_log_with_peers(&self) -> Result<(), Obstacle> {
+    /// Checks whether this member may join the log in the stream, or bootstrap one if the stream has none. As
+    /// with Raft, bootstrapping requires all members to report that they have no log. After `BOOTSTRAP_WAIT`,
+    /// a majority is enough.
+    pub(super) fn check_log_with_peers(&self) -> Result<(), Problem> {
         let logs = || self.peers.up.values().flatten().map(|(log, _)| *log);
         let same = logs().filter(|log| *log == self.state.log).count();
         let different = logs().filter(|log| ![0, self.state.log].contains(log)).count();
         let is_new = self.state.log == 0;
         if different > if is_new { 0 } else { same } {
-            return Err(self.loss("does not have the log of the other members"));
+            return Err(self.data_loss("does not have the log of the other members"));
         }
         let all = self.peers.members.len();
-        let needed = if self.clock < Time::ZERO + FOUNDING_WAIT { all } else { all / 2 + 1 };
+        let needed = if self.clock < Time::ZERO + BOOTSTRAP_WAIT { all } else { all / 2 + 1 };
         if is_new && same + 1 < needed {
-            return Err(Obstacle::Outage("the log begins when its other members run".to_owned()));
+            return Err(Problem::Transient(
+                "the log cannot start until its other members are running".to_owned(),
+            ));
         }
         Ok(())
     }
 }
 
-/// Fetching.
+/// Fetching from a peer.
 impl JetStream {
-    /// Begins to fetch the messages up to this one. `false` if no member that is up has any of them.
+    /// Starts fetching the messages up to `upto`. Returns `false` if no connected peer has any of them.
     pub(super) fn fetch(&mut self, upto: Index) -> bool {
         let ahead: Vec<_> =
             self.positions().filter(|(_, position)| *position > self.state.position).collect();
@@ -241,7 +248,7 @@ impl JetStream {
     pub(super) fn continue_fetching(&mut self) {
         let is_due = |fetching: &&mut Fetching| fetching.until.is_none() && self.disk.is_synced();
         let Some(fetching) = self.peers.fetching.as_mut().filter(is_due) else { return };
-        fetching.until = Some(self.clock + ANSWER_LIMIT);
+        fetching.until = Some(self.clock + REQUEST_TIMEOUT);
         let request = if fetching.part == 0 {
             fetching.id = self.rng.number();
             Message::Fetch { id: fetching.id, from: Index(self.state.position.0 + 1) }
@@ -251,7 +258,7 @@ impl JetStream {
         self.out.push(LogOutput::Send(fetching.source, request));
     }
 
-    /// Takes the request that an answer belongs to.
+    /// Removes and returns the outstanding fetch if it matches the response's `id` and `part`.
     fn take_fetching(&mut self, id: u64, part: u64) -> Option<Fetching> {
         self.peers
             .fetching
@@ -261,17 +268,17 @@ impl JetStream {
     fn on_entries(&mut self, id: u64, records: &[Bytes]) {
         let Some(fetching) = self.take_fetching(id, 0) else { return };
         for record in records {
-            let Some(message) = message_behind(&self.state, record) else {
+            let Some(message) = message_after(&self.state, record) else {
                 let what =
                     "its records differ from those of another member: move the folder of the wrong one away";
-                return self.report(Obstacle::Defect(what.to_owned()));
+                return self.report(Problem::Permanent(what.to_owned()));
             };
             self.append(&message);
             if self.phase != Phase::Running {
                 return;
             }
             self.counters.fetched += 1;
-            self.obstacle = None;
+            self.problem = None;
         }
         if !records.is_empty() && self.state.position < fetching.upto {
             self.peers.fetching = Some(Fetching { until: None, ..fetching });
@@ -281,7 +288,7 @@ impl JetStream {
     fn on_rows(&mut self, id: u64, part: u64, rows: Vec<Row>, last: Option<Applied>) {
         let Some(fetching) = self.take_fetching(id, part) else { return };
         self.counters.fetched += 1;
-        self.obstacle = None;
+        self.problem = None;
         self.write(Write::Receive { part, rows });
         let Some(applied) = last else {
             self.peers.fetching = Some(Fetching { part: part + 1, until: None, ..fetching });
@@ -292,12 +299,12 @@ impl JetStream {
                 self.end_serving(|_, _| true);
                 self.install(applied, state);
             }
-            _ => self.report(Obstacle::Outage("the rows of another member cannot be used".to_owned())),
+            _ => self.report(Problem::Transient("the rows of another member cannot be used".to_owned())),
         }
     }
 }
 
-/// Serving.
+/// Serving a peer's fetch.
 impl JetStream {
     pub(super) fn send_entries(&mut self, from: Index, entries: &[Entry]) {
         for (member, serving) in self.peers.serving.clone() {
@@ -336,6 +343,6 @@ impl JetStream {
     }
 }
 
-const GREETING_INTERVAL: Duration = Duration::from_millis(500);
-const FOUNDING_WAIT: Duration = Duration::from_secs(10);
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const POSITION_INTERVAL: Duration = Duration::from_millis(500);
+const BOOTSTRAP_WAIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

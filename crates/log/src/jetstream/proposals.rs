@@ -1,5 +1,5 @@
-//! The records and barriers of this member, until they come back from the stream. If none comes back for a while, all are
-//! published again.
+//! This member's pending records and barriers, which it tracks until it reads them back from the stream. If
+//! none arrives for a while, all of them are republished.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,26 +13,27 @@ use super::state::{self, Body, HEADER_BYTES_MAX, MESSAGE_BYTES_MAX, Publication}
 use crate::raft::RECORD_BYTES_MAX;
 use crate::replicated::LogOutput;
 
-/// All offsets are those in the bytes of this member's session.
+/// All offsets refer to the byte stream of this member's session.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     has_session: bool,
-    /// The log and the former session that the last request for a session has named.
+    /// The log ID and the previous session ID in the outstanding `Body::Open` request.
     opening: Option<(u64, u64)>,
-    /// The offset up to which the bytes are applied, and the bytes from there on.
+    /// The offset up to which the session's bytes are applied. `bytes` holds the remainder.
     applied: u64,
     bytes: BytesMut,
-    /// The ends of the messages in flight.
+    /// The end offsets of the messages in flight.
     in_flight: VecDeque<u64>,
-    /// No byte from this offset on was ever published.
+    /// The offset of the first byte that has never been published.
     unpublished: u64,
-    /// Records and tokens of barriers, each with the offset at which it is done.
+    /// The pending records, each with the offset at which it completes. `barriers` holds barrier tokens in
+    /// the same way.
     records: VecDeque<(u64, Bytes)>,
     barriers: VecDeque<(u64, u64)>,
     resend_at: Option<Time>,
-    /// How often the bytes were published again since some came back.
+    /// The number of retransmissions since the last progress.
     resends: u32,
-    /// Since when messages are published and none comes back.
+    /// The time since which retransmissions have made no progress.
     stalled_since: Option<Time>,
 }
 
@@ -50,21 +51,21 @@ impl Proposals {
             state::put_padding(&mut self.bytes);
         }
         if self.barriers.len() == PENDING_MAX {
-            // A barrier cannot be refused. The oldest one is the least likely to be waited for.
+            // Barriers cannot be refused, so drop the oldest one, which is the most likely to be abandoned.
             self.barriers.pop_front();
         }
         self.barriers.push_back((self.end(), token));
     }
 
-    /// Counts the messages in flight as lost.
+    /// Treats all messages in flight as lost.
     pub(super) fn rewind(&mut self) {
         self.in_flight.clear();
         (self.opening, self.resend_at) = (None, None);
     }
 
-    /// The servers have refused a message.
+    /// Brings the retransmission forward after the servers have rejected a message.
     pub(super) fn resend_soon(&mut self, clock: Time) {
-        self.resend_at = self.resend_at.map(|at| at.min(clock + RESEND_AFTER / 4));
+        self.resend_at = self.resend_at.map(|at| at.min(clock + RESEND_TIMEOUT / 4));
     }
 
     pub(super) fn take_all(&mut self) -> Vec<Bytes> {
@@ -79,13 +80,13 @@ impl Proposals {
         self.applied + self.bytes.len() as u64
     }
 
-    /// The place of an offset in `bytes`.
-    fn place(&self, offset: u64) -> usize {
+    /// Converts a session offset to an index into `bytes`.
+    fn index_of(&self, offset: u64) -> usize {
         usize::try_from(offset - self.applied).expect("the bytes are in memory")
     }
 
     fn await_progress(&mut self, clock: Time) {
-        self.resend_at.get_or_insert(clock + RESEND_AFTER * (1 + self.resends.min(2)));
+        self.resend_at.get_or_insert(clock + RESEND_TIMEOUT * (1 + self.resends.min(2)));
     }
 }
 
@@ -115,7 +116,7 @@ impl JetStream {
                 .min(self.reading.message_bytes_max);
             let proposals = &mut self.proposals;
             let offset = proposals.published();
-            let rest = &proposals.bytes[proposals.place(offset)..];
+            let rest = &proposals.bytes[proposals.index_of(offset)..];
             let bytes = Bytes::copy_from_slice(&rest[..rest.len().min(room - HEADER_BYTES_MAX)]);
             proposals.in_flight.push_back(offset + bytes.len() as u64);
             proposals.unpublished = proposals.unpublished.max(proposals.published());
@@ -131,7 +132,7 @@ impl JetStream {
         self.connection.request(&self.settings.log_subject(), &state::encode(&publication));
     }
 
-    /// Forgets the proposals that the state covers, and answers their barriers.
+    /// Drops the proposals that have been applied, and completes their barriers.
     pub(super) fn settle_proposals(&mut self) {
         let proposals = &mut self.proposals;
         let own = self.state.sessions.get(&self.name).filter(|session| session.id == self.session);
@@ -142,11 +143,11 @@ impl JetStream {
             _ => {
                 let (name, stream) = (&self.name, &self.settings.stream);
                 return self.fail(format!(
-                    "another process uses the stream {stream} as {name}: stop it, or give it another \"stream\", and start this one again"
+                    "another process uses the stream {stream} as {name}: stop it, or give it another \"stream\", and restart this one"
                 ));
             }
         };
-        proposals.bytes.advance(proposals.place(offset));
+        proposals.bytes.advance(proposals.index_of(offset));
         (proposals.has_session, proposals.applied) = (true, offset);
         (proposals.resend_at, proposals.resends, proposals.stalled_since) = (None, 0, None);
         proposals.in_flight.retain(|end| *end > offset);
@@ -159,7 +160,7 @@ impl JetStream {
         {
             self.out.push(LogOutput::Barrier { token });
         }
-        self.obstacle = None;
+        self.problem = None;
     }
 
     fn open_session(&mut self) {
@@ -167,8 +168,8 @@ impl JetStream {
         if !self.is_current() || self.proposals.opening == Some((log, replaces)) {
             return;
         }
-        if let Err(obstacle) = self.check_log_with_peers() {
-            return self.report(obstacle);
+        if let Err(problem) = self.check_log_with_peers() {
+            return self.report(problem);
         }
         self.proposals.opening = Some((log, replaces));
         self.proposals.await_progress(self.clock);
@@ -184,7 +185,7 @@ impl JetStream {
             self.proposals.rewind();
             self.proposals.resends = self.proposals.resends.saturating_add(1);
             self.counters.resent += 1;
-            if self.clock.since(*self.proposals.stalled_since.get_or_insert(self.clock)) >= STALL_MAX {
+            if self.clock.since(*self.proposals.stalled_since.get_or_insert(self.clock)) >= STALL_TIMEOUT {
                 self.proposals.stalled_since = None;
                 self.try_another_server();
             }
@@ -192,11 +193,11 @@ impl JetStream {
     }
 }
 
-/// Few messages are in flight, so that they grow with the load: the servers sync for each.
+/// A small window makes batches grow under load. That matters because the servers fsync every message.
 const IN_FLIGHT_MAX: usize = 4;
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The most records, and the most barriers, that wait.
+/// The maximum number of pending records, and also of pending barriers.
 const PENDING_MAX: usize = 65_536;
-const RESEND_AFTER: Duration = Duration::from_secs(1);
-/// Longer than an election among the servers.
-const STALL_MAX: Duration = Duration::from_secs(10);
+const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// This must be longer than a leader election among the NATS servers.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -10,33 +10,34 @@ use ovid_agent::grid::hosts;
 use super::Login;
 use crate::raft::Options;
 
-/// The settings of one member; all members of a log should have the same.
+/// The settings of one member. All members of a log should use the same settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
-    /// Servers of one cluster, at least one. A member is connected to one at a time.
+    /// One or more servers of the same NATS cluster. A member connects to one at a time.
     pub servers: Vec<Server>,
     /// The name of the stream: letters, digits, `-` and `_`.
     pub stream: String,
-    /// The type of the service. A stream that another type has begun is refused.
+    /// The service type. A stream that was initialized by another service type is rejected.
     pub service: String,
-    /// How many servers keep the stream. An existing stream with fewer is refused.
+    /// The number of stream replicas. An existing stream with fewer replicas is rejected.
     pub replicas: u64,
-    /// The size at which a new stream drops its oldest messages. Without it, it keeps all.
+    /// The size at which a newly created stream discards its oldest messages. `None` keeps all messages.
     pub max_bytes: Option<u64>,
     pub login: Login,
-    /// Whether servers are refused that are known to acknowledge before they sync.
+    /// Whether to reject servers that are known to acknowledge before they fsync.
     pub needs_sync: bool,
-    /// The monitoring ports of the servers, such as `http://10.0.0.1:8222`. Only these show whether a server syncs.
+    /// The servers' monitoring URLs, such as `http://10.0.0.1:8222`. They are the only way to check that a
+    /// server syncs.
     pub monitors: Vec<String>,
-    /// As [`Options::compact_bytes`], for the copy on the member's disk.
+    /// Like [`Options::compact_bytes`], for the copy of the stream on the member's disk.
     pub compact_bytes: u64,
-    /// As [`Options::keep_after`].
+    /// See [`Options::keep_after`].
     pub keep_after: Duration,
 }
 
 impl Settings {
-    /// The defaults: three replicas, no login, and servers have to sync.
+    /// Returns the default settings: three replicas, no login, and servers must fsync.
     pub fn new(servers: Vec<Server>, stream: impl Into<String>) -> Self {
         let Options { compact_bytes, keep_after, .. } = Options::default();
         Self {
@@ -68,30 +69,30 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
     pub address: SocketAddr,
-    /// Whether the connection is encrypted from its first byte.
+    /// Whether the TLS handshake comes first, before the server's `INFO`.
     pub tls: bool,
 }
 
 impl FromStr for Server {
-    /// It does not repeat the text, which may have a password.
+    /// The error does not quote the input, which may contain a password.
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const EXPECTED: &str = "expected \"nats://host:port\" or \"tls://host:port\"";
         if text.contains('@') {
             return Err(
-                "a login does not belong into an address: use \"user\" and \"password_env\", or \"token_env\"",
+                "an address must not contain a login: use \"user\" and \"password_env\", or \"token_env\"",
             );
         }
-        let (tls, place) = match text.split_once("://") {
-            Some(("nats", place)) => (false, place),
-            Some(("tls", place)) => (true, place),
+        let (tls, authority) = match text.split_once("://") {
+            Some(("nats", authority)) => (false, authority),
+            Some(("tls", authority)) => (true, authority),
             Some(_) => return Err(EXPECTED),
             None => (false, text),
         };
-        let place = place.trim_end_matches('/');
+        let authority = authority.trim_end_matches('/');
         let address =
-            hosts::socket_of(place).or_else(|| hosts::socket_of(&format!("{place}:{PORT_DEFAULT}")));
+            hosts::socket_of(authority).or_else(|| hosts::socket_of(&format!("{authority}:{PORT_DEFAULT}")));
         Ok(Self { address: address.filter(|address| address.port() != 0).ok_or(EXPECTED)?, tls })
     }
 }

@@ -1,9 +1,10 @@
-//! The messages in the stream, and the state that every member computes from them.
+//! The format of the messages in the stream, and the state that every member derives from them.
 //!
-//! Each start of a member opens a session. Its records form one sequence of bytes, each with its length before it. A message
-//! carries a piece of that sequence with its offset, as a segment of TCP does. Only bytes that continue the sequence count.
-//! So repeated and late messages do no harm, and a record may be longer than a message. The duplicate window of JetStream is
-//! not used: it ends after some time, and does not keep the order when a message is lost.
+//! A member opens a new session each time it starts. The session's records form a byte stream, in which each
+//! record has a length prefix. Like a TCP segment, a message carries a range of that byte stream together
+//! with its offset. Only bytes that continue the byte stream are accepted. So duplicate and late messages are
+//! harmless, and a record may span several messages. JetStream's own deduplication is not used, because its
+//! window expires and it does not preserve order when a message is lost.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +17,19 @@ use crate::raft::RECORD_BYTES_MAX;
 /// A message in the stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Publication {
-    /// The number of the log; 0 if the publisher saw none begun.
+    /// The log ID, or 0 if the publisher has not seen the log start yet.
     pub(super) log: u64,
     pub(super) session: u64,
-    /// Counts the publications of the session, so that no two are equal.
+    /// A per-session counter that makes every message unique.
     pub(super) serial: u64,
     pub(super) body: Body,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Opens the session, if `replaces` is the current one of the member, or 0 and it has none. So a late message of an
-    /// earlier start ends no session. The first one in a stream begins the log.
+    /// Opens a session, provided that `replaces` is the member's current session (0 if it has none). So a
+    /// late message from an earlier start cannot close a session. The first `Open` in a stream starts the
+    /// log.
     Open {
         member: String,
         service: String,
@@ -37,7 +39,7 @@ pub(super) enum Body {
         offset: u64,
         bytes: Bytes,
     },
-    /// Makes a member the leader, if `term` is the next one.
+    /// Makes `member` the leader, provided that `term` is the next term.
     Lead {
         term: Term,
         member: String,
@@ -53,15 +55,15 @@ encoded! {
     }
 }
 
-/// The result of all messages up to `position`. It is stored with the rows.
+/// The state after applying all messages up to `position`. It is stored with the snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
-    /// The number of the log, which is that of its first session; 0 before it has begun.
+    /// The log ID, which is the ID of the log's first session. It is 0 until the log has started.
     pub(super) log: u64,
     pub(super) service: String,
     /// The sequence number of the last message.
     pub(super) position: Index,
-    /// CRC-32 of the last message, and of the checksums of all messages.
+    /// The CRC-32 of the last message. `digest` is a running CRC-32 over the checksums of all messages.
     pub(super) checksum: u32,
     pub(super) digest: u32,
     pub(super) records: Index,
@@ -74,9 +76,9 @@ pub(super) struct State {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Session {
     pub(super) id: u64,
-    /// How many of its bytes have counted.
+    /// The number of bytes accepted from this session.
     pub(super) offset: u64,
-    /// The beginning of a record whose end is still to come.
+    /// The received prefix of an incomplete record.
     unfinished: Vec<u8>,
 }
 
@@ -117,7 +119,7 @@ impl State {
         }
     }
 
-    /// The current session of a member, or 0.
+    /// Returns the ID of the member's current session, or 0 if it has none.
     pub(super) fn session_of(&self, member: &str) -> u64 {
         self.sessions.get(member).map_or(0, |session| session.id)
     }
@@ -149,41 +151,41 @@ impl Session {
     }
 }
 
-/// Appends a record to the bytes of a session.
+/// Appends a length-prefixed record to a session's byte stream.
 pub(super) fn put_record(record: &[u8], bytes: &mut BytesMut) {
     bytes.put_u32(u32::try_from(record.len()).expect("longer records are refused"));
     bytes.put_slice(record);
 }
 
-/// Appends bytes that stand for no record: a length that none can have.
+/// Appends padding, which is encoded as a length that no record can have.
 pub(super) fn put_padding(bytes: &mut BytesMut) {
     bytes.put_u32(u32::MAX);
 }
 
-/// The bytes of a [`Publication`] or a [`State`], behind the name and the version of the format.
+/// Encodes a [`Publication`] or a [`State`], prefixed with the magic bytes and the format version.
 pub(super) fn encode(value: &impl Encoded) -> Vec<u8> {
-    let mut bytes = (MAGIC, FORM).encoded();
+    let mut bytes = (MAGIC, FORMAT_VERSION).encoded();
     value.put(&mut bytes);
     bytes
 }
 
 pub(super) fn decode<T: Encoded>(bytes: &Bytes) -> Result<T, WireError> {
     let mut reader = Reader::new(bytes);
-    if reader.read::<([u8; 5], u8)>()? != (MAGIC, FORM) {
+    if reader.read::<([u8; 5], u8)>()? != (MAGIC, FORMAT_VERSION) {
         return Err(WireError::new("an unknown format"));
     }
     reader.read_all()
 }
 
-/// Whether a later version has written these bytes. To skip such a message would lose its records.
+/// Whether `bytes` has a newer format version. Skipping such a message would lose its records.
 pub(super) fn is_newer(bytes: &[u8]) -> bool {
-    bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORM)
+    bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORMAT_VERSION)
 }
 
 const MAGIC: [u8; 5] = *b"\0ovid";
-const FORM: u8 = 1;
+const FORMAT_VERSION: u8 = 1;
 const LENGTH_BYTES: usize = 4;
-/// The most bytes of a message beside those of its session.
+/// An upper bound on a message's overhead, in addition to its session bytes.
 pub(super) const HEADER_BYTES_MAX: usize = 64;
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 
@@ -206,7 +208,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_count_once_and_in_order_whichever_pieces_arrive(
+        fn records_are_applied_once_and_in_order_whichever_segments_arrive(
             records in vec(vec(any::<u8>(), 0..30), 1..8),
             pieces in vec((0..200_usize, 0..60_usize), 0..60),
         ) {
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn late_messages_end_no_session_and_no_leadership() {
+    fn late_messages_do_not_change_sessions_or_the_leader() {
         let mut state = State::default();
         let lead = |member: &str| Body::Lead { term: Term(1), member: member.to_owned() };
         for (session, body) in [(1, open("a", 0)), (3, open("a", 1)), (4, open("b", 0)), (3, lead("a"))] {
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn stored_messages_keep_their_meaning() {
+    fn the_stored_message_format_is_stable() {
         let messages: [&[u8]; 3] = [
             b"\0ovid\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x07\x01\x01\x01a\x03kvs\0\0\0\0\0\0\0\0",
             b"\0ovid\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x07\x02\x02\0\0\0\0\x02hi",

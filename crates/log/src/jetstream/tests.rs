@@ -1,4 +1,4 @@
-//! The log in the simulated world. `tests/server/jetstream.rs` has the real server.
+//! Tests of the JetStream log in simulation. `tests/server/jetstream.rs` tests it against a real server.
 
 mod cluster;
 mod server;
@@ -10,7 +10,7 @@ use self::cluster::{Cluster, MEMBERS, SERVER};
 use self::server::Store;
 use crate::raft::{Options, Raft, later_records};
 
-/// A cluster with some records, of which the first are compacted if it keeps rows.
+/// Returns a cluster that holds some records. With `keeps_rows`, the first records are already compacted.
 fn filled(keeps_rows: bool) -> Cluster {
     let mut cluster = Cluster::new(1, keeps_rows);
     cluster.settle();
@@ -32,7 +32,7 @@ fn inject_fault(cluster: &mut Cluster) {
     let peer = *cluster.rng.pick(&[SERVER, MEMBERS[0], MEMBERS[1], MEMBERS[2]]).unwrap();
     match cluster.rng.below(6) {
         0 => cluster.restart(peer, None),
-        // The first member keeps its disk, and so has what is purged.
+        // The first member's disk is never damaged, so it can always supply purged messages.
         1 if peer > MEMBERS[0] => {
             let last = cluster.world.durable(peer).unwrap().last();
             let all = [Damage::Everything, Damage::State, Damage::Entries { from: last, upto: last }];
@@ -108,7 +108,7 @@ fn purged_messages_come_from_another_member_as_entries_or_as_rows() {
 }
 
 #[test]
-fn a_lost_stream_is_noticed_and_made_again_only_on_command() {
+fn a_lost_stream_is_detected_and_recreated_only_on_command() {
     for expected in ["was deleted", "ends with message", "was replaced"] {
         let mut cluster = filled(true);
         assert!(cluster.ask(MEMBERS[0], "log alone m1").starts_with("error refused"));
@@ -184,7 +184,7 @@ fn neither_engine_changes_the_folder_of_the_other() {
     cluster.world.crash(peer);
     cluster.world.damage(peer, Damage::Everything);
     start_raft(&mut cluster);
-    cluster.world.run_until(cluster.world.now() + super::GRACE);
+    cluster.world.run_until(cluster.world.now() + super::GRACE_PERIOD);
     cluster.restart(peer, None);
     assert_trouble(&mut cluster, peer, "a log of the built-in Raft");
 }

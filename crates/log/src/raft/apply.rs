@@ -1,28 +1,28 @@
-//! Applies committed entries to the service, in order, each record once.
+//! Applies committed entries to the service in order, and each record exactly once.
 
 use ovid_agent::{Entry, Index};
 
 use super::entry::Payload;
-use super::rows::{Meta, PIECES};
+use super::rows::{Meta, SPANS};
 use super::{Phase, Raft, Readers};
 use crate::replicated::LogOutput;
 
-/// The most bytes that are read from the disk at a time in order to be applied.
-const PIECE_BYTES: usize = 1024 * 1024;
+/// The maximum number of bytes to fetch at a time for applying.
+const APPLY_BATCH_BYTES: usize = 1024 * 1024;
 
 impl Raft {
-    /// Applies the entries that are committed and not applied yet.
+    /// Applies all committed entries that have not been applied yet.
     pub(super) fn apply_committed(&mut self) {
         while self.applying.applied < self.committed
             && !self.applying.rows.is_restoring()
             && self.phase == Phase::Running
         {
             let next = Index(self.applying.applied.0 + 1);
-            let Some(entries) = self.log.cached(next, self.committed, PIECE_BYTES) else {
+            let Some(entries) = self.log.cached(next, self.committed, APPLY_BATCH_BYTES) else {
                 let is_read = self.applying.disk_reads.get(&next).is_some_and(|readers| readers.apply);
                 if !is_read {
                     let readers = Readers { apply: true, ..Readers::default() };
-                    self.read(next, self.committed, PIECE_BYTES, readers);
+                    self.read(next, self.committed, APPLY_BATCH_BYTES, readers);
                 }
                 return;
             };
@@ -48,11 +48,7 @@ impl Raft {
 
     fn apply(&mut self, entry: &Entry) {
         self.applying.applied = entry.index;
-        self.applying.rows.entry_applied(
-            entry.index,
-            entry.record.len(),
-            self.options.compact_bytes / PIECES,
-        );
+        self.applying.rows.entry_applied(entry.index, entry.record.len(), self.options.compact_bytes / SPANS);
         match Payload::decode(&entry.record) {
             Ok(Payload::Record { session, number, record }) => {
                 if self.applying.sessions.take(session, number, entry.index) || !self.rules.sessions {
@@ -70,16 +66,16 @@ impl Raft {
                 self.ensure_session();
             }
             // A membership takes effect when it is appended, not when it is committed (Raft, section 6).
-            Ok(Payload::Nothing | Payload::Members(_)) => {}
-            Ok(Payload::Log(number)) => self.adopt_log_number(number),
+            Ok(Payload::NoOp | Payload::Members(_)) => {}
+            Ok(Payload::Log(number)) => self.adopt_log_id(number),
             Err(error) => {
-                // All members skip it, since all read the same bytes.
+                // Skipping is deterministic, because all members read the same bytes.
                 self.out.note(|| format!("raft: cannot decode entry {}: {error}", entry.index));
             }
         }
     }
 
-    /// Opens a new session if this member's session was evicted for being unused.
+    /// Requests a new session if this member's session has been evicted.
     fn ensure_session(&mut self) {
         if let Some(session) = self.proposals.session()
             && self.applying.sessions.next(session).is_none()
@@ -99,10 +95,11 @@ impl Raft {
         }
     }
 
-    /// Every entry from before this leadership is applied, so the next record number of each session is certain.
+    /// Called when all entries of earlier terms are applied, so that each session's next record number is
+    /// known.
     fn on_leadership_ready(&mut self) {
         self.batch.is_due = true;
-        self.name_log();
+        self.assign_log_id();
         let Some(leadership) = &mut self.leadership else { return };
         leadership.early_bytes = 0;
         for (from, message) in std::mem::take(&mut leadership.early) {
@@ -110,7 +107,7 @@ impl Raft {
         }
     }
 
-    /// The metadata that is stored with the rows, as of the last applied entry.
+    /// Returns the snapshot metadata as of the last applied entry.
     pub(super) fn meta(&self) -> Meta {
         let (index, members) = self.members.at(self.applying.applied).clone();
         Meta {

@@ -1,5 +1,5 @@
-//! Output of a member: messages are batched until the end of a turn, held back until the state they depend on is
-//! durable, and requests are repeated until they are answered.
+//! A member's outputs. Messages are batched until the end of the event loop iteration, and held back until
+//! the state they depend on is durable. Requests are retried until they are answered.
 
 use ovid_agent::{Lsn, Write};
 
@@ -9,7 +9,7 @@ use super::message::Message;
 use crate::replicated::{LogOutput, MemberId};
 
 impl Raft {
-    /// Sends the batch: to all members if this one leads, to the leader otherwise.
+    /// Sends the batch. A leader sends to all members, and a follower sends to the leader.
     pub(super) fn flush(&mut self) {
         (self.batch.is_due, self.batch.bytes) = (false, 0);
         self.submit();
@@ -24,7 +24,7 @@ impl Raft {
         }
     }
 
-    /// Adds records to the batch, and sends it early if it is full.
+    /// Accounts for `bytes` of new records in the batch, and flushes it early if it is full.
     pub(super) fn add_to_batch(&mut self, bytes: usize) {
         self.batch.is_due = true;
         self.batch.bytes += bytes;
@@ -39,8 +39,8 @@ impl Raft {
         }
     }
 
-    /// Sends a message once term and vote are on the disk.
-    pub(super) fn answer(&mut self, to: MemberId, message: Message) {
+    /// Sends a message as soon as the term and vote are durable.
+    pub(super) fn send_when_durable(&mut self, to: MemberId, message: Message) {
         if self.disk.has(self.state_lsn) || !self.rules.vote_after_sync {
             self.send(to, message);
         } else {
@@ -53,7 +53,7 @@ impl Raft {
         self.disk.write()
     }
 
-    /// Writes the entries that were not written yet.
+    /// Submits all unwritten entries to the disk.
     pub(super) fn write_out(&mut self) {
         for entry in self.log.take_unwritten() {
             self.out.push(LogOutput::Write(Write::Append { entry: entry.clone() }));
@@ -61,7 +61,7 @@ impl Raft {
         }
     }
 
-    /// Starts the timer after which unanswered requests are sent again.
+    /// Starts the retransmission timer, unless it is already running.
     pub(super) fn arm_retry(&mut self) {
         if self.retry_at.is_none() {
             self.retry_at = Some(self.now + self.options.election);
@@ -72,12 +72,12 @@ impl Raft {
     pub(super) fn retry(&mut self) {
         self.retry_at = None;
         if self.proposals.is_stuck() {
-            self.proposals.forget_sent();
+            self.proposals.mark_unsent();
             self.counters.repeated += 1;
         }
         self.resend_reads();
         self.resend_changes();
-        self.ask_for_repair();
+        self.request_repair();
         if self.proposals.is_waiting()
             || self.pending_reads.is_waiting()
             || self.changes.is_waiting()

@@ -11,26 +11,26 @@ use super::entry::Payload;
 use super::membership::Membership;
 use super::message::Message;
 use super::progress::Progress;
-use crate::replicated::{Change as Wanted, ChangeError, LogOutput, MemberId};
+use crate::replicated::{Change as RequestedChange, ChangeError, LogOutput, MemberId};
 
-/// The hard state holds several memberships during a change, and its size is limited.
+/// Limits an encoded membership, because the hard state has a size limit and holds several during a change.
 const MEMBERS_BYTES_MAX: usize = 480;
-/// Catching up is given up after so many election timeouts without progress.
+/// Catch-up is aborted after this many election timeouts without progress.
 const CATCH_UP_TIMEOUTS_MAX: u32 = 20;
-/// New voters catch up in at most so many rounds. Each round ends at the entry that was the last one when it began
-/// (thesis, section 4.2.1).
+/// The maximum number of catch-up rounds for new voters. Each round replicates the log as it was at the start
+/// of that round (thesis, section 4.2.1).
 const ROUNDS_MAX: u32 = 10;
-/// How many replies are kept, to answer repeated requests whose reply was lost.
+/// The number of replies to cache, for requests that are retried because the reply was lost.
 const REPLIES_MAX: usize = 16;
 
-/// A change that the leader is making.
+/// A change in progress at the leader.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     requester: Requester,
     stage: Stage,
 }
 
-/// The member that requested a change, and its number for the request.
+/// The member that requested a change, and its request ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Requester {
     member: MemberId,
@@ -39,13 +39,13 @@ struct Requester {
 
 #[derive(Clone, Debug)]
 enum Stage {
-    /// New voters receive the log before they get a vote, so that they do not delay commits.
+    /// New voters receive the log as learners first, so that they do not delay commits.
     CatchUp(Box<CatchUp>),
-    /// The joint membership is being committed.
+    /// Waiting for the joint membership (`C_old,new`) to commit.
     Joint { index: Index },
-    /// The final membership is being committed.
-    Last { index: Index, result: Result<(), ChangeError> },
-    /// Another member takes over once it has the whole log.
+    /// Waiting for the final membership (`C_new`) to commit.
+    Final { index: Index, result: Result<(), ChangeError> },
+    /// Waiting for the transfer target to catch up and take over.
     Transfer { to: MemberId, until: Time },
 }
 
@@ -56,25 +56,24 @@ struct CatchUp {
     new_voters: BTreeSet<MemberId>,
     /// The membership before the change.
     before: Membership,
-    /// The last entry when the round began.
+    /// The last index at the start of the current round.
     target: Index,
     round: u32,
     began_at: Time,
-    /// The progress of all new voters together, and when it last grew.
+    /// The combined progress of all new voters. `reached_at` is when it last increased.
     reached: u64,
     reached_at: Time,
 }
 
-/// Changes requested at this member, and what a former leader still has to answer.
+/// The changes requested at this member, and the replies that it owes as a current or former leader.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Requests without an answer: the caller's token and the change.
-    pending: BTreeMap<u64, (u64, Wanted)>,
+    /// The unanswered requests by ID, each with the caller's token.
+    pending: BTreeMap<u64, (u64, RequestedChange)>,
     ids: u64,
-    /// Replies to requests of other members.
+    /// Recent replies to other members' requests.
     replies: VecDeque<(Requester, Result<(), ChangeError>)>,
-    /// The member that this one has asked to take over, and the requester of the transfer, until the next leader is
-    /// known.
+    /// The requester and the target of a leadership transfer, kept until the next leader is known.
     transferred: Option<(Requester, MemberId)>,
 }
 
@@ -84,20 +83,20 @@ impl Changes {
     }
 }
 
-// The member at which a change is requested.
+// The requester's side.
 impl Raft {
-    pub(super) fn request_change(&mut self, token: u64, change: Wanted) {
-        if let Wanted::ContinueAlone(name) = &change {
+    pub(super) fn request_change(&mut self, token: u64, change: RequestedChange) {
+        if let RequestedChange::ContinueAlone(name) = &change {
             let result = self.continue_alone(name).map_err(ChangeError::Refused);
             return self.out.push(LogOutput::Changed { token, result });
         }
-        let reachable = self.following.leader.filter(|leader| *leader == self.id || self.up.contains(leader));
+        let reachable = self.follower.leader.filter(|leader| *leader == self.id || self.up.contains(leader));
         let Some(leader) = reachable else {
             return self.out.push(LogOutput::Changed { token, result: Err(ChangeError::NoLeader) });
         };
         self.changes.ids += 1;
-        // Other members remember replies by requester and id. After a restart this member must not get the reply to an
-        // old request.
+        // The leader caches replies by requester and ID. The random part keeps a restarted member from
+        // receiving the cached reply to an old request.
         let id = self.changes.ids.wrapping_add(self.rng.number() << 16);
         self.changes.pending.insert(id, (token, change.clone()));
         if leader == self.id {
@@ -109,8 +108,8 @@ impl Raft {
     }
 
     pub(super) fn resend_changes(&mut self) {
-        let Some(leader) = self.following.leader.filter(|leader| *leader != self.id) else { return };
-        let pending: Vec<(u64, Wanted)> =
+        let Some(leader) = self.follower.leader.filter(|leader| *leader != self.id) else { return };
+        let pending: Vec<(u64, RequestedChange)> =
             self.changes.pending.iter().map(|(id, (_, change))| (*id, change.clone())).collect();
         for (id, change) in pending {
             self.send(leader, Message::Change { id, change });
@@ -123,8 +122,8 @@ impl Raft {
         }
     }
 
-    /// There is a new leader. Whether the last one made the requested changes is unknown, except for a transfer to this
-    /// new leader.
+    /// Completes the pending changes when a new leader emerges. A transfer to that leader has succeeded. The
+    /// outcome of any other change is unknown.
     pub(super) fn resolve_changes(&mut self, leader: MemberId) {
         if let Some((requester, to)) = self.changes.transferred.take() {
             let result = if to == leader { Ok(()) } else { Err(ChangeError::NoLeader) };
@@ -132,7 +131,7 @@ impl Raft {
         }
         for (token, change) in std::mem::take(&mut self.changes.pending).into_values() {
             let result = match change {
-                Wanted::Transfer(name) if MemberId::of(&name) == leader => Ok(()),
+                RequestedChange::Transfer(name) if MemberId::of(&name) == leader => Ok(()),
                 _ => Err(ChangeError::NoLeader),
             };
             self.out.push(LogOutput::Changed { token, result });
@@ -159,14 +158,14 @@ impl Raft {
 
 // The leader's side.
 impl Raft {
-    pub(super) fn on_change(&mut self, from: MemberId, id: u64, change: Wanted) {
+    pub(super) fn on_change(&mut self, from: MemberId, id: u64, change: RequestedChange) {
         let requester = Requester { member: from, id };
         if let Some((_, result)) = self.changes.replies.iter().find(|(known, _)| *known == requester) {
             let result = result.clone();
             return self.send(from, Message::ChangeReply { id, result });
         }
         if self.is_unready_leader() {
-            // The membership is certain only after an entry of this term is committed.
+            // The membership is not known for certain until an entry of this term is committed.
             return self.postpone(from, Message::Change { id, change }, 0);
         }
         let Some(leadership) = &self.leadership else { return };
@@ -190,8 +189,8 @@ impl Raft {
         }
     }
 
-    /// The first stage of a change; `None` if there is nothing to do.
-    fn plan(&mut self, change: &Wanted) -> Result<Option<Stage>, String> {
+    /// Validates a change and returns its first stage, or `None` if it is a no-op.
+    fn plan(&mut self, change: &RequestedChange) -> Result<Option<Stage>, String> {
         let before = self.members.latest().clone();
         let known = |name: &str| {
             let id = MemberId::of(name);
@@ -199,17 +198,17 @@ impl Raft {
         };
         let mut goal = before.clone();
         match change {
-            Wanted::AddLearner(name) => {
+            RequestedChange::AddLearner(name) => {
                 if name.is_empty() {
-                    return Err("a member has a name".to_owned());
+                    return Err("a member's name must not be empty".to_owned());
                 }
                 if before.contains(MemberId::of(name)) {
                     return Err(format!("{name:?} belongs to the log already"));
                 }
-                let id = goal.call(name);
+                let id = goal.register(name);
                 goal.learners.insert(id);
             }
-            Wanted::Remove(name) => {
+            RequestedChange::Remove(name) => {
                 let id = known(name)?;
                 goal.learners.remove(&id);
                 goal.voters.remove(&id);
@@ -217,15 +216,17 @@ impl Raft {
                     return Err(format!("{name:?} is the last one with a vote"));
                 }
             }
-            Wanted::SetVoters(names) => {
+            RequestedChange::SetVoters(names) => {
                 if names.is_empty() || names.iter().any(String::is_empty) {
-                    return Err("name at least one member with a vote".to_owned());
+                    return Err("specify at least one voter".to_owned());
                 }
-                goal.voters = names.iter().map(|name| goal.call(name)).collect();
+                goal.voters = names.iter().map(|name| goal.register(name)).collect();
                 goal.learners.clear();
             }
-            Wanted::ContinueAlone(name) => return Err(format!("only {name} itself can be asked for that")),
-            Wanted::Transfer(name) => {
+            RequestedChange::ContinueAlone(name) => {
+                return Err(format!("this command must be run on {name} itself"));
+            }
+            RequestedChange::Transfer(name) => {
                 let to = known(name)?;
                 if !before.voters.contains(&to) {
                     return Err(format!("{name:?} has no vote and cannot lead"));
@@ -234,9 +235,9 @@ impl Raft {
                 return Ok((to != self.id).then_some(Stage::Transfer { to, until }));
             }
         }
-        goal.tidy();
+        goal.prune_names();
         if goal.encoded().len() > MEMBERS_BYTES_MAX {
-            return Err(format!("the names of all members together have at most {MEMBERS_BYTES_MAX} bytes"));
+            return Err(format!("the names of all members must fit into {MEMBERS_BYTES_MAX} bytes"));
         }
         Ok(if goal == before { None } else { Some(self.begin(goal, before)) })
     }
@@ -244,12 +245,12 @@ impl Raft {
     fn begin(&mut self, goal: Membership, before: Membership) -> Stage {
         if goal.voters == before.voters {
             let index = self.append(Payload::Members(goal).to_bytes());
-            return Stage::Last { index, result: Ok(()) };
+            return Stage::Final { index, result: Ok(()) };
         }
         let new_voters: BTreeSet<MemberId> = goal.voters.difference(&before.voters).copied().collect();
         let mut extended = before.clone();
         for (id, name) in goal.named(&new_voters) {
-            extended.call(&name);
+            extended.register(&name);
             extended.learners.insert(id);
         }
         if extended != before {
@@ -279,10 +280,10 @@ impl Raft {
         let stage = match stage {
             Stage::CatchUp(catch_up) => Some(self.catch_up(catch_up)),
             Stage::Joint { index } if index <= self.committed => {
-                let index = self.append_last();
-                Some(Stage::Last { index, result: Ok(()) })
+                let index = self.append_final();
+                Some(Stage::Final { index, result: Ok(()) })
             }
-            Stage::Last { index, result } if index <= self.committed => {
+            Stage::Final { index, result } if index <= self.committed => {
                 self.answer_change(requester, result);
                 None
             }
@@ -296,11 +297,11 @@ impl Raft {
         }
     }
 
-    /// Completes a change that an earlier leader has begun.
+    /// Completes a change that an earlier leader started.
     fn finish_joint(&mut self) {
         if self.leads() && self.members.latest_index() <= self.committed {
             if self.members.latest().is_joint() {
-                self.append_last();
+                self.append_final();
             } else {
                 self.leave_if_removed();
             }
@@ -308,10 +309,10 @@ impl Raft {
     }
 
     /// Ends joint consensus by appending the final membership.
-    fn append_last(&mut self) -> Index {
+    fn append_final(&mut self) -> Index {
         let mut last = self.members.latest().clone();
         last.outgoing.clear();
-        last.tidy();
+        last.prune_names();
         self.append(Payload::Members(last).to_bytes())
     }
 
@@ -319,10 +320,11 @@ impl Raft {
         let Some(leadership) = &self.leadership else { return Stage::CatchUp(state) };
         let matched = |id: &MemberId| leadership.progress.get(id).map_or(0, |progress| progress.counted.0);
         let (now, election) = (self.now, self.options.election);
-        let headway = |id: &MemberId| leadership.progress.get(id).map_or(0, Progress::headway);
-        // The progress of a voter that is up to date must not hide that a new one makes none.
+        let catch_up_progress =
+            |id: &MemberId| leadership.progress.get(id).map_or(0, Progress::catch_up_progress);
+        // Exclude existing voters, whose progress could mask a new voter that has stalled.
         let new_voters = state.new_voters.iter().filter(|id| !state.before.is_voter(**id));
-        let reached: u64 = new_voters.map(headway).sum();
+        let reached: u64 = new_voters.map(catch_up_progress).sum();
         if reached > state.reached {
             (state.reached, state.reached_at) = (reached, now);
         }
@@ -342,7 +344,7 @@ impl Raft {
             let names: Vec<String> = names.into_iter().map(|(_, name)| name).collect();
             let error = ChangeError::TimedOut(format!("{} did not catch up", names.join(", ")));
             let index = self.append(Payload::Members(state.before).to_bytes());
-            return Stage::Last { index, result: Err(error) };
+            return Stage::Final { index, result: Err(error) };
         }
         Stage::CatchUp(state)
     }
@@ -350,18 +352,19 @@ impl Raft {
     fn begin_joint(&mut self, goal: Membership, before: &Membership) -> Stage {
         if !self.rules.joint_consensus {
             let index = self.append(Payload::Members(goal).to_bytes());
-            return Stage::Last { index, result: Ok(()) };
+            return Stage::Final { index, result: Ok(()) };
         }
         let mut joint = goal;
         joint.outgoing.clone_from(&before.voters);
         for (_, name) in before.named(&before.voters) {
-            joint.call(&name);
+            joint.register(&name);
         }
         let index = self.append(Payload::Members(joint).to_bytes());
         Stage::Joint { index }
     }
 
-    /// A removed leader leads until its removal is committed, and no longer (thesis, section 4.2.2).
+    /// Steps down if this leader has been removed, but only once the removal is committed (thesis, section
+    /// 4.2.2).
     fn leave_if_removed(&mut self) {
         let is_settled = self.members.latest_index() <= self.committed;
         if self.leads() && is_settled && !self.members.latest().is_voter(self.id) {
@@ -372,7 +375,7 @@ impl Raft {
         }
     }
 
-    /// Asks the most up-to-date voter to begin an election at once.
+    /// Asks the most up-to-date voter to start an election immediately.
     pub(super) fn request_takeover(&mut self) {
         let Some(leadership) = &self.leadership else { return };
         let voters = &self.members.latest().voters;
@@ -383,7 +386,8 @@ impl Raft {
         }
     }
 
-    /// Whether new entries are refused, so that the next leader can catch up.
+    /// Whether a leadership transfer is in progress. The leader then accepts no new entries, so that the
+    /// target can catch up.
     pub(super) fn is_transferring(&self) -> bool {
         let change = self.leadership.as_ref().and_then(|leadership| leadership.change.as_ref());
         change.is_some_and(|change| matches!(change.stage, Stage::Transfer { .. }))
@@ -406,7 +410,7 @@ impl Raft {
         Some(Stage::Transfer { to, until })
     }
 
-    /// The leadership has ended, and with it the change in progress.
+    /// Abandons the change in progress when this member stops being the leader.
     pub(super) fn end_change_with_leadership(&mut self, change: &Change, why: ChangeError) {
         match &change.stage {
             Stage::Transfer { to, .. } => self.changes.transferred = Some((change.requester, *to)),

@@ -1,4 +1,5 @@
-//! Tracks writes that are not durable yet, and what waits for them.
+//! Tracks the writes that are not yet durable and the actions that wait for them. Also defines the hard
+//! state.
 
 use std::collections::VecDeque;
 
@@ -15,26 +16,27 @@ use crate::replicated::MemberId;
 pub(super) enum Deferred {
     /// Send a message that depends on the write.
     Send(MemberId, Message),
-    /// Request votes: this member's own vote is stored.
+    /// Request votes, now that this member's own vote is durable.
     Campaign(Term),
-    /// The rows on disk cover the log up to this entry.
+    /// Record that the snapshot on disk covers the log up to this index.
     RowsStored(Index),
-    /// Send greetings: the number of this disk is stored.
+    /// Send greetings, now that the disk ID is durable.
     Greet,
-    /// Begin an election in the log that this member has just founded.
+    /// Start the first election of a log that this member has just bootstrapped.
     Elect,
-    /// A leader's snapshot is installed: acknowledge it.
+    /// Acknowledge a snapshot from the leader, now that it is installed.
     Installed(Index, MemberId, Message),
 }
 
-/// Numbers the writes and knows which of them are durable.
+/// Assigns an LSN to each write and tracks which writes are durable.
 #[derive(Debug, Default)]
 pub(super) struct Disk {
     submitted: Lsn,
     stored: Lsn,
-    /// Runs of consecutive entries in consecutive writes: the last write, its entry, and the length.
+    /// The appends in flight, as runs of consecutive entries with consecutive LSNs. Each run stores its last
+    /// LSN, its last index and its length.
     appends: VecDeque<Appends>,
-    /// The last entry that is on the disk and was not truncated.
+    /// The last durable entry that has not been truncated.
     stored_index: Index,
     deferred: VecDeque<(Lsn, Deferred)>,
 }
@@ -51,28 +53,28 @@ impl Disk {
         Self { stored_index, ..Self::default() }
     }
 
-    /// The last entry that is on the disk.
+    /// Returns the index of the last durable entry.
     pub(super) fn stored_index(&self) -> Index {
         self.stored_index
     }
 
-    /// Whether everything up to this write is on the disk.
+    /// Whether all writes up to `lsn` are durable.
     pub(super) fn has(&self, lsn: Lsn) -> bool {
         self.stored >= lsn
     }
 
-    /// The last write.
+    /// Returns the LSN of the last submitted write.
     pub(super) fn last(&self) -> Lsn {
         self.submitted
     }
 
-    /// Counts a write and returns its number.
+    /// Registers a write and returns its LSN.
     pub(super) fn write(&mut self) -> Lsn {
         self.submitted = self.submitted.next();
         self.submitted
     }
 
-    /// Counts the write of an entry.
+    /// Registers the write of an entry.
     pub(super) fn append(&mut self, index: Index) {
         let lsn = self.write();
         match self.appends.back_mut() {
@@ -83,7 +85,7 @@ impl Disk {
         }
     }
 
-    /// Drops the entries from `from` on, whether they are on the disk or on their way there.
+    /// Drops the entries starting at `from`, whether they are durable or still in flight.
     pub(super) fn truncate(&mut self, from: Index) {
         self.stored_index = self.stored_index.min(Index(from.0.saturating_sub(1)));
         while let Some(run) = self.appends.back_mut() {
@@ -103,13 +105,13 @@ impl Disk {
         }
     }
 
-    /// A snapshot is about to replace the log: none of its entries counts as stored any more.
+    /// Forgets all stored entries, because a snapshot is about to replace the log.
     pub(super) fn restart(&mut self) {
         self.appends.clear();
         self.stored_index = Index(0);
     }
 
-    /// A snapshot that covers the log up to `index` is on the disk.
+    /// Records that a snapshot covering the log up to `index` is durable.
     pub(super) fn installed(&mut self, index: Index) {
         self.stored_index = self.stored_index.max(index);
     }
@@ -119,7 +121,7 @@ impl Disk {
         self.deferred.push_back((until, what));
     }
 
-    /// All writes up to `upto` are durable.
+    /// Records that all writes up to `upto` are durable.
     pub(super) fn advance(&mut self, upto: Lsn) {
         self.stored = self.stored.max(upto);
         while let Some(run) = self.appends.front() {
@@ -135,40 +137,40 @@ impl Disk {
         }
     }
 
-    /// The next action whose write is durable.
+    /// Removes and returns the next action whose write is durable.
     pub(super) fn due(&mut self) -> Option<Deferred> {
-        let place = self.deferred.iter().position(|(until, _)| *until <= self.stored)?;
-        self.deferred.remove(place).map(|(_, what)| what)
+        let position = self.deferred.iter().position(|(until, _)| *until <= self.stored)?;
+        self.deferred.remove(position).map(|(_, what)| what)
     }
 
-    /// Drops the delayed messages, which may be outdated.
-    pub(super) fn forget_sends(&mut self) {
+    /// Drops the deferred messages, which may be stale.
+    pub(super) fn drop_deferred_sends(&mut self) {
         self.deferred.retain(|(_, what)| !matches!(what, Deferred::Send(..)));
     }
 }
 
-/// What a member stores beside its log: Raft's persistent state without the entries.
+/// Raft's persistent state, excluding the log entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct HardState {
     pub(super) term: Term,
     pub(super) voted_for: Option<MemberId>,
-    /// Whether its log is under repair.
+    /// Whether this member's log is under repair.
     pub(super) repairing: bool,
-    /// The memberships that are newer than the one stored with the rows.
+    /// The memberships that are newer than the one in the snapshot.
     pub(super) members: Vec<(Index, Membership)>,
-    /// The identity of the log; absent in the state of version 0.1.
+    /// The log's identity. Version 0.1 did not store it.
     pub(super) founding: Option<Founding>,
 }
 
 /// The format of version 0.1, without the log's identity.
-const FORM_WITHOUT_FOUNDING: u64 = 1;
-const FORM: u64 = 2;
+const FORMAT_WITHOUT_IDENTITY: u64 = 1;
+const FORMAT_VERSION: u64 = 2;
 
 impl HardState {
     pub(super) fn to_bytes(&self) -> Bytes {
-        let form = if self.founding.is_some() { FORM } else { FORM_WITHOUT_FOUNDING };
+        let version = if self.founding.is_some() { FORMAT_VERSION } else { FORMAT_WITHOUT_IDENTITY };
         let voted_for = self.voted_for.map_or(0, |id| id.0).to_be_bytes();
-        let mut bytes = (form, self.term, self.voted_for.is_some(), voted_for).encoded();
+        let mut bytes = (version, self.term, self.voted_for.is_some(), voted_for).encoded();
         self.repairing.put(&mut bytes);
         self.members.put(&mut bytes);
         if let Some(founding) = &self.founding {
@@ -179,16 +181,16 @@ impl HardState {
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new(bytes);
-        let form = reader.number()?;
-        if !(FORM_WITHOUT_FOUNDING..=FORM).contains(&form) {
+        let version = reader.number()?;
+        if !(FORMAT_WITHOUT_IDENTITY..=FORMAT_VERSION).contains(&version) {
             return Err(WireError::new(format!(
-                "the state has format {form}; the newest known format is {FORM}"
+                "the state has format {version}; the newest known format is {FORMAT_VERSION}"
             )));
         }
         let (term, has_voted): (_, bool) = reader.read()?;
         let voted_for = has_voted.then_some(MemberId(reader.word()?));
         let (repairing, members) = reader.read()?;
-        let founding = if form == FORM { Some(reader.read()?) } else { None };
+        let founding = if version == FORMAT_VERSION { Some(reader.read()?) } else { None };
         reader.end()?;
         Ok(Self { term, voted_for, repairing, members, founding })
     }
@@ -196,7 +198,7 @@ impl HardState {
 
 #[cfg(test)]
 mod tests {
-    use super::super::founding::founder;
+    use super::super::bootstrap::founder;
     use super::*;
 
     #[test]
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_comes_back_as_it_was_written() {
+    fn the_hard_state_round_trips() {
         let members = vec![(Index(3), Membership::of_voters(["a"]))];
         let state = HardState {
             term: Term(9),

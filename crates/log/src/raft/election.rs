@@ -1,4 +1,5 @@
-//! Leader election: timeouts, pre-votes and votes (Raft, sections 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2 and 9.6).
+//! Leader election: timeouts, pre-votes and votes (Raft, sections 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2
+//! and 9.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,9 +14,10 @@ use crate::replicated::{ChangeError, MemberId};
 /// The replies that a candidate or pre-candidate has received.
 #[derive(Clone, Debug)]
 pub(super) struct Ballot {
-    /// Whether this is a pre-vote, which changes no term.
+    /// Whether this is a pre-vote, which does not change any member's term.
     pub(super) pre: bool,
-    /// Whether the old leader asked for this election. Voters then ignore their recent contact with it.
+    /// Whether this election is a leadership transfer. If so, voters ignore their recent contact with the
+    /// leader.
     transfer: bool,
     granted: BTreeSet<MemberId>,
     refused: BTreeSet<MemberId>,
@@ -28,10 +30,10 @@ impl Ballot {
 }
 
 impl Raft {
-    /// No message of a leader has arrived in time, or the last election had no winner.
+    /// Starts a pre-vote, because the leader has gone silent or the last election had no winner.
     pub(super) fn election_timeout(&mut self) {
         self.set_election_timer();
-        // The last vote is still being written: another one would only queue behind it.
+        // If the last vote is still being written, a new one would only queue behind it.
         if self.leads() || !self.may_campaign() || self.is_writing_vote() {
             return;
         }
@@ -39,12 +41,12 @@ impl Raft {
         self.lose_leader();
         self.election.ballot = Some(Ballot::new(true, false));
         let candidacy = self.candidacy(self.term.next(), false);
-        self.ask_voters(&Message::PreVote(candidacy));
+        self.send_to_voters(&Message::PreVote(candidacy));
         self.count_pre_vote(self.id);
     }
 
-    /// Whether this member may begin an election. A removed member may, until its removal is committed: it may be the
-    /// only one with that entry (thesis, section 4.2.2).
+    /// Whether this member may start an election. A removed member may do so until its removal is committed,
+    /// because it may be the only one that has that entry (thesis, section 4.2.2).
     fn may_campaign(&self) -> bool {
         let has_vote = || self.members.history().iter().any(|(_, members)| members.is_voter(self.id));
         self.phase == Phase::Running && !self.identity.is_waiting() && self.repair.is_none() && has_vote()
@@ -54,7 +56,7 @@ impl Raft {
         Candidacy { term, last: self.log.last(), last_term: self.log.last_term(), transfer }
     }
 
-    fn ask_voters(&mut self, message: &Message) {
+    fn send_to_voters(&mut self, message: &Message) {
         for id in self.members.latest().all_voters() {
             if id != self.id {
                 self.send(id, message.clone());
@@ -62,20 +64,22 @@ impl Raft {
         }
     }
 
-    /// Answers whether this member would vote for the candidate. No state changes.
+    /// Replies whether this member would vote for the candidate, without changing any state.
     pub(super) fn on_pre_vote(&mut self, from: MemberId, candidacy: Candidacy) {
-        let granted = candidacy.term > self.term && !self.is_bound() && self.may_vote_for(candidacy);
+        let granted =
+            candidacy.term > self.term && !self.has_recent_leader_contact() && self.may_vote_for(candidacy);
         let term = if granted { candidacy.term } else { self.term };
         self.send(from, Message::PreVoteReply { term, granted });
     }
 
-    /// Whether the leader was in contact so recently that this member may elect no other. Leases rely on this (thesis,
-    /// section 6.4.1), and it keeps partitioned and removed servers from disrupting the log (section 4.2.3).
-    fn is_bound(&self) -> bool {
+    /// Whether this member has heard from a leader so recently that it must not elect another. Leases rely on
+    /// this (thesis, section 6.4.1). It also keeps partitioned and removed servers from disrupting the
+    /// cluster (section 4.2.3).
+    fn has_recent_leader_contact(&self) -> bool {
         let election = self.options.election;
         self.rules.votes_wait_for_leases
             && (self.leads()
-                || self.following.last_contact.is_some_and(|heard| self.now.since(heard) < election))
+                || self.follower.last_contact.is_some_and(|heard| self.now.since(heard) < election))
     }
 
     fn may_vote_for(&self, candidacy: Candidacy) -> bool {
@@ -86,14 +90,14 @@ impl Raft {
 
     pub(super) fn on_pre_vote_reply(&mut self, from: MemberId, term: Term, granted: bool) {
         if !granted {
-            self.observe(term);
+            self.observe_term(term);
         }
         let Some(ballot) = self.election.ballot.as_mut().filter(|ballot| ballot.pre) else { return };
         if granted && term == self.term.next() {
             self.count_pre_vote(from);
         } else if !granted {
             ballot.refused.insert(from);
-            // The other member may not have noticed yet that the leader is gone.
+            // Retry soon: the voter may not have noticed yet that the leader is gone.
             let election = self.options.election;
             let soon = self.now + self.rng.duration(election / 4, election / 2);
             self.election.deadline = self.election.deadline.map(|at| at.min(soon));
@@ -103,13 +107,13 @@ impl Raft {
     fn count_pre_vote(&mut self, from: MemberId) {
         let Some(ballot) = &mut self.election.ballot else { return };
         ballot.granted.insert(from);
-        if self.members.latest().agrees(|id| ballot.granted.contains(&id)) {
+        if self.members.latest().has_quorum(|id| ballot.granted.contains(&id)) {
             self.campaign(false);
         }
     }
 
-    /// Begins a new term with a vote for itself. Vote requests wait until that vote is on disk: after a crash, a server
-    /// that forgot it could stand twice in one term, with two different logs.
+    /// Starts a new term and votes for this member. Vote requests wait until that vote is on disk: after a
+    /// crash, a server that forgot it could stand twice in one term, with two different logs.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.set_term(self.term.next());
         self.voted_for = Some(self.id);
@@ -120,30 +124,30 @@ impl Raft {
         if self.rules.vote_after_sync {
             self.disk.defer(self.state_lsn, Deferred::Campaign(self.term));
         } else {
-            self.ask_for_votes(self.term);
+            self.request_votes(self.term);
         }
     }
 
-    /// Requests votes; this member's own vote is on the disk.
-    pub(super) fn ask_for_votes(&mut self, term: Term) {
+    /// Sends the vote requests. This member's own vote must already be durable.
+    pub(super) fn request_votes(&mut self, term: Term) {
         let Some(ballot) = self.election.ballot.as_ref().filter(|ballot| !ballot.pre && term == self.term)
         else {
             return;
         };
         let candidacy = self.candidacy(term, ballot.transfer);
-        self.ask_voters(&Message::Vote(candidacy));
+        self.send_to_voters(&Message::Vote(candidacy));
         self.count_vote(self.id);
     }
 
     pub(super) fn on_vote(&mut self, from: MemberId, candidacy: Candidacy) {
         if candidacy.term > self.term {
-            if self.is_bound() && !candidacy.transfer {
+            if self.has_recent_leader_contact() && !candidacy.transfer {
                 return;
             }
-            self.observe(candidacy.term);
+            self.observe_term(candidacy.term);
         }
         let is_free = match self.voted_for {
-            None => self.following.leader.is_none(),
+            None => self.follower.leader.is_none(),
             Some(voted) => voted == from,
         };
         let granted = candidacy.term == self.term
@@ -157,11 +161,11 @@ impl Raft {
         if granted {
             self.set_election_timer();
         }
-        self.answer(from, Message::VoteReply { term: self.term, granted });
+        self.send_when_durable(from, Message::VoteReply { term: self.term, granted });
     }
 
     pub(super) fn on_vote_reply(&mut self, from: MemberId, term: Term, granted: bool) {
-        self.observe(term);
+        self.observe_term(term);
         let Some(ballot) = self.election.ballot.as_mut().filter(|ballot| !ballot.pre) else { return };
         if term != self.term {
             return;
@@ -177,51 +181,53 @@ impl Raft {
     fn count_vote(&mut self, from: MemberId) {
         let Some(ballot) = &mut self.election.ballot else { return };
         ballot.granted.insert(from);
-        if self.members.latest().agrees(|id| ballot.granted.contains(&id)) {
+        if self.members.latest().has_quorum(|id| ballot.granted.contains(&id)) {
             self.election.ballot = None;
             self.become_leader();
         }
     }
 
-    /// An election that cannot be won any more ends early, and the next one begins after a short random delay.
+    /// Abandons an election that can no longer be won, and schedules the next one after a short random delay.
     fn give_up_if_lost(&mut self) {
         let Some(ballot) = &self.election.ballot else { return };
         let may_vote = |id: MemberId| id == self.id || self.up.contains(&id) && !ballot.refused.contains(&id);
-        if !self.members.latest().agrees(may_vote) {
+        if !self.members.latest().has_quorum(may_vote) {
             self.election.ballot = None;
             let election = self.options.election;
             self.election.deadline = Some(self.now + self.rng.duration(election / 4, election));
         }
     }
 
-    /// The leader asks this member to take over (thesis, section 3.10).
+    /// Handles the leader's request to take over (thesis, section 3.10).
     pub(super) fn on_timeout_now(&mut self, from: MemberId, term: Term) {
-        if term == self.term && self.following.leader == Some(from) && !self.leads() && self.may_campaign() {
+        if term == self.term && self.follower.leader == Some(from) && !self.leads() && self.may_campaign() {
             self.counters.elections += 1;
             self.set_election_timer();
             self.campaign(true);
         }
     }
 
-    /// The link to the leader is down. Without leases there is nothing to wait for: if the leader is alive, the other
-    /// members refuse this one. With leases, the shortest lease has to expire first.
+    /// Shortens the election timeout when the link to the leader goes down. Without leases there is no need
+    /// to wait: if the leader is alive, the other members reject the pre-vote. With leases, the leader's
+    /// lease has to expire first.
     pub(super) fn on_leader_link_down(&mut self) {
         let election = self.options.election;
         let begin = match self.options.reads {
             Reads::Index => {
-                self.following.last_contact = None;
+                self.follower.last_contact = None;
                 self.now
             }
             Reads::Lease => {
-                self.following.last_contact.map_or(self.now, |heard| heard + election).max(self.now)
+                self.follower.last_contact.map_or(self.now, |heard| heard + election).max(self.now)
             }
         };
         let soon = begin + self.rng.duration(Duration::ZERO, election / 2);
         self.election.deadline = self.election.deadline.map(|at| at.min(soon));
     }
 
-    /// Restarts the election timer. The timeout doubles with each failed election: where storing a vote takes longer
-    /// than the timeout, no candidate would ever win (Raft, section 5.6, assumes far quicker disks).
+    /// Restarts the election timer. The timeout doubles with each failed election. Without that backoff, no
+    /// candidate could ever win if persisting a vote took longer than the timeout (Raft, section 5.6, assumes
+    /// much faster disks).
     pub(super) fn set_election_timer(&mut self) {
         let doublings = self.election.failures.saturating_sub(1).min(DOUBLINGS_MAX);
         let election = self.options.election * (1 << doublings);
@@ -233,24 +239,24 @@ impl Raft {
     }
 
     /// Adopts the term of a message if it is greater than this member's own.
-    pub(super) fn observe(&mut self, term: Term) {
+    pub(super) fn observe_term(&mut self, term: Term) {
         if term > self.term {
             self.set_term(term);
             self.persist();
         }
     }
 
-    /// Moves to another term, in which this member has not voted and knows no leader. The caller persists it.
+    /// Enters `term`, with no vote and no known leader. The caller must persist the hard state.
     pub(super) fn set_term(&mut self, term: Term) {
         self.term = term;
         self.voted_for = None;
-        self.following.agreed = self.committed;
-        self.following.acknowledged = Index(0);
+        self.follower.agreed = self.committed;
+        self.follower.acknowledged = Index(0);
         self.step_down();
-        self.disk.forget_sends();
+        self.disk.drop_deferred_sends();
     }
 
-    /// Stops being a leader or a candidate.
+    /// Reverts to follower.
     pub(super) fn step_down(&mut self) {
         if self.leads() {
             self.out.note(|| format!("raft: stepped down term={}", self.term));
@@ -261,24 +267,24 @@ impl Raft {
         self.lose_leader();
     }
 
-    /// A leader is known: the election timeout is back at its initial length.
-    pub(super) fn forget_candidacies(&mut self) {
+    /// Resets the election timeout to its initial length. Called when a leader is known.
+    pub(super) fn reset_election_backoff(&mut self) {
         self.election.failures = 0;
     }
 
-    /// No leader is known. Requests to the last one will be sent again to the next.
+    /// Forgets the current leader. Requests that were sent to it will be resent to the next leader.
     pub(super) fn lose_leader(&mut self) {
-        self.following.leader = None;
-        self.proposals.forget_sent();
-        self.pending_reads.forget_sent();
+        self.follower.leader = None;
+        self.proposals.mark_unsent();
+        self.pending_reads.mark_unsent();
     }
 
     /// Stores the hard state: term, vote and membership.
     pub(super) fn persist(&mut self) {
         let mut founding = self.identity.own.clone();
         if self.members.history().len() > 1 {
-            // During a membership change the state has no room for the founders, and they are needed only while the log
-            // begins.
+            // During a membership change, the hard state has no room for the founders. They are only needed
+            // during bootstrap.
             founding.founders.clear();
         }
         let state = HardState {
@@ -292,5 +298,5 @@ impl Raft {
     }
 }
 
-/// How many times the timeout doubles at most.
+/// The maximum number of times that the election timeout doubles.
 const DOUBLINGS_MAX: u32 = 4;

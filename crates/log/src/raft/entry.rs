@@ -1,4 +1,4 @@
-//! The payload of log entries: records of the service, and entries of the log itself.
+//! The payload of a log entry: either a service record or one of Raft's internal entries.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ovid_agent::WireError;
@@ -9,30 +9,30 @@ use super::membership::Membership;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Payload {
-    /// A no-op: the first entry of a leadership, which commits those before it (Raft, section 8).
-    Nothing,
-    /// A record of a service.
+    /// A no-op. Each leader appends one first, to commit the entries of earlier terms (Raft, section 8).
+    NoOp,
+    /// A record proposed by a service.
     Record {
         /// The session of the member that proposed it.
         session: u64,
-        /// Counted from 1 in each session.
+        /// The record's sequence number within its session, starting at 1.
         number: u64,
         record: Bytes,
     },
-    /// Opens a session for a member. The index of this entry is the session's number.
+    /// Opens a session for a member. The index of this entry becomes the session ID.
     Open {
-        /// By this the member recognises its own session.
+        /// Lets the requesting member recognise its own session.
         nonce: u64,
     },
-    /// The membership from this entry on.
+    /// A new membership, which takes effect from this entry on.
     Members(Membership),
-    /// Gives a number to a log that began without one.
+    /// Assigns an ID to a log that was created without one.
     Log(u64),
 }
 
 encoded! {
     enum Payload {
-        0 => Nothing,
+        0 => NoOp,
         RECORD => Record { session, number, record as Rest },
         2 => Open { nonce as Fixed },
         MEMBERS => Members(members),
@@ -44,12 +44,12 @@ const RECORD: u8 = 1;
 const MEMBERS: u8 = 3;
 
 impl Payload {
-    /// Decodes an entry; the record shares its bytes.
+    /// Decodes an entry without copying its record.
     pub(super) fn decode(entry: &Bytes) -> Result<Self, WireError> {
         Reader::new(entry).read_all()
     }
 
-    /// The membership, if this entry sets one. Cheap for all other entries.
+    /// Returns the membership if this entry sets one. Other entries are not decoded, so this is cheap.
     pub(super) fn members(entry: &Bytes) -> Option<Membership> {
         match entry.first() {
             Some(&MEMBERS) => match Self::decode(entry) {
@@ -65,21 +65,21 @@ impl Payload {
     }
 }
 
-/// Encodes records. Their bytes are split off from one buffer, to save an allocation for each.
+/// Encodes records into slices of a shared buffer, to avoid an allocation per record.
 #[derive(Debug, Default)]
-pub(super) struct Chunk {
+pub(super) struct RecordEncoder {
     bytes: BytesMut,
 }
 
 const CHUNK_BYTES: usize = 64 * 1024;
-/// The longest header of a record: its kind and two numbers.
+/// The maximum size of a record's header: the tag, the session ID and the sequence number.
 const HEADER_BYTES: usize = 1 + 2 * NUMBER_BYTES_MAX;
 
-impl Chunk {
+impl RecordEncoder {
     pub(super) fn record(&mut self, session: u64, number: u64, record: &[u8]) -> Bytes {
         let wanted = HEADER_BYTES + record.len();
         if self.bytes.capacity() < wanted {
-            // The rest of the old buffer is dropped: growing it would copy it.
+            // Discard the rest of the old buffer, because growing it would copy it.
             self.bytes = BytesMut::with_capacity(wanted.max(CHUNK_BYTES));
         }
         self.bytes.put_u8(RECORD);
@@ -96,10 +96,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_come_back_as_they_were_written() {
+    fn entries_round_trip() {
         let record = Payload::Record { session: 7, number: u64::MAX, record: Bytes::from_static(b"put a 1") };
         let members = Payload::Members(Membership::of_voters(["a", "b"]));
-        for payload in [Payload::Nothing, record, Payload::Open { nonce: 5 }, members] {
+        for payload in [Payload::NoOp, record, Payload::Open { nonce: 5 }, members] {
             let bytes = payload.to_bytes();
             assert_eq!(Payload::members(&bytes).is_some(), matches!(payload, Payload::Members(_)));
             assert_eq!(Payload::decode(&bytes), Ok(payload));
@@ -108,10 +108,10 @@ mod tests {
 
     #[test]
     fn records_share_memory_until_it_is_used_up() {
-        let mut chunk = Chunk::default();
+        let mut encoder = RecordEncoder::default();
         let long = vec![7; 3 * CHUNK_BYTES];
         for (number, record) in [b"a".as_slice(), &long, b"b"].into_iter().enumerate() {
-            let bytes = chunk.record(1, number as u64, record);
+            let bytes = encoder.record(1, number as u64, record);
             let read = Payload::decode(&bytes).unwrap();
             let record = Bytes::copy_from_slice(record);
             assert_eq!(read, Payload::Record { session: 1, number: number as u64, record });
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_entry_is_an_error() {
+    fn malformed_entries_are_rejected() {
         for bytes in [&b""[..], b"\x09", b"\x01\xff", b"\x02abc", b"\x00x"] {
             assert!(Payload::decode(&Bytes::copy_from_slice(bytes)).is_err(), "{bytes:?}");
         }

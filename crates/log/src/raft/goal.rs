@@ -1,14 +1,18 @@
-//! Logs whose voters follow a configuration ([`Goal`]).
+//! Reconciles a log's voters with the desired membership in a configuration ([`Goal`]).
 //!
-//! **The problem.** A configuration names the voters that a log should have, and not those that it has. Members get a
-//! new configuration at different times, and all of its voters may have empty disks.
+//! **Problem.** A configuration names the voters that a log should have, which may differ from its current
+//! voters. Members receive a new configuration at different times, and all voters in the new configuration
+//! may have empty disks.
 //!
-//! **The rules.**
-//! - The log begins only when every possible member has said that it knows of none. The founder is the first of them,
-//!   whatever the voters are. The others learn the first voters from a member that knows them ([`Message::Joining`]).
-//! - Only the leader changes the voters, by joint consensus, and only when all voters of its goal have the log.
-//! - A member that should not vote and hears no leader asks whether it is still needed. The leader names a committed
-//!   entry at which it is no member. If the member has nothing newer, it was not added again since, and discards its data.
+//! **Rules.**
+//! - The log is bootstrapped only when every possible member, including the standbys, has reported that it
+//!   knows of no log. The first possible member is the founder, whether or not it is a voter. The others
+//!   learn the initial voters from a member that already knows them ([`Message::Joining`]).
+//! - Only the leader changes the voters. It uses joint consensus, and waits until all voters in its goal have
+//!   the log.
+//! - A member that should not be a voter and hears from no leader asks whether it is still needed. The leader
+//!   replies with a committed index at which that member is not in the membership. If the member has no newer
+//!   entries, it has not been added back since, so it discards its data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,21 +25,21 @@ use super::membership::{Membership, Memberships};
 use super::message::{Founding, Message};
 use crate::replicated::{Change, Goal, LogOutput, MemberId};
 
-/// A [`Goal`] as a member keeps it.
+/// A member's view of its [`Goal`].
 #[derive(Debug)]
-pub(super) struct Pursuit {
+pub(super) struct GoalState {
     pub(super) voters: Membership,
     /// Voters and standbys.
     pub(super) possible: Membership,
     pub(super) founder: Option<MemberId>,
-    /// The earliest time of the next attempt to change the voters.
+    /// The earliest time for the next attempt to change the voters.
     attempt_at: Time,
 }
 
-impl Pursuit {
+impl GoalState {
     pub(super) fn of(goal: &Goal) -> Self {
         let all = goal.voters.iter().chain(&goal.standbys);
-        // Names differ in a number, and later members have greater ones.
+        // Names differ only in a number, which is higher for members that were added later.
         let founder = all.clone().min_by_key(|name| (name.len(), *name)).map(|name| MemberId::of(name));
         let (voters, possible) = (Membership::of_voters(&goal.voters), Membership::of_voters(all));
         Self { voters, possible, founder, attempt_at: Time::ZERO }
@@ -43,27 +47,27 @@ impl Pursuit {
 }
 
 impl Raft {
-    /// Whether the goal has no vote for this member.
+    /// Whether the goal excludes this member from the voters.
     pub(super) fn should_stand_by(&self) -> bool {
         self.goal.as_ref().is_some_and(|goal| !goal.voters.is_voter(self.id))
     }
 
-    /// Whether this member has neither entries nor a vote, and should have none.
+    /// Whether this member is an idle standby: the goal excludes it, and it has neither entries nor a vote.
     pub(super) fn stands_by(&self) -> bool {
         let votes = self.repair.is_none() && self.members.latest().is_voter(self.id);
         self.should_stand_by() && self.log.last() == Index(0) && !votes
     }
 
-    /// Tells a member that waits for the log which members the log has.
+    /// Sends the membership to a peer that is waiting to join the log.
     pub(super) fn invite(&mut self, member: MemberId, founding: Founding) {
         if self.goal.is_some() && !self.repair.as_ref().is_some_and(|repair| repair.members_lost) {
             let members = self.members.at(Index(0)).1.clone();
-            self.answer(member, Message::Joining { founding, members });
+            self.send_when_durable(member, Message::Joining { founding, members });
         }
     }
 
-    /// `members` are the first ones, or committed ones. A majority of those has entries, and does not elect a member that
-    /// has none.
+    /// Joins the log with `members`, which is the initial membership or a committed one. A majority of a
+    /// committed membership has entries, so it will not elect a member with an empty log.
     pub(super) fn on_joining(&mut self, founding: &Founding, members: Membership) {
         if self.identity.is_waiting() {
             self.members = Memberships::new(Index(0), members);
@@ -71,23 +75,23 @@ impl Raft {
         }
     }
 
-    /// Begins a change of the voters if this member leads, and they are not those of its goal.
-    pub(super) fn pursue_goal(&mut self) {
+    /// On the leader, starts a membership change if the voters differ from the goal.
+    pub(super) fn reconcile_goal(&mut self) {
         let (Some(goal), Some(leadership)) = (&mut self.goal, &self.leadership) else { return };
         if self.now < goal.attempt_at || !leadership.is_ready || leadership.change.is_some() {
             return;
         }
         let answers =
-            |id: &MemberId| *id == self.id || self.up.contains(id) && !self.identity.is_stranger(*id);
+            |id: &MemberId| *id == self.id || self.up.contains(id) && !self.identity.is_foreign(*id);
         if *self.members.latest() != goal.voters && goal.voters.voters.iter().all(answers) {
-            goal.attempt_at = self.now + ATTEMPTS_APART;
+            goal.attempt_at = self.now + RECONCILE_INTERVAL;
             let change = Change::SetVoters(goal.voters.names.values().cloned().collect());
             self.on_change(self.id, 0, change);
         }
     }
 
-    /// The voters that have to catch up before a change. With a goal these are all of them: nobody watches the change,
-    /// and a voter under repair must not become necessary for a majority.
+    /// Returns the voters that must catch up before a change. With a goal, that means all of them: no
+    /// operator supervises the change, and a voter under repair must not become necessary for a quorum.
     pub(super) fn voters_to_await(&self, after: &Membership, new: BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         if self.goal.is_none() {
             return new;
@@ -95,7 +99,7 @@ impl Raft {
         after.voters.iter().copied().filter(|id| *id != self.id).collect()
     }
 
-    /// Asks all members whether this one is still needed, if it should not be.
+    /// If the goal excludes this member, asks its peers whether it may leave.
     pub(super) fn ask_to_leave(&mut self) {
         if self.should_stand_by() && !self.stands_by() && !self.leads() && !self.identity.is_waiting() {
             for member in self.up.clone() {
@@ -120,4 +124,4 @@ impl Raft {
     }
 }
 
-const ATTEMPTS_APART: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);

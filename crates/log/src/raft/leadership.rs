@@ -1,4 +1,4 @@
-//! The state of a leader: the progress of each member, and requests that wait for a reply.
+//! The leader's volatile state: each member's replication progress, and the requests awaiting a reply.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,34 +11,34 @@ use super::progress::Progress;
 use super::reads::UnconfirmedRead;
 use crate::replicated::MemberId;
 
-/// One leadership of this member.
+/// The state of one term as leader.
 #[derive(Debug)]
 pub(super) struct Leadership {
-    /// Its first entry, a no-op.
+    /// The index of the no-op that starts this term.
     pub(super) first: Index,
-    /// Whether that entry is applied, and so all entries of earlier terms.
+    /// Whether the no-op has been applied, and with it all entries of earlier terms.
     pub(super) is_ready: bool,
     pub(super) progress: BTreeMap<MemberId, Progress>,
-    /// Rounds of heartbeats, counted from 1.
+    /// The current heartbeat round. Rounds are numbered from 1.
     pub(super) round: u64,
-    /// The start times of the rounds that no majority has answered, and of the last one that a majority has.
+    /// The start times of the last round that a quorum has answered and of all later rounds.
     pub(super) rounds: VecDeque<(u64, Time)>,
     pub(super) unconfirmed_reads: Vec<UnconfirmedRead>,
-    /// The next record number of each session that has proposed in this leadership.
+    /// The next expected record number of each session that has proposed in this term.
     pub(super) expected: BTreeMap<u64, u64>,
-    /// The nonces for which a session was opened in this leadership.
+    /// The nonces for which a session was opened in this term.
     pub(super) opened: BTreeSet<u64>,
-    /// Requests that arrived before the leadership was ready, and their bytes.
+    /// The requests that arrived before the leader was ready. `early_bytes` is their total size.
     pub(super) early: Vec<(MemberId, Message)>,
     pub(super) early_bytes: usize,
     pub(super) change: Option<Change>,
-    /// Members under repair: the nonce of each request, and the entry that was appended for it.
+    /// For each member under repair, the nonce of its request and the index of the no-op appended for it.
     pub(super) repairs: BTreeMap<MemberId, (u64, Index)>,
-    /// Whether another member was asked to take over. From then on there are no leases (thesis, section 6.4.1).
+    /// Set once another member has been asked to take over, which disables leases (thesis, section 6.4.1).
     pub(super) no_lease: bool,
-    /// Whether this leadership has appended the entry that gives the log a number.
-    pub(super) has_named_log: bool,
-    /// The number of snapshots that this leadership has begun to send.
+    /// Whether this leader has appended the entry that assigns the log ID.
+    pub(super) has_assigned_log_id: bool,
+    /// The number of snapshot transfers started in this term. Used to generate their tokens.
     pub(super) tokens: u64,
 }
 
@@ -58,7 +58,7 @@ impl Leadership {
             change: None,
             repairs: BTreeMap::new(),
             no_lease: false,
-            has_named_log: false,
+            has_assigned_log_id: false,
             tokens: 0,
         }
     }

@@ -1,5 +1,5 @@
-//! The log in memory: its bounds, the terms of its entries, and a cache of the newest ones. Older entries are only on
-//! the disk.
+//! The in-memory part of the log: its bounds, the terms of its entries, and a cache of recent entries. Older
+//! entries exist only on disk.
 
 use std::collections::VecDeque;
 
@@ -8,23 +8,23 @@ use ovid_agent::{Entry, Index, Term};
 /// The log. Entry 0 is a sentinel with term 0.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
-    /// The entry before the first that can be read. Its term is known.
+    /// The index just before the first readable entry. Only its term is known.
     base: Index,
-    /// The first entry of each term, ascending; the first run begins at `base`.
+    /// The first index of each term, in ascending order. The first run starts at `base`.
     runs: Vec<(Index, Term)>,
     last: Index,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_bytes_max: usize,
-    /// The last entry that was passed to the disk.
+    /// The last entry that was submitted to the disk.
     written: Index,
 }
 
-/// The memory of a cached entry beside its record.
-const ENTRY_BYTES: usize = size_of::<Entry>();
+/// The memory overhead of a cached entry, excluding its record.
+const ENTRY_OVERHEAD_BYTES: usize = size_of::<Entry>();
 
 impl Log {
-    /// A log that ends with the entry `base`, of which only the term is known.
+    /// Creates an empty log that continues after the entry `base` with term `term`.
     pub(super) fn new(base: Index, term: Term, cache_bytes_max: usize) -> Self {
         Self {
             base,
@@ -37,13 +37,13 @@ impl Log {
         }
     }
 
-    /// A log that was recovered from the disk. `runs` begins with `base`.
+    /// Creates a log from recovered term runs. The first run starts at the base.
     pub(super) fn recovered(runs: Vec<(Index, Term)>, last: Index, cache_bytes_max: usize) -> Self {
         let (base, term) = runs[0];
         Self { runs, last, written: last, ..Self::new(base, term, cache_bytes_max) }
     }
 
-    /// The entry before the first that can be read.
+    /// Returns the index just before the first readable entry.
     pub(super) fn base(&self) -> Index {
         self.base
     }
@@ -60,31 +60,31 @@ impl Log {
         self.runs.last().expect("never empty").1
     }
 
-    /// The first cached entry, or the one after the last if none is cached.
+    /// Returns the index of the first cached entry, or `last + 1` if the cache is empty.
     pub(super) fn cache_first(&self) -> Index {
         Index(self.last.0 + 1 - self.cache.len() as u64)
     }
 
-    /// The known terms, each with its first entry.
+    /// Returns the first index of each known term.
     pub(super) fn runs(&self) -> &[(Index, Term)] {
         &self.runs
     }
 
-    /// The term of an entry; `None` if the log does not hold it, or not any more.
+    /// Returns the term of an entry, or `None` if the entry does not exist or was compacted.
     pub(super) fn term(&self, index: Index) -> Option<Term> {
         if index < self.base || index > self.last {
             return None;
         }
-        // Almost always it is one of the newest.
+        // Search backwards, because lookups are almost always for recent entries.
         self.runs.iter().rev().find(|(from, _)| *from <= index).map(|(_, term)| *term)
     }
 
-    /// The first entry of the term that `index` has, as far back as is known.
+    /// Returns the first known index with the same term as `index`.
     pub(super) fn first_of_term(&self, index: Index) -> Index {
         self.runs.iter().rev().find(|(from, _)| *from <= index).map_or(self.base, |(from, _)| *from)
     }
 
-    /// The last entry up to `index` whose term is at most `term`; the base if there is none.
+    /// Returns the last index up to `index` whose term is at most `term`, or the base if there is none.
     pub(super) fn last_up_to_term(&self, index: Index, term: Term) -> Index {
         let mut upto = index.min(self.last);
         for (from, of) in self.runs.iter().rev() {
@@ -104,20 +104,20 @@ impl Log {
     }
 
     pub(super) fn push(&mut self, entry: Entry) {
-        debug_assert_eq!(entry.index.0, self.last.0 + 1, "entries follow one another");
+        debug_assert_eq!(entry.index.0, self.last.0 + 1, "entries must be consecutive");
         if entry.term != self.last_term() {
             self.runs.push((entry.index, entry.term));
         }
         self.last = entry.index;
-        self.cache_bytes += entry.record.len() + ENTRY_BYTES;
+        self.cache_bytes += entry.record.len() + ENTRY_OVERHEAD_BYTES;
         self.cache.push_back(entry);
     }
 
-    /// Removes this entry and all behind it. The base stays.
+    /// Removes the entry `from` and all later entries. The base is never removed.
     pub(super) fn truncate(&mut self, from: Index) {
         while self.cache.back().is_some_and(|entry| entry.index >= from) {
             let entry = self.cache.pop_back().expect("checked by the loop");
-            self.cache_bytes -= entry.record.len() + ENTRY_BYTES;
+            self.cache_bytes -= entry.record.len() + ENTRY_OVERHEAD_BYTES;
         }
         self.last = self.last.min(Index(from.0.saturating_sub(1))).max(self.base);
         self.runs.retain(|(first, _)| *first < from || *first == self.base);
@@ -127,7 +127,7 @@ impl Log {
         }
     }
 
-    /// Drops the entries up to this one.
+    /// Drops the entries up to and including `upto`.
     pub(super) fn compact(&mut self, upto: Index) {
         let Some(term) = self.term(upto) else { return };
         if upto <= self.base {
@@ -141,7 +141,7 @@ impl Log {
         }
     }
 
-    /// Returns the entries that were not written yet, and counts them as written.
+    /// Returns the entries that have not been written yet, and marks them as written.
     pub(super) fn take_unwritten(&mut self) -> impl Iterator<Item = &Entry> {
         let first = self.written.0 + 1;
         let skip = self.cache.partition_point(|entry| entry.index.0 < first);
@@ -149,8 +149,8 @@ impl Log {
         self.cache.range(skip..)
     }
 
-    /// The cached entries from `from` to `upto`: at least one, and no more than `bytes_max` of records. `None` if the
-    /// first is not cached.
+    /// Returns the cached entries in `from..=upto`, limited to `bytes_max` bytes of records but at least one
+    /// entry. Returns `None` if `from` is not cached.
     pub(super) fn cached(&self, from: Index, upto: Index, bytes_max: usize) -> Option<Vec<Entry>> {
         let skip = usize::try_from(from.0.checked_sub(self.cache_first().0)?).ok()?;
         let mut bytes = 0;
@@ -165,12 +165,11 @@ impl Log {
         (count > 0).then(|| self.cache.range(skip..skip + count).cloned().collect())
     }
 
-    /// The cached entries.
     pub(super) fn cache(&self) -> impl Iterator<Item = &Entry> {
         self.cache.iter()
     }
 
-    /// Shrinks the cache to its limit. Entries that were not written yet stay.
+    /// Evicts old entries until the cache is within its limit. Unwritten entries are never evicted.
     pub(super) fn shrink(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
             && self.cache.front().is_some_and(|entry| entry.index <= self.written)
@@ -181,7 +180,7 @@ impl Log {
 
     fn drop_oldest(&mut self) {
         if let Some(entry) = self.cache.pop_front() {
-            self.cache_bytes -= entry.record.len() + ENTRY_BYTES;
+            self.cache_bytes -= entry.record.len() + ENTRY_OVERHEAD_BYTES;
         }
     }
 }
@@ -234,7 +233,7 @@ mod tests {
     #[test]
     fn only_written_entries_leave_the_cache() {
         let mut log = log(&[1, 1, 1]);
-        log.cache_bytes_max = 10 + ENTRY_BYTES;
+        log.cache_bytes_max = 10 + ENTRY_OVERHEAD_BYTES;
         log.shrink();
         assert_eq!(log.cache_first(), Index(1));
         assert_eq!(log.take_unwritten().count(), 3);
@@ -244,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_newer_by_its_last_term_first_and_by_its_length_then() {
+    fn logs_are_compared_by_last_term_and_then_by_length() {
         let log = log(&[1, 2]);
         assert!(log.is_no_newer_than(Index(1), Term(3)));
         assert!(log.is_no_newer_than(Index(2), Term(2)));

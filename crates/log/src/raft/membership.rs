@@ -1,4 +1,5 @@
-//! The membership of the log: voters and learners, and what a majority is (Raft, section 6; thesis, chapter 4).
+//! The cluster membership (Raft's "configuration"): voters, learners and quorums (Raft, section 6; thesis,
+//! chapter 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +8,14 @@ use ovid_agent::{Index, WireError};
 use super::codec::{Encoded, Reader};
 use crate::replicated::MemberId;
 
-/// The members from one entry of the log on.
+/// The set of members, as defined by one log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// The voters; during a change, those of the new side.
+    /// The voters. During joint consensus, these are the new voters.
     pub(super) voters: BTreeSet<MemberId>,
-    /// During a change, the voters of the old side. Empty otherwise.
+    /// The old voters during joint consensus. Empty otherwise.
     pub(super) outgoing: BTreeSet<MemberId>,
-    /// Members that receive the log and have no vote.
+    /// The non-voting members, which only receive the log.
     pub(super) learners: BTreeSet<MemberId>,
     pub(super) names: BTreeMap<MemberId, String>,
 }
@@ -23,14 +24,14 @@ impl Membership {
     pub(super) fn of_voters<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> Self {
         let mut members = Self::default();
         for name in names {
-            let id = members.call(name.as_ref());
+            let id = members.register(name.as_ref());
             members.voters.insert(id);
         }
         members
     }
 
     /// Records a member's name and returns its id.
-    pub(super) fn call(&mut self, name: &str) -> MemberId {
+    pub(super) fn register(&mut self, name: &str) -> MemberId {
         let id = MemberId::of(name);
         self.names.insert(id, name.to_owned());
         id
@@ -48,12 +49,12 @@ impl Membership {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// All members.
+    /// Returns all voters and learners.
     pub(super) fn all(&self) -> BTreeSet<MemberId> {
         self.voters.iter().chain(&self.outgoing).chain(&self.learners).copied().collect()
     }
 
-    /// All voters of both sides.
+    /// Returns the union of the old and new voters.
     pub(super) fn all_voters(&self) -> BTreeSet<MemberId> {
         self.voters.union(&self.outgoing).copied().collect()
     }
@@ -64,26 +65,27 @@ impl Membership {
     }
 
     /// Drops the names of former members.
-    pub(super) fn tidy(&mut self) {
+    pub(super) fn prune_names(&mut self) {
         let all = self.all();
         self.names.retain(|id, _| all.contains(id));
     }
 
-    /// Whether `is_for` holds for a majority; during a change, for a majority of each side.
-    pub(super) fn agrees(&self, is_for: impl Fn(MemberId) -> bool) -> bool {
+    /// Whether `is_for` holds for a quorum. During joint consensus, that takes a majority of the old voters
+    /// and a majority of the new voters.
+    pub(super) fn has_quorum(&self, is_for: impl Fn(MemberId) -> bool) -> bool {
         let majority = |side: &BTreeSet<MemberId>| {
             side.is_empty() || side.iter().filter(|id| is_for(**id)).count() > side.len() / 2
         };
         !self.voters.is_empty() && majority(&self.voters) && majority(&self.outgoing)
     }
 
-    /// The greatest value that a majority has reached; during a change, a majority of each side.
-    pub(super) fn reached<T: Ord + Copy>(&self, value: impl Fn(MemberId) -> T) -> Option<T> {
+    /// Returns the highest value that a quorum has reached or exceeded.
+    pub(super) fn quorum_value<T: Ord + Copy>(&self, value: impl Fn(MemberId) -> T) -> Option<T> {
         let reached = |side: &BTreeSet<MemberId>| {
             let mut values: Vec<T> = side.iter().map(|id| value(*id)).collect();
             values.sort_unstable();
-            // The median, rounded down: of 3 values the second, of 4 the second, of 5 the third. A majority has at
-            // least this value.
+            // Take the lower median: the second of 3 or 4 values, the third of 5. A majority has at least
+            // this value.
             values.len().checked_sub(1).map(|last| values[last / 2])
         };
         match (reached(&self.voters), reached(&self.outgoing)) {
@@ -93,7 +95,7 @@ impl Membership {
     }
 }
 
-/// The names of each kind of members.
+/// Encoded as three lists of names: voters, outgoing voters and learners.
 impl Encoded for Membership {
     fn put(&self, bytes: &mut Vec<u8>) {
         for side in [&self.voters, &self.outgoing, &self.learners] {
@@ -109,7 +111,7 @@ impl Encoded for Membership {
         let mut sides = [BTreeSet::new(), BTreeSet::new(), BTreeSet::new()];
         for side in &mut sides {
             for name in reader.read::<Vec<String>>()? {
-                side.insert(members.call(&name));
+                side.insert(members.register(&name));
             }
         }
         [members.voters, members.outgoing, members.learners] = sides;
@@ -117,11 +119,11 @@ impl Encoded for Membership {
     }
 }
 
-/// The memberships in the log: the last committed one and all later ones. A member uses the latest in its log,
-/// committed or not (Raft, section 6).
+/// The last committed membership and all later ones. A member always uses the latest membership in its log,
+/// whether or not it is committed (Raft, section 6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Memberships {
-    /// Never empty; ascending.
+    /// Sorted by index, and never empty.
     history: Vec<(Index, Membership)>,
 }
 
@@ -130,7 +132,7 @@ impl Memberships {
         Self { history: vec![(index, members)] }
     }
 
-    /// `None` if `history` is empty.
+    /// Returns `None` if `history` is empty.
     pub(super) fn from_history(history: Vec<(Index, Membership)>) -> Option<Self> {
         (!history.is_empty()).then_some(Self { history })
     }
@@ -143,7 +145,7 @@ impl Memberships {
         &self.history.last().expect("never empty").1
     }
 
-    /// The entry that set the latest membership.
+    /// Returns the index of the entry that set the latest membership.
     pub(super) fn latest_index(&self) -> Index {
         self.history.last().expect("never empty").0
     }
@@ -158,10 +160,10 @@ impl Memberships {
         self.history.push((index, members));
     }
 
-    /// Drops the memberships from `from` on; returns whether that changes anything. If none would be left, the oldest
-    /// stays: an outdated list of members to ask is better than none, and a member that lost this much takes no part
-    /// until it is repaired.
-    pub(super) fn cut(&mut self, from: Index) -> bool {
+    /// Drops the memberships at or after `from`, and returns whether any were dropped. If that would leave
+    /// none, the oldest is kept: a stale list of peers to contact is better than none, and a member that has
+    /// lost this much does not participate until it is repaired.
+    pub(super) fn truncate(&mut self, from: Index) -> bool {
         let before = self.history.len();
         let oldest = self.history[0].clone();
         self.history.retain(|(index, _)| *index < from);
@@ -172,8 +174,8 @@ impl Memberships {
         self.history.len() != before
     }
 
-    /// Entries up to `index` are committed: drops the memberships before the one in effect there.
-    pub(super) fn settle(&mut self, index: Index) {
+    /// Drops the memberships that were superseded at or before the committed index `index`.
+    pub(super) fn commit(&mut self, index: Index) {
         let keep = self.history.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
         self.history.drain(..keep);
     }
@@ -191,48 +193,48 @@ mod tests {
     fn a_majority_is_more_than_half_of_each_side() {
         let mut members = Membership::of_voters(["a", "b", "c", "d"]);
         let two = ids(&["a", "b"]);
-        assert!(!members.agrees(|id| two.contains(&id)));
+        assert!(!members.has_quorum(|id| two.contains(&id)));
         let three = ids(&["a", "b", "c"]);
-        assert!(members.agrees(|id| three.contains(&id)));
+        assert!(members.has_quorum(|id| three.contains(&id)));
         members.outgoing = ids(&["d", "e", "f"]);
-        assert!(!members.agrees(|id| three.contains(&id)), "section 6: both majorities");
-        assert!(!Membership::default().agrees(|_| true), "an empty membership has no majority");
+        assert!(!members.has_quorum(|id| three.contains(&id)), "section 6: both majorities");
+        assert!(!Membership::default().has_quorum(|_| true), "an empty membership has no majority");
     }
 
     #[test]
-    fn what_a_majority_has_reached_is_the_middle_of_both_sides() {
+    fn the_joint_quorum_value_is_the_lower_of_both_medians() {
         let mut members = Membership::of_voters(["a", "b", "c"]);
         let value = |id: MemberId| match members.names.get(&id).map(String::as_str) {
             Some("a") => 7,
             Some("b") => 5,
             _ => 3,
         };
-        assert_eq!(members.reached(value), Some(5));
+        assert_eq!(members.quorum_value(value), Some(5));
         members.outgoing = ids(&["c", "d", "a"]);
         members.names.insert(MemberId::of("d"), "d".to_owned());
         let value = |id: MemberId| if id == MemberId::of("a") || id == MemberId::of("b") { 7 } else { 3 };
-        assert_eq!(members.reached(value), Some(3));
+        assert_eq!(members.quorum_value(value), Some(3));
     }
 
     #[test]
-    fn memberships_go_with_the_entries_that_named_them() {
+    fn memberships_are_truncated_with_their_entries() {
         let (one, two) = (Membership::of_voters(["a"]), Membership::of_voters(["a", "b"]));
         let mut known = Memberships::new(Index(0), one.clone());
         known.push(Index(5), two.clone());
         assert_eq!((known.latest(), known.at(Index(4)).0), (&two, Index(0)));
-        assert!(known.clone().cut(Index(5)));
-        assert!(!known.clone().cut(Index(6)));
-        known.settle(Index(5));
+        assert!(known.clone().truncate(Index(5)));
+        assert!(!known.clone().truncate(Index(6)));
+        known.commit(Index(5));
         assert_eq!(known.history().len(), 1);
-        assert!(known.cut(Index(3)));
+        assert!(known.truncate(Index(3)));
         assert_eq!((known.latest(), known.latest_index()), (&two, Index(2)));
     }
 
     #[test]
-    fn memberships_come_back_as_they_were_written() {
+    fn memberships_round_trip() {
         let mut members = Membership::of_voters(["a", "b"]);
         members.outgoing = ids(&["a"]);
-        let learner = members.call("c");
+        let learner = members.register("c");
         members.learners.insert(learner);
         assert_eq!(Reader::copying(&members.encoded()).read_all(), Ok(members));
     }

@@ -7,14 +7,16 @@ use super::codec::{Encoded, Encoding, Fixed, Reader, encoded};
 use super::membership::Membership;
 use crate::replicated::{Change, ChangeError};
 
-/// A message between two members. Each carries the sender's term, except those that mean the same in every term.
+/// A message between two members. It carries the sender's term, unless its meaning is independent of the
+/// term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// Asks whether the receiver would vote for the sender in `term`. No term changes by it (thesis, section 9.6).
+    /// Asks whether the receiver would vote for the sender in `term`, without changing any term (thesis,
+    /// section 9.6).
     PreVote(Candidacy),
     /// The reply to `PreVote`.
     PreVoteReply {
-        /// The term that was asked about if granted, else the sender's own.
+        /// The requested term if the pre-vote is granted, otherwise the sender's own term.
         term: Term,
         granted: bool,
     },
@@ -30,17 +32,17 @@ pub enum Message {
     Appended {
         term: Term,
         stored: Index,
-        /// Whether the sender's log is under repair, so that this does not count for a majority.
+        /// Whether the sender's log is under repair. If so, this reply does not count towards a quorum.
         repairing: bool,
     },
-    /// The entries do not follow the sender's log: the one before them is missing or differs.
+    /// The consistency check failed: the entry at `prev` is missing or has a different term.
     Rejected(Rejection),
-    /// The sender is the leader. Answered at once, without waiting for the disk.
+    /// Asserts the sender's leadership. Followers reply immediately, without waiting for the disk.
     Heartbeat {
         term: Term,
-        /// The commit index, but no more than the receiver has acknowledged.
+        /// The commit index, capped at the receiver's match index.
         committed: Index,
-        /// The number of the heartbeat round; 0 if no reply is wanted.
+        /// The heartbeat round, or 0 if no reply is needed.
         round: u64,
     },
     HeartbeatReply {
@@ -49,39 +51,39 @@ pub enum Message {
         round: u64,
         /// The last entry that is known to match the leader's log.
         agreed: Index,
-        /// The last of these entries that is on the sender's disk.
+        /// The last matching entry that is durable on the sender's disk.
         stored: Index,
-        /// Whether the sender's log is under repair, so that this does not count for a majority.
+        /// Whether the sender's log is under repair. If so, this reply does not count towards a quorum.
         repairing: bool,
     },
-    /// A part of a snapshot (`InstallSnapshot`; Raft, section 7).
+    /// A chunk of a snapshot (`InstallSnapshot`; Raft, section 7).
     Snapshot(Snapshot),
-    /// A part has arrived; after the last one, the whole snapshot is on the disk.
+    /// Acknowledges a chunk. The last chunk is acknowledged only when the whole snapshot is durable.
     SnapshotReply {
         term: Term,
         /// The snapshot's token.
         token: u64,
-        /// The next part that the sender needs.
+        /// The next chunk that the sender needs.
         next: u64,
     },
     /// Proposals of the sender's service, forwarded to the leader.
     Forward {
         session: u64,
-        /// The number of the first record.
+        /// The sequence number of the first record.
         first: u64,
         records: Vec<Bytes>,
     },
-    /// The leader needs the record with this number before any later one of the session.
+    /// Reports a gap in the session: the leader needs record `next` before any later record.
     ForwardReply {
         session: u64,
         next: u64,
     },
     /// Requests a session.
     Open {
-        /// By this the sender will recognise its session.
+        /// Lets the sender recognise the entry that opens its session.
         nonce: u64,
     },
-    /// Requests the read index: the entry that a member has to apply before it answers a read (thesis, section 6.4).
+    /// Requests the read index, which a member must apply before it serves a read (thesis, section 6.4).
     ReadIndex {
         id: u64,
     },
@@ -89,7 +91,7 @@ pub enum Message {
         id: u64,
         index: Index,
     },
-    /// A membership change or a transfer was requested at the sender.
+    /// Forwards a membership change or leadership transfer to the leader.
     Change {
         id: u64,
         change: Change,
@@ -98,11 +100,12 @@ pub enum Message {
         id: u64,
         result: Result<(), ChangeError>,
     },
-    /// Asks the receiver to begin an election at once (thesis, section 3.10).
+    /// Asks the receiver to start an election immediately (thesis, section 3.10).
     TimeoutNow {
         term: Term,
     },
-    /// The sender's log is damaged. Asks what it has to recover before it may take part again.
+    /// Reports that the sender's log is damaged, and asks how much it must recover before it participates
+    /// again.
     Repair {
         nonce: u64,
     },
@@ -114,30 +117,30 @@ pub enum Message {
         /// The membership of the log.
         members: Vec<(Index, Membership)>,
     },
-    /// Identifies the log to which the sender belongs.
+    /// A greeting, which identifies the sender's log.
     Founding(Founding),
-    /// The same for a member that waits for a log with a goal, with the members to begin with.
+    /// A greeting with the initial membership, for a member that is waiting to join a log with a goal.
     Joining {
         founding: Founding,
         members: Membership,
     },
-    /// The sender should have no vote, and asks whether its data is still needed.
+    /// Asks whether the sender, which the goal excludes from the voters, may discard its data.
     Leave,
-    /// The receiver is no member at this committed entry of this term.
+    /// Confirms that the receiver is not a member as of the commit index `committed` in `term`.
     LeaveReply {
         term: Term,
         committed: Index,
     },
 }
 
-/// A candidate.
+/// The arguments of `RequestVote` and of a pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidacy {
     /// The term of the election.
     pub term: Term,
     pub last: Index,
     pub last_term: Term,
-    /// Whether the leader has asked for this election.
+    /// Whether this election is a leadership transfer.
     pub transfer: bool,
 }
 
@@ -145,7 +148,7 @@ pub struct Candidacy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Append {
     pub term: Term,
-    /// The entry before the first of `entries`.
+    /// The index just before `entries` (`prevLogIndex`).
     pub prev: Index,
     pub prev_term: Term,
     /// The leader's commit index.
@@ -153,28 +156,29 @@ pub struct Append {
     pub entries: Vec<Entry>,
 }
 
-/// A refusal of entries, with a hint where to continue: the leader skips a whole term at a time (end of section 5.3).
+/// A rejected `AppendEntries`, with a hint that lets the leader back up a whole term at a time (end of
+/// section 5.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
     pub term: Term,
-    /// `prev` of the refused message.
+    /// The `prev` of the rejected message.
     pub prev: Index,
-    /// The term of the sender's entry at `prev`, or of its last entry if the log ends before.
+    /// The term of the sender's entry at `prev`, or of its last entry if its log is shorter.
     pub conflict_term: Term,
     pub conflict_first: Index,
     /// The last entry that may match.
     pub last: Index,
-    /// Whether the sender's log is under repair, and so may have become shorter.
+    /// Whether the sender's log is under repair, in which case it may have shrunk.
     pub repairing: bool,
 }
 
-/// A part of a snapshot.
+/// A chunk of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     pub term: Term,
     /// Identifies the snapshot.
     pub token: u64,
-    /// The number of this part, from 0.
+    /// The zero-based number of this chunk.
     pub part: u64,
     /// The last entry that the whole snapshot covers, with its metadata.
     pub applied: Applied,
@@ -182,17 +186,17 @@ pub struct Snapshot {
     pub last: bool,
 }
 
-/// What a member sends the others about its log and its disk.
+/// The identity of a member's log and disk, which members exchange as a greeting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Founding {
-    /// The number of the log; 0 if it has none, or has not begun at this member.
+    /// The log ID. It is 0 if the log has no ID or this member has not joined it yet.
     pub log: u64,
-    /// Whether the log has begun at this member.
+    /// Whether this member has joined a bootstrapped log.
     pub begun: bool,
-    /// The number of the member's disk.
+    /// The member's disk ID.
     pub disk: u64,
-    /// The members that founded the log, each with its disk. Both are hashed into one number, because the hard state is
-    /// limited in size.
+    /// The members that bootstrapped the log. Each element is a hash of a member ID and a disk ID, to keep
+    /// the hard state small.
     pub founders: Vec<u32>,
 }
 
@@ -257,7 +261,7 @@ impl Wire for Message {
 }
 
 impl Message {
-    /// About the size of the records in the message, which may be long.
+    /// Estimates the encoded size of the message's records, which may be large.
     fn records_bytes(&self) -> usize {
         match self {
             Self::Append(Append { entries, .. }) => {
@@ -269,7 +273,7 @@ impl Message {
     }
 }
 
-/// The indexes of the entries are not encoded, because they follow from `prev`.
+/// Entry indexes are not encoded, because they can be derived from `prev`.
 impl Encoded for Append {
     fn put(&self, bytes: &mut Vec<u8>) {
         let Self { term, prev, prev_term, committed, entries } = self;
@@ -293,7 +297,7 @@ impl Encoded for Append {
     }
 }
 
-/// The kind of result, and its text if it has one.
+/// Encodes the result of a change as a tag and an optional text.
 struct ChangeResult;
 
 impl Encoding<Result<(), ChangeError>> for ChangeResult {
@@ -320,7 +324,7 @@ impl Encoding<Result<(), ChangeError>> for ChangeResult {
     }
 }
 
-/// A list of one name, so that all changes have the same form.
+/// Encodes a name as a one-element list, so that all changes have the same layout.
 struct Single;
 
 impl Encoding<String> for Single {
@@ -332,7 +336,7 @@ impl Encoding<String> for Single {
     fn read(reader: &mut Reader<'_>) -> Result<String, WireError> {
         match reader.number()? {
             1 => reader.read(),
-            _ => Err(WireError::new("this change has one name")),
+            _ => Err(WireError::new("this change takes exactly one name")),
         }
     }
 }

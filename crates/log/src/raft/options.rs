@@ -4,48 +4,50 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-/// The settings of one member; all members of a log should have the same.
+/// The settings of one member. All members of a log should use the same settings.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Options {
-    /// The shortest election timeout. A follower without contact with a leader begins an election after a random time
-    /// between this and twice this (Raft, section 5.2).
+    /// The minimum election timeout. Each timeout is chosen at random between this value and twice this value
+    /// (Raft, section 5.2).
     pub election: Duration,
     /// The heartbeat interval of a leader.
     pub heartbeat: Duration,
     /// How a leader confirms reads.
     pub reads: Reads,
-    /// The highest clock drift between two members, in thousandths. Reads under a lease rely on it.
+    /// The maximum clock drift between two members, in thousandths. Lease reads rely on this bound.
     pub drift_permille: u32,
-    /// The most bytes of records in one message.
+    /// The maximum number of record bytes in one message.
     pub batch_bytes_max: usize,
-    /// The most unacknowledged messages with entries to one member.
+    /// The maximum number of unacknowledged `Append` messages per follower.
     pub inflight_max: usize,
-    /// The size of the entry cache, which serves members that are nearly up to date. Older entries are read from the
-    /// disk.
+    /// The size of the entry cache, which serves members that are nearly up to date. Older entries are read
+    /// from the disk.
     pub cache_bytes_max: usize,
-    /// The most bytes of this member's own proposals that wait to be committed.
+    /// The maximum total size of this member's uncommitted proposals.
     pub pending_bytes_max: usize,
-    /// The most proposals of this member that wait to be committed.
+    /// The maximum number of this member's uncommitted proposals.
     pub pending_records_max: usize,
-    /// Once so many bytes of the log are covered by the stored rows, its older half may be compacted.
+    /// When the snapshot covers this many bytes of the log, the older half of them may be compacted.
     pub compact_bytes: u64,
-    /// The log requests the changed rows of its service this long after the first record that may have changed them, or
-    /// earlier once 4 MiB of records were applied.
+    /// The delay between applying a record and requesting the service's changed snapshot rows. They are
+    /// requested earlier if 4 MiB of records have been applied.
     pub keep_after: Duration,
-    /// The most bytes in one part of a snapshot.
+    /// The maximum size of a snapshot chunk.
     pub part_bytes_max: usize,
-    /// How many sessions are kept, to detect repeated proposals.
+    /// The maximum number of client sessions kept for deduplication.
     pub sessions_max: usize,
 }
 
 /// How a leader confirms that it is still the leader before it answers a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reads {
-    /// Read index: it asks a majority (Raft thesis, section 6.4). Correct whatever the clocks do.
+    /// Read index: the leader checks with a majority (Raft thesis, section 6.4). This does not depend on
+    /// clocks.
     #[default]
     Index,
-    /// Lease: no other leader can be elected within the shortest election timeout after a majority has answered
-    /// (section 6.4.1). Correct as long as the clock drift is at most [`Options::drift_permille`].
+    /// Lease: after a majority has answered a heartbeat, no other leader can be elected for the minimum
+    /// election timeout (section 6.4.1). This is correct as long as clock drift stays within
+    /// [`Options::drift_permille`].
     Lease,
 }
 
@@ -72,21 +74,21 @@ impl Default for Options {
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OptionsError {
-    /// Followers would begin elections although the leader is alive.
+    /// Followers would start elections while the leader is alive.
     #[error(
-        "heartbeats every {heartbeat:?} are too seldom for elections after {election:?}: at least two have to fit"
+        "the heartbeat interval ({heartbeat:?}) must be at most half of the election timeout ({election:?})"
     )]
     HeartbeatTooSlow { heartbeat: Duration, election: Duration },
     /// A limit is 0.
     #[error("{0} has to be at least 1")]
     Zero(&'static str),
-    /// The drift is so large that no lease is left.
+    /// The drift is too large for a usable lease.
     #[error("a drift of {0} thousandths leaves no lease: expected fewer than 500")]
     Drift(u32),
 }
 
 impl Options {
-    /// Checks whether a Raft can run with these settings.
+    /// Validates the settings.
     pub fn check(&self) -> Result<(), OptionsError> {
         if self.heartbeat.is_zero() {
             return Err(OptionsError::Zero("heartbeat"));
@@ -121,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_that_cannot_work_are_refused_and_the_default_is_valid() {
+    fn invalid_settings_are_rejected_and_the_default_is_valid() {
         assert_eq!(Options::default().check(), Ok(()));
         let slow = Options { heartbeat: Duration::from_millis(130), ..Options::default() };
         assert!(matches!(slow.check(), Err(OptionsError::HeartbeatTooSlow { .. })));

@@ -1,5 +1,5 @@
-//! Proposals of this member's service, kept until they are applied and sent again if necessary; and proposals that
-//! other members forward to the leader.
+//! Proposals. A member keeps its own service's proposals until they are applied, and resends them if
+//! necessary. The leader also handles the proposals that followers forward.
 
 use std::collections::VecDeque;
 
@@ -7,12 +7,12 @@ use bytes::Bytes;
 use ovid_agent::rng::Rng;
 use ovid_agent::{Index, Refusal, Term};
 
-use super::entry::{Chunk, Payload};
+use super::entry::{Payload, RecordEncoder};
 use super::message::Message;
 use super::{RECORD_BYTES_MAX, Raft};
 use crate::replicated::{LogOutput, MemberId};
 
-/// The proposals of this member that were not applied yet.
+/// This member's proposals that have not been applied yet.
 #[derive(Debug)]
 pub(super) struct Proposals {
     session: Session,
@@ -20,15 +20,16 @@ pub(super) struct Proposals {
     waiting_bytes: usize,
     /// The record number of the first waiting proposal.
     first: u64,
-    /// How many of them were sent to the current leader, or appended here if this member leads.
+    /// The number of waiting proposals that were sent to the current leader, or appended if this member is
+    /// the leader.
     sent: usize,
     /// The highest record number that was ever sent in this session.
     sent_ever: u64,
-    /// The first waiting proposal when the retry timer was started, to detect that nothing has moved.
+    /// The value of `first` when the retry timer was started. Used to detect a lack of progress.
     marked: Option<u64>,
-    /// The record number from which on the proposals were sent again, because the leader missed it.
-    sent_again: Option<u64>,
-    chunk: Chunk,
+    /// The record number at which the last retransmission started, after the leader reported a gap.
+    resent_from: Option<u64>,
+    encoder: RecordEncoder,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,8 +52,8 @@ impl Proposals {
             sent: 0,
             sent_ever: 0,
             marked: None,
-            sent_again: None,
-            chunk: Chunk::default(),
+            resent_from: None,
+            encoder: RecordEncoder::default(),
         }
     }
 
@@ -67,10 +68,10 @@ impl Proposals {
         !self.waiting.is_empty()
     }
 
-    /// Counts the waiting proposals as unsent: their receiver is no longer the leader, or did not receive them.
-    pub(super) fn forget_sent(&mut self) {
+    /// Marks all waiting proposals as unsent, because the leader has changed or may not have received them.
+    pub(super) fn mark_unsent(&mut self) {
         self.sent = 0;
-        self.sent_again = None;
+        self.resent_from = None;
         if let Session::Wanted { asked, .. } = &mut self.session {
             *asked = None;
         }
@@ -80,12 +81,12 @@ impl Proposals {
         self.marked = self.is_waiting().then_some(self.first);
     }
 
-    /// Whether the first proposal at the last mark still waits.
+    /// Whether no proposal has been applied since the last `mark`.
     pub(super) fn is_stuck(&self) -> bool {
         self.is_waiting() && self.marked == Some(self.first)
     }
 
-    /// A record was applied: removes it if it is the first waiting proposal.
+    /// Removes the first waiting proposal if it is the record that was just applied.
     pub(super) fn resolved(&mut self, session: u64, number: u64) {
         if self.session == Session::Open(session) && number == self.first {
             self.drop_first();
@@ -100,7 +101,7 @@ impl Proposals {
         }
     }
 
-    /// A session was opened at `index`. Returns whether it belongs to this member.
+    /// Handles a session that was opened at `index`. Returns whether it is this member's session.
     pub(super) fn opened(&mut self, wanted: u64, index: Index) -> bool {
         match self.session {
             Session::Wanted { nonce, .. } if nonce == wanted => {
@@ -112,13 +113,13 @@ impl Proposals {
         }
     }
 
-    /// The session was evicted. Proposals that were not applied by now will not be applied under it.
+    /// Handles the eviction of the session. The remaining proposals can only be applied under a new session.
     pub(super) fn lose_session(&mut self, rng: &mut Rng) {
         self.session = Session::Wanted { nonce: rng.number(), asked: None };
         (self.first, self.sent, self.sent_ever) = (1, 0, 0);
     }
 
-    /// A snapshot covers all records before `next` of this member's session: drops them.
+    /// Drops the proposals before record `next`, which a snapshot already covers.
     pub(super) fn skip_to(&mut self, next: u64) {
         while self.first < next && !self.waiting.is_empty() {
             self.drop_first();
@@ -126,7 +127,7 @@ impl Proposals {
         self.first = self.first.max(next);
     }
 
-    /// Removes and returns the proposals that were ever sent.
+    /// Removes and returns the proposals that were sent at least once.
     pub(super) fn take_sent(&mut self) -> Vec<Bytes> {
         let mut taken = Vec::new();
         while self.first <= self.sent_ever {
@@ -142,7 +143,8 @@ impl Proposals {
         self.waiting.drain(..).collect()
     }
 
-    /// The next proposals to send, as many as fit into one message, with the record number of the first.
+    /// Returns the next batch of proposals that fits into one message, and the record number of its first
+    /// proposal.
     fn next_batch(&mut self, bytes_max: usize) -> Option<(u64, Vec<Bytes>)> {
         let number = self.first + self.sent as u64;
         let mut bytes = 0;
@@ -182,7 +184,7 @@ impl Raft {
         if !self.proposals.is_waiting() {
             return;
         }
-        match self.following.leader {
+        match self.follower.leader {
             Some(leader) if leader == self.id => self.submit_here(),
             Some(leader) if self.up.contains(&leader) => self.submit_to(leader),
             _ => {}
@@ -228,14 +230,14 @@ impl Raft {
         }
     }
 
-    /// Appends the new ones of these records to the leader's log. Returns the expected record number if records before
-    /// `first` are missing.
+    /// Appends `records` to the leader's log, skipping duplicates. If there is a gap before `first`, returns
+    /// the expected record number instead.
     fn append_records(&mut self, session: u64, first: u64, records: &[Bytes]) -> Option<u64> {
         let known = self.applying.sessions.next(session);
         let expected = match (self.leadership.as_ref()?.expected.get(&session), known) {
             (Some(expected), _) => *expected,
             (None, Some(next)) => next,
-            // The session was evicted. Its owner learns that from the log.
+            // The session was evicted. Its owner finds that out when it applies the log.
             (None, None) => return None,
         };
         let expected = if self.rules.sessions { expected } else { first };
@@ -245,7 +247,7 @@ impl Raft {
         let old = usize::try_from(expected - first).unwrap_or(usize::MAX);
         let mut number = expected;
         for record in records.get(old..).unwrap_or_default() {
-            let record = self.proposals.chunk.record(session, number, record);
+            let record = self.proposals.encoder.record(session, number, record);
             self.append(record);
             number += 1;
         }
@@ -270,13 +272,13 @@ impl Raft {
     pub(super) fn on_forward_reply(&mut self, from: MemberId, session: u64, next: u64) {
         let proposals = &mut self.proposals;
         let sent_upto = proposals.first + proposals.sent as u64;
-        if self.following.leader == Some(from)
+        if self.follower.leader == Some(from)
             && proposals.session == Session::Open(session)
             && (proposals.first..sent_upto).contains(&next)
-            && proposals.sent_again != Some(next)
+            && proposals.resent_from != Some(next)
         {
-            // The leader replies to each message after the missing one. Sending everything again once is enough.
-            proposals.sent_again = Some(next);
+            // The leader reports the gap for every later message, but one retransmission is enough.
+            proposals.resent_from = Some(next);
             proposals.sent = usize::try_from(next - proposals.first).unwrap_or(0);
             self.counters.repeated += 1;
             self.batch.is_due = true;
@@ -290,19 +292,20 @@ impl Raft {
         if self.is_transferring() {
             return;
         }
-        // The request may be repeated before its entry is committed: one session is enough.
+        // The request may be retried before its entry commits, so open only one session per nonce.
         if self.leadership.as_mut().is_some_and(|leadership| leadership.opened.insert(nonce)) {
             self.append(Payload::Open { nonce }.to_bytes());
         }
     }
 
-    /// Whether this member leads but has not applied all entries of earlier terms. Until then it does not know the next
-    /// record number of each session.
+    /// Whether this member is the leader but has not yet applied all entries of earlier terms. Until then, it
+    /// does not know each session's next record number.
     pub(super) fn is_unready_leader(&self) -> bool {
         self.leadership.as_ref().is_some_and(|leadership| !leadership.is_ready)
     }
 
-    /// Keeps a message until the leadership is ready, if there is room. Otherwise the sender will repeat it.
+    /// Queues a message until the leader is ready. If the queue is full, drops the message, which the sender
+    /// will retry.
     pub(super) fn postpone(&mut self, from: MemberId, message: Message, bytes: usize) {
         let bytes_max = self.options.pending_bytes_max;
         let Some(leadership) = &mut self.leadership else { return };

@@ -1,5 +1,5 @@
-//! Linearizable reads without an entry in the log (thesis, section 6.4). The leader confirms its leadership and returns
-//! the read index. A member answers a read once it has applied the log up to there.
+//! Linearizable reads that bypass the log (thesis, section 6.4). The leader confirms its leadership and
+//! returns the read index. A member serves the read once it has applied the log up to that index.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::replicated::{LogOutput, MemberId};
 /// The read barriers of this member's service.
 #[derive(Debug, Default)]
 pub(super) struct PendingReads {
-    /// Barriers that were not sent to a leader.
+    /// Barriers that have not been sent to a leader yet.
     fresh: Vec<u64>,
     /// Barriers that were sent to the current leader, by request id.
     sent: BTreeMap<u64, Vec<u64>>,
-    /// Barriers with a read index, answered once that entry is applied.
+    /// Barriers keyed by their read index. They complete when that index is applied.
     ready: BTreeMap<Index, Vec<u64>>,
     ids: u64,
 }
@@ -38,8 +38,8 @@ impl PendingReads {
         !self.fresh.is_empty() || !self.sent.is_empty()
     }
 
-    /// Counts the sent barriers as unsent: their receiver is no longer the leader, or did not receive them.
-    pub(super) fn forget_sent(&mut self) {
+    /// Marks all sent barriers as unsent, because the leader has changed or may not have received them.
+    pub(super) fn mark_unsent(&mut self) {
         for (_, mut tokens) in std::mem::take(&mut self.sent) {
             self.fresh.append(&mut tokens);
         }
@@ -59,12 +59,12 @@ impl Raft {
         }
         self.arm_retry();
         let Some(leader) =
-            self.following.leader.filter(|leader| *leader == self.id || self.up.contains(leader))
+            self.follower.leader.filter(|leader| *leader == self.id || self.up.contains(leader))
         else {
             return;
         };
         if leader == self.id && self.is_unready_leader() {
-            // Sent as soon as the leadership is ready.
+            // The barriers are submitted as soon as the leader is ready.
             return;
         }
         self.pending_reads.ids += 1;
@@ -78,10 +78,10 @@ impl Raft {
         }
     }
 
-    /// Repeats the unanswered requests under their old ids: the first reply may still arrive. A leader's own requests
-    /// wait for the next round of heartbeats.
+    /// Resends the unanswered requests with their original IDs, because the first reply may still arrive. A
+    /// leader's own requests just wait for the next heartbeat round.
     pub(super) fn resend_reads(&mut self) {
-        let Some(leader) = self.following.leader.filter(|leader| self.up.contains(leader)) else { return };
+        let Some(leader) = self.follower.leader.filter(|leader| self.up.contains(leader)) else { return };
         for id in self.pending_reads.sent.keys().copied().collect::<Vec<_>>() {
             self.send(leader, Message::ReadIndex { id });
         }
@@ -89,7 +89,8 @@ impl Raft {
 
     pub(super) fn on_read_index(&mut self, from: MemberId, id: u64) {
         if self.is_unready_leader() {
-            // The commit index is certain only after an entry of this term is committed (Raft, section 8).
+            // The commit index is not known for certain until an entry of this term is committed (Raft,
+            // section 8).
             return self.postpone(from, Message::ReadIndex { id }, 0);
         }
         let has_lease = self.has_lease();
@@ -98,13 +99,14 @@ impl Raft {
         if has_lease || !self.rules.reads_confirm {
             return self.answer_read(from, id, committed);
         }
-        // All reads of one turn share one round, which begins at the end of the turn.
+        // All reads of one event loop iteration share a heartbeat round, which starts when the batch is
+        // flushed.
         let round = leadership.round + 1;
         leadership.unconfirmed_reads.push(UnconfirmedRead { from, id, index: committed, round });
         self.batch.is_due = true;
     }
 
-    /// Begins a round of heartbeats if a read waits for one.
+    /// Starts a heartbeat round if a read is waiting for one.
     pub(super) fn begin_round_for_reads(&mut self) {
         let Some(leadership) = &self.leadership else { return };
         if leadership.unconfirmed_reads.last().is_some_and(|reading| reading.round > leadership.round) {
@@ -112,8 +114,8 @@ impl Raft {
         }
     }
 
-    /// Whether the lease still holds: no other leader can have been elected since a majority answered (thesis, section
-    /// 6.4.1).
+    /// Whether the leader's lease is valid, meaning that no other leader can have been elected since a quorum
+    /// last answered (thesis, section 6.4.1).
     fn has_lease(&self) -> bool {
         let Some(leadership) = &self.leadership else { return false };
         if self.options.reads != Reads::Lease || leadership.no_lease {
@@ -126,7 +128,7 @@ impl Raft {
         began.is_some_and(|(_, at)| self.now < *at + lease)
     }
 
-    /// The last round that a majority has answered.
+    /// Returns the last heartbeat round that a quorum has answered.
     fn confirmed_round(&self) -> u64 {
         let Some(leadership) = &self.leadership else { return 0 };
         let answered = |id: MemberId| match leadership.progress.get(&id) {
@@ -134,10 +136,10 @@ impl Raft {
             None if id == self.id => leadership.round,
             None => 0,
         };
-        self.members.latest().reached(answered).unwrap_or(0)
+        self.members.latest().quorum_value(answered).unwrap_or(0)
     }
 
-    /// Answers the reads that arrived before the last round that a majority has answered.
+    /// Answers the reads that arrived before the last confirmed heartbeat round.
     pub(super) fn confirm_reads(&mut self) {
         let confirmed = self.confirmed_round();
         let Some(leadership) = &mut self.leadership else { return };
@@ -159,7 +161,7 @@ impl Raft {
     }
 
     pub(super) fn on_read_index_reply(&mut self, from: MemberId, id: u64, index: Index) {
-        if self.following.leader != Some(from) {
+        if self.follower.leader != Some(from) {
             return;
         }
         if let Some(mut tokens) = self.pending_reads.sent.remove(&id) {
@@ -168,7 +170,7 @@ impl Raft {
         }
     }
 
-    /// Answers the barriers whose read index is applied.
+    /// Completes the barriers whose read index has been applied.
     pub(super) fn answer_barriers(&mut self) {
         if self.applying.rows.is_restoring() {
             return;
@@ -183,11 +185,11 @@ impl Raft {
         }
     }
 
-    /// After a restart, a member counts as having had contact with a leader just now: it may have promised a lease
-    /// before it stopped.
-    pub(super) fn bind_at_start(&mut self, now: Time) {
+    /// Treats a restart as contact with a leader, because this member may have granted a lease just before it
+    /// stopped.
+    pub(super) fn honour_lease_at_start(&mut self, now: Time) {
         if self.options.reads == Reads::Lease {
-            self.following.last_contact = Some(now);
+            self.follower.last_contact = Some(now);
         }
     }
 }

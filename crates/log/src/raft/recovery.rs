@@ -1,4 +1,4 @@
-//! Recovery: examines what is on the disk at a start, and repairs what it can.
+//! Crash recovery: examines the disk at startup, and repairs locally whatever it can.
 
 use ovid_agent::{Index, Recovered, Term, Write};
 
@@ -10,14 +10,14 @@ use super::rows::Meta;
 use super::{Phase, Raft};
 use crate::replicated::JETSTREAM_STATE;
 
-/// What has to be done before the member takes part in the log.
+/// The steps to take before the member participates in the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RecoveryPlan {
     /// Truncate the log from this entry on.
     truncate_from: Option<Index>,
-    /// Compact the log up to this entry: the rows cover it.
+    /// Compact the log up to this entry, which the snapshot covers.
     compact_upto: Option<Index>,
-    /// Restore the service from its rows.
+    /// Restore the service from its snapshot.
     restore_service: bool,
     /// Store the hard state, which has changed.
     persist: bool,
@@ -38,7 +38,7 @@ impl Raft {
 
     fn examine(&mut self, recovered: &Recovered) -> Result<RecoveryPlan, String> {
         if recovered.state.as_deref() == Some(JETSTREAM_STATE) {
-            return Err("its folder has a log on JetStream, and its \"log\" has no \"jetstream\"".to_owned());
+            return Err("its folder has a log on JetStream, but its \"log\" has no \"jetstream\"".to_owned());
         }
         let applied = &recovered.applied;
         let mut plan = RecoveryPlan { restore_service: applied.index > Index(0), ..RecoveryPlan::default() };
@@ -47,18 +47,19 @@ impl Raft {
             let meta = Meta::decode(&applied.meta)
                 .map_err(|error| format!("the rows on the disk cannot be used: {error}"))?;
             meta_members = Some((meta.members_index, meta.members.clone()));
-            (self.committed, self.applying.applied, self.following.agreed) =
+            (self.committed, self.applying.applied, self.follower.agreed) =
                 (applied.index, applied.index, applied.index);
-            self.take_meta(meta);
+            self.restore_meta(meta);
         }
         self.examine_log(recovered, &mut plan)?;
         let state = recovered.state.as_ref().and_then(|bytes| HardState::decode(bytes).ok());
         let state_lost = state.is_none() && (recovered.state_lost || recovered.state.is_some());
         let state = state.unwrap_or_default();
-        // The log may be newer than the hard state only by entries of its last term.
+        // The hard state may be stale or lost, so start from the last term in the snapshot or the log.
         self.term = applied.term.max(recovered.terms.last().map_or(Term(0), |(_, term)| *term));
-        self.take_state(&state);
-        // If only the state is lost and there is nothing else, the log may not have begun yet. The other members know.
+        self.restore_term_and_vote(&state);
+        // If the hard state is lost and the disk is otherwise empty, the log may not be bootstrapped yet. The
+        // other members know whether it is.
         let is_old = recovered.last > Index(0)
             || recovered.state.is_some()
             || plan.restore_service
@@ -67,7 +68,7 @@ impl Raft {
         self.examine_members(&state.members, meta_members, &mut plan);
         plan.is_old = is_old && !self.identity.is_waiting();
         if recovered.suspect {
-            // Truncating behind the last entry tells the disk that its unreadable remainder was noticed.
+            // Truncating after the last entry tells the store that its unreadable tail has been handled.
             plan.truncate_from.get_or_insert(Index(recovered.last.0 + 1));
         }
         let is_damaged = plan.truncate_from.is_some() || state_lost || state.repairing;
@@ -103,7 +104,7 @@ impl Raft {
         };
         let before = Index(first.0.saturating_sub(1));
         if before > applied.index {
-            // Entries are missing between the rows and the log: the whole log has to come from the other members.
+            // There is a gap between the snapshot and the log, so the whole log must come from other members.
             plan.truncate_from = Some(first);
             self.log = Log::new(applied.index, applied.term, cache_bytes_max);
             self.disk = Disk::new(applied.index);
@@ -115,8 +116,8 @@ impl Raft {
         } else if before == Index(0) {
             runs.insert(0, (before, Term(0)));
         } else {
-            // The term of the entry before the first is unknown. The first entry serves only as the base that gives the
-            // term before the second.
+            // The term before the first entry is unknown, so the first entry becomes the base, and only its
+            // term is used.
             runs[0] = (begin.max(first), first_term);
         }
         self.log = Log::recovered(runs, last, cache_bytes_max);
@@ -128,7 +129,7 @@ impl Raft {
     fn examine_damage(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) {
         let applied = recovered.applied.index;
         if recovered.damaged.iter().any(|(first, last)| *first <= applied && *last > applied) {
-            // Of the entries that the rows cover, only the term of the last one is known for certain.
+            // Within the snapshot's range, only the term of the last entry is known for certain.
             self.log = Log::new(applied, recovered.applied.term, self.options.cache_bytes_max);
             self.disk = Disk::new(applied);
             (plan.truncate_from, plan.compact_upto) = (Some(Index(applied.0 + 1)), Some(applied));
@@ -147,7 +148,7 @@ impl Raft {
         }
     }
 
-    /// Finds the latest membership that is not behind the end of the log.
+    /// Restores the membership history, dropping any membership beyond the end of the log.
     fn examine_members(
         &mut self,
         kept: &[(Index, Membership)],
@@ -161,13 +162,13 @@ impl Raft {
         known.extend(newer);
         if let Some(mut members) = Memberships::from_history(known) {
             let behind = Index(self.log.last().0 + 1);
-            plan.persist |= members.cut(behind);
-            members.settle(self.committed);
+            plan.persist |= members.truncate(behind);
+            members.commit(self.committed);
             self.members = members;
         }
     }
 
-    /// Starts the member.
+    /// Starts the member by executing the recovery plan.
     pub(super) fn start(&mut self) {
         let plan = match std::mem::replace(&mut self.phase, Phase::Running) {
             Phase::Recovered(plan) => plan,
@@ -181,7 +182,8 @@ impl Raft {
             return self.wait_for_log();
         }
         if plan.persist {
-            // Before the log is truncated: otherwise a crash would hide that it became shorter by damage.
+            // Persist before truncating. Otherwise a crash in between would hide that damage shortened the
+            // log.
             self.persist();
         }
         if let Some(from) = plan.truncate_from {
@@ -194,15 +196,15 @@ impl Raft {
             self.restore(self.applying.applied);
         }
         if plan.is_old {
-            self.bind_at_start(self.now);
+            self.honour_lease_at_start(self.now);
         }
         self.set_election_timer();
         let members = self.members.latest();
-        if members.voters.len() == 1 && members.agrees(|id| id == self.id) {
+        if members.voters.len() == 1 && members.has_quorum(|id| id == self.id) {
             // A single voter does not have to wait for a leader.
             self.election.deadline = Some(self.now);
         }
         self.greet_all();
-        self.ask_for_repair();
+        self.request_repair();
     }
 }

@@ -1,16 +1,17 @@
-//! Repair of a damaged log: the member recovers it from the others before it takes part again (after Alagappan et al.,
-//! "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//! Repair of a damaged log. The member recovers its log from the others before it participates again (based
+//! on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
 //!
-//! **The danger.** The member may have acknowledged entries that it has lost, so they may be committed because of it.
-//! It may also have forgotten a vote. So while it is under repair it neither votes nor counts for a majority.
+//! **Problem.** The member may have lost entries that it acknowledged, and those entries may have been
+//! committed on the strength of that acknowledgement. It may also have forgotten a vote. So while it is under
+//! repair, it neither votes nor counts towards a quorum.
 //!
-//! **The rule.** The damaged member asks the leader, which appends a new entry for it. That entry is committed without
-//! counting members under repair. The member may vote again once it has everything up to that entry.
+//! **Rule.** The damaged member contacts the leader, which appends a no-op for it. The no-op is committed
+//! without counting members under repair. The member may vote again once it has the log up to the no-op.
 //!
-//! **Why this is safe.** Every entry that was committed because of a lost acknowledgement lies before the new entry:
-//! the leader was elected by a majority that had those entries. A candidate with a forgotten vote cannot win any more.
-//! It got the vote before the new entry existed, so its log does not hold that entry. Every majority has a member that
-//! does and refuses its vote.
+//! **Why this is safe.** Every entry that was committed with a lost acknowledgement precedes the no-op,
+//! because the majority that elected the leader had that entry. A candidate that received the forgotten vote
+//! can no longer win. It got the vote before the no-op existed, so its log lacks the no-op, and every
+//! majority includes a member that has the no-op and will not vote for it.
 
 use ovid_agent::{Index, Term};
 
@@ -28,25 +29,25 @@ pub(super) struct Repair {
     nonce: u64,
     /// Whether the membership was lost and has to be learnt from the leader.
     pub(super) members_lost: bool,
-    /// The entry up to which the log has to be recovered, once the leader has named it.
+    /// The index up to which the log must be recovered, or `None` until the leader has replied.
     target: Option<Index>,
 }
 
 impl Raft {
-    /// Begins a repair: this member neither votes nor counts until it ends.
+    /// Starts a repair. Until it completes, this member neither votes nor counts towards a quorum.
     pub(super) fn begin_repair(&mut self, members_lost: bool) {
         self.counters.repairs += 1;
         self.repair = Some(Repair { nonce: self.rng.number(), members_lost, target: None });
     }
 
-    /// Asks the leader for the target of the repair, unless that is known.
-    pub(super) fn ask_for_repair(&mut self) {
+    /// Asks the leader for the repair target, unless it is already known.
+    pub(super) fn request_repair(&mut self) {
         let Some(repair) = self.repair.as_ref().filter(|_| self.phase == Phase::Running) else { return };
         let nonce = repair.nonce;
         if repair.target.is_some() {
             return;
         }
-        if let Some(leader) = self.following.leader {
+        if let Some(leader) = self.follower.leader {
             self.send(leader, Message::Repair { nonce });
         }
         self.arm_retry();
@@ -63,13 +64,13 @@ impl Raft {
         if !matches!(progress.flow, Flow::Snapshot(_)) {
             progress.probe_from(next);
         }
-        let index = self.append(Payload::Nothing.to_bytes());
+        let index = self.append(Payload::NoOp.to_bytes());
         if let Some(leadership) = &mut self.leadership {
             leadership.repairs.insert(from, (nonce, index));
         }
     }
 
-    /// Answers members under repair whose entry was committed after `before`.
+    /// Replies to each member under repair whose no-op is committed and has an index above `before`.
     pub(super) fn answer_repairs(&mut self, before: Index) {
         let Some(leadership) = &self.leadership else { return };
         let due: Vec<(MemberId, u64, Index)> = leadership
@@ -81,7 +82,7 @@ impl Raft {
         for (id, nonce, target) in due {
             let members =
                 self.members.history().iter().filter(|(index, _)| *index <= target).cloned().collect();
-            self.answer(id, Message::RepairReply { term: self.term, nonce, target, members });
+            self.send_when_durable(id, Message::RepairReply { term: self.term, nonce, target, members });
         }
     }
 
@@ -102,40 +103,41 @@ impl Raft {
         }
         repair.target = Some(target);
         if repair.members_lost {
-            // Memberships from later entries stay.
+            // Keep the memberships from entries after the target.
             let later = self.members.history().iter().filter(|(index, _)| *index > target);
             let known = members.iter().chain(later).cloned().collect();
             if let Some(known) = Memberships::from_history(known) {
                 self.members = known;
             }
         }
-        // The forgotten vote may have gone to this leader. No other candidate with it can still win in this term.
+        // The forgotten vote may have gone to this leader. If it went to another candidate, that candidate
+        // can no longer win this term.
         self.voted_for.get_or_insert(from);
         self.persist();
         self.check_repaired();
     }
 
-    /// Ends the repair once everything up to the target is on the disk.
+    /// Completes the repair once the log is durable up to the target.
     pub(super) fn check_repaired(&mut self) {
         let Some(target) = self.repair.as_ref().and_then(|repair| repair.target) else { return };
-        if self.following.agreed.min(self.disk.stored_index()) >= target {
+        if self.follower.agreed.min(self.disk.stored_index()) >= target {
             self.out.note(|| format!("raft: repaired up to {target}"));
             self.repair = None;
             self.persist();
-            // This tells the leader that the member counts again.
-            self.following.acknowledged = Index(0);
+            // A fresh acknowledgement tells the leader that this member counts again.
+            self.follower.acknowledged = Index(0);
             self.acknowledge();
         }
     }
 
-    /// Sends the requests that waited for a leader.
+    /// Handles the requests that were waiting for a new leader.
     pub(super) fn on_new_leader(&mut self, leader: MemberId) {
-        self.ask_for_repair();
+        self.request_repair();
         self.resolve_changes(leader);
     }
 
-    /// Takes term and vote from the stored state.
-    pub(super) fn take_state(&mut self, state: &HardState) {
+    /// Restores the term and vote from the hard state.
+    pub(super) fn restore_term_and_vote(&mut self, state: &HardState) {
         self.term = self.term.max(state.term);
         self.voted_for = state.voted_for.filter(|_| self.term == state.term);
     }

@@ -1,7 +1,7 @@
-//! The leader's side of log replication (Raft, section 5.3), and when an entry is committed (section 5.4.2).
+//! The leader's side of log replication (Raft, section 5.3), and the commit rule (section 5.4.2).
 //!
-//! The leader sends entries before they are on its own disk, and counts itself for a majority only afterwards (thesis,
-//! section 10.2.1).
+//! The leader replicates entries in parallel with writing them to its own disk. It counts itself towards a
+//! quorum only once they are durable (thesis, section 10.2.1).
 
 use bytes::Bytes;
 use ovid_agent::{Entry, Index, Read, Term};
@@ -14,23 +14,23 @@ use super::{Raft, Readers};
 use crate::replicated::{ChangeError, LogOutput, MemberId};
 
 impl Raft {
-    /// Begins the leadership of this member, which has won an election.
+    /// Becomes the leader after winning an election.
     pub(super) fn become_leader(&mut self) {
         self.out.note(|| format!("raft: became leader term={}", self.term));
         self.counters.leaderships += 1;
-        self.following.leader = Some(self.id);
-        self.forget_candidacies();
+        self.follower.leader = Some(self.id);
+        self.reset_election_backoff();
         self.election.deadline = None;
-        self.following.acknowledged = Index(0);
+        self.follower.acknowledged = Index(0);
         let first = Index(self.log.last().0 + 1);
         self.leadership = Some(Box::new(Leadership::new(first)));
         self.sync_progress();
-        self.append(Payload::Nothing.to_bytes());
+        self.append(Payload::NoOp.to_bytes());
         self.send_heartbeats();
         self.flush();
     }
 
-    /// Ends the leadership of this member.
+    /// Releases the leader's state, and fails the change in progress with `why`.
     pub(super) fn end_leadership(&mut self, why: ChangeError) {
         let Some(mut leadership) = self.leadership.take() else { return };
         self.heartbeat_at = None;
@@ -50,19 +50,19 @@ impl Raft {
         }
     }
 
-    /// Makes the progress records match the latest membership.
+    /// Updates the progress map to match the latest membership.
     pub(super) fn sync_progress(&mut self) {
         let (now, next) = (self.now, Index(self.log.last().0 + 1));
         let Some(leadership) = &mut self.leadership else { return };
         let members = self.members.latest();
         for id in members.all() {
             if id != self.id {
-                leadership.progress.entry(id).or_insert_with(|| Progress::new(next, now)).left_at = None;
+                leadership.progress.entry(id).or_insert_with(|| Progress::new(next, now)).removed_at = None;
             }
         }
         for (id, progress) in &mut leadership.progress {
-            if !members.contains(*id) && progress.left_at.is_none() {
-                progress.left_at = Some(now);
+            if !members.contains(*id) && progress.removed_at.is_none() {
+                progress.removed_at = Some(now);
             }
         }
     }
@@ -84,23 +84,23 @@ impl Raft {
     /// Sends heartbeats and does the leader's other periodic work.
     pub(super) fn send_heartbeats(&mut self) {
         self.heartbeat_at = Some(self.now + self.options.heartbeat);
-        if !self.has_quorum() {
-            // Thesis, section 6.2: a leader that cannot reach a majority steps down, so that clients do not wait for
-            // it.
-            self.following.last_contact = None;
+        if !self.check_quorum() {
+            // A leader that cannot reach a majority steps down, so that clients do not wait for it (thesis,
+            // section 6.2).
+            self.follower.last_contact = None;
             return self.step_down();
         }
         self.begin_round();
         self.resend_snapshots();
         self.advance_change();
-        self.forget_leavers();
+        self.drop_removed_members();
     }
 
-    fn has_quorum(&self) -> bool {
-        let patience = self.options.election * 2;
+    fn check_quorum(&self) -> bool {
+        let timeout = self.options.election * 2;
         let Some(leadership) = &self.leadership else { return false };
-        self.members.latest().agrees(|id| {
-            let is_in_contact = |progress: &Progress| self.now.since(progress.last_contact) < patience;
+        self.members.latest().has_quorum(|id| {
+            let is_in_contact = |progress: &Progress| self.now.since(progress.last_contact) < timeout;
             id == self.id || leadership.progress.get(&id).is_some_and(is_in_contact)
         })
     }
@@ -123,15 +123,15 @@ impl Raft {
         self.confirm_reads();
     }
 
-    /// Stops serving removed members once they know of their removal, or after a timeout.
-    fn forget_leavers(&mut self) {
-        let (now, patience, index) = (self.now, self.options.election * 2, self.members.latest_index());
+    /// Stops replicating to removed members once they have been told of their removal, or after a timeout.
+    fn drop_removed_members(&mut self) {
+        let (now, timeout, index) = (self.now, self.options.election * 2, self.members.latest_index());
         let Some(leadership) = &mut self.leadership else { return };
         let gone: Vec<MemberId> = leadership
             .progress
             .iter()
             .filter(|(_, progress)| {
-                progress.left_at.is_some_and(|at| progress.commit_sent >= index || now.since(at) > patience)
+                progress.removed_at.is_some_and(|at| progress.commit_sent >= index || now.since(at) > timeout)
             })
             .map(|(id, _)| *id)
             .collect();
@@ -143,7 +143,7 @@ impl Raft {
         }
     }
 
-    /// Probes a member again: messages in flight to it may be lost.
+    /// Returns to probing a member, because the messages in flight to it may have been lost.
     pub(super) fn probe(&mut self, id: MemberId) {
         let Some(progress) = self.leadership.as_mut().and_then(|leadership| leadership.progress.get_mut(&id))
         else {
@@ -155,7 +155,7 @@ impl Raft {
         }
     }
 
-    /// Sends each member the entries that it was not sent yet.
+    /// Sends each member the entries that it has not been sent yet.
     pub(super) fn send_all(&mut self) {
         let Some(mut leadership) = self.leadership.take() else { return };
         let mut behind = Vec::new();
@@ -170,7 +170,7 @@ impl Raft {
         }
     }
 
-    /// Sends entries to a member. Returns false if the log no longer holds what it needs.
+    /// Sends entries to a member. Returns false if the entries it needs have been compacted.
     fn send_entries(&mut self, id: MemberId, progress: &mut Progress) -> bool {
         match &mut progress.flow {
             Flow::Snapshot(_) => return true,
@@ -229,13 +229,13 @@ impl Raft {
         self.send(id, Message::Append(Append { term, prev, prev_term, committed, entries }));
     }
 
-    /// Reads entries from the disk for a member that needs older ones than the cache holds.
+    /// Reads entries from disk for a member that has fallen behind the cache.
     fn read_for(&mut self, id: MemberId, from: Index) {
         let readers = Readers { apply: false, members: [id].into() };
         self.read(from, self.log.last(), self.options.batch_bytes_max, readers);
     }
 
-    /// Reads entries from the disk, unless the same read is under way.
+    /// Reads entries from disk, or joins a read in flight that starts at the same index.
     pub(super) fn read(&mut self, from: Index, upto: Index, bytes_max: usize, readers: Readers) {
         if let Some(known) = self.applying.disk_reads.get_mut(&from) {
             known.apply |= readers.apply;
@@ -265,8 +265,8 @@ impl Raft {
         }
     }
 
-    /// An entry on the disk cannot be read. If the rows cover it, it is not needed. Otherwise this member stops; the
-    /// next start finds out exactly what is damaged.
+    /// Handles an unreadable entry. If the snapshot covers it, the entry is not needed. Otherwise this member
+    /// stops, and recovery determines the extent of the damage at the next start.
     fn entry_is_lost(&mut self, index: Index) {
         if index <= self.applying.rows.kept() {
             self.log.compact(self.applying.rows.kept());
@@ -292,21 +292,21 @@ impl Raft {
         self.batch.is_due = true;
     }
 
-    /// The member has stored the log up to `stored`. If this answers an append (`was_asked`), the logs match and
-    /// entries can be pipelined.
+    /// Handles a member's report that it has stored the log up to `stored`. If the report is a reply to an
+    /// append (`is_append_reply`), the logs match and pipelining can start.
     pub(super) fn on_appended(
         &mut self,
         from: MemberId,
         term: Term,
         stored: Index,
         repairing: bool,
-        was_asked: bool,
+        is_append_reply: bool,
     ) {
-        self.observe(term);
+        self.observe_term(term);
         let (now, last, committed) = (self.now, self.log.last(), self.committed);
         let Some(progress) = self.progress_of(from, term) else { return };
         if stored > last {
-            // No member can have more of this log than the leader.
+            // Ignore an impossible index: no follower can have more of this log than the leader.
             return;
         }
         if !repairing {
@@ -314,7 +314,7 @@ impl Raft {
             progress.counted = progress.counted.max(stored);
         }
         progress.acknowledge(stored);
-        if was_asked {
+        if is_append_reply {
             progress.replicate();
         }
         self.batch.is_due |= progress.next <= last || committed.min(progress.matched) > progress.commit_sent;
@@ -330,7 +330,7 @@ impl Raft {
     }
 
     pub(super) fn on_rejected(&mut self, from: MemberId, rejection: Rejection) {
-        self.observe(rejection.term);
+        self.observe_term(rejection.term);
         let now = self.now;
         let next = self.next_after(rejection);
         let Some(progress) = self.progress_of(from, rejection.term) else { return };
@@ -340,26 +340,26 @@ impl Raft {
         } else {
             progress.last_contact = now;
         }
-        let is_news = match progress.flow {
+        let is_current = match progress.flow {
             Flow::Probe { .. } => rejection.prev.0 + 1 == progress.next.0,
             Flow::Replicate => rejection.prev > progress.matched,
             Flow::Snapshot(_) => false,
         };
-        if is_news {
+        if is_current {
             progress.probe_from(next);
             self.counters.rejected += 1;
             self.batch.is_due = true;
         }
     }
 
-    /// The next entry to send after a rejection. It skips a whole term at a time.
+    /// Returns the next index to try after a rejection, backing up a whole term at a time.
     fn next_after(&self, rejection: Rejection) -> Index {
         let before = Index(rejection.prev.0.saturating_sub(1)).min(rejection.last);
-        let place = self.log.last_up_to_term(before, rejection.conflict_term);
-        let next = if self.log.term(place) == Some(rejection.conflict_term) {
-            Index(place.0.min(before.0) + 1)
+        let position = self.log.last_up_to_term(before, rejection.conflict_term);
+        let next = if self.log.term(position) == Some(rejection.conflict_term) {
+            Index(position.0.min(before.0) + 1)
         } else {
-            Index((place.0.min(before.0) + 1).min(rejection.conflict_first.0))
+            Index((position.0.min(before.0) + 1).min(rejection.conflict_first.0))
         };
         next.max(Index(1))
     }
@@ -371,20 +371,20 @@ impl Raft {
             return;
         }
         if agreed < progress.matched {
-            // The member has restarted unnoticed. It still has its log, but does not know yet that it matches the
-            // leader's.
+            // The member restarted without the leader noticing. It still has its log, but no longer knows
+            // that it matches the leader's.
             progress.probe_from(progress.next.min(Index(progress.matched.0 + 1)));
             self.batch.is_due = true;
         } else if agreed.0 + 1 < next.0 {
-            // A message before that round has not arrived. If it was only overtaken, its entries arrive twice, which is
-            // harmless.
+            // A message sent before that round is missing, so resend it. If it was merely reordered, the
+            // duplicate entries are harmless.
             progress.next = Index(agreed.0 + 1);
             progress.inflight.clear();
             self.batch.is_due = true;
         }
     }
 
-    /// A member that is not under repair has answered a heartbeat round.
+    /// Records that a member that is not under repair has answered a heartbeat round.
     pub(super) fn on_round(&mut self, from: MemberId, term: Term, round: u64) {
         if let Some(progress) = self.progress_of(from, term) {
             progress.round = progress.round.max(round);
@@ -392,8 +392,8 @@ impl Raft {
         }
     }
 
-    /// Advances the commit index to the last entry that a majority has stored, if it is of the current term (Raft,
-    /// section 5.4.2).
+    /// Advances the commit index to the last entry that a quorum has stored, provided that the entry is from
+    /// the current term (Raft, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let Some(leadership) = &self.leadership else { return };
         let own = if self.rules.acknowledge_after_sync { self.disk.stored_index() } else { self.log.last() };
@@ -402,7 +402,7 @@ impl Raft {
             None if id == self.id => own,
             None => Index(0),
         };
-        let Some(reached) = self.members.latest().reached(counted) else { return };
+        let Some(reached) = self.members.latest().quorum_value(counted) else { return };
         let is_own = self.log.term(reached) == Some(self.term) || !self.rules.commit_needs_current_term;
         if reached > self.committed && is_own {
             let before = self.committed;
@@ -415,6 +415,6 @@ impl Raft {
 
     pub(super) fn commit(&mut self, upto: Index) {
         self.committed = upto;
-        self.members.settle(upto);
+        self.members.commit(upto);
     }
 }

@@ -1,5 +1,6 @@
-//! Snapshots of this member's own service. The service keeps its state as rows. The log requests the changed rows from
-//! time to time, stores them with the index that they cover, and compacts the log behind them.
+//! Local snapshots and log compaction. A service's snapshot consists of key-value pairs, called rows. The log
+//! periodically requests the changed rows, stores them with the last applied index, and compacts the entries
+//! that they cover.
 
 use std::collections::VecDeque;
 
@@ -14,33 +15,34 @@ use super::membership::Membership;
 use super::sessions::Sessions;
 use crate::replicated::LogOutput;
 
-/// The rows are requested after so many bytes of applied records, or after
-/// [`Options::keep_after`](super::Options::keep_after).
+/// Rows are requested after this many bytes of records have been applied, or after
+/// [`Options::keep_after`](super::Options::keep_after), whichever comes first.
 const APPLIED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The token with which a member reads its own rows. The tokens of snapshots for other members are greater.
+/// The token for reading the member's own snapshot. Transfers to other members use higher tokens.
 pub(super) const OWN_TOKEN: u64 = 0;
-/// The size of the log is tracked in so many pieces, so that half of it can be compacted.
-pub(super) const PIECES: u64 = 16;
+/// The log's size is tracked in spans, this many per `compact_bytes`, so that the older half can be
+/// compacted.
+pub(super) const SPANS: u64 = 16;
 
-/// The state of the rows on the disk.
+/// The state of the snapshot on disk.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
-    /// The bytes of records applied since the last request for rows, and the time of the next request.
+    /// The record bytes applied since rows were last requested. `request_at` is when they are requested next.
     applied_bytes: usize,
     request_at: Option<Time>,
-    /// Whether a request is unanswered. A service that keeps no rows never answers, and is not asked again.
+    /// Whether a request is outstanding. A service without rows never responds, so it is asked only once.
     is_requested: bool,
-    /// The last entry that the rows on the disk cover.
+    /// The last entry that the snapshot on disk covers.
     kept: Index,
-    /// The next part of the rows to read, while the service is restored from them.
+    /// The next chunk to read while the service is being restored from the snapshot.
     restoring: Option<u64>,
-    /// The bytes of entries applied since the last piece began, and the last entry of each piece.
-    piece_bytes: u64,
-    pieces: VecDeque<Index>,
+    /// The entry bytes applied in the current span. `spans` holds the last index of each span.
+    span_bytes: u64,
+    spans: VecDeque<Index>,
 }
 
 impl Rows {
-    /// Rows that cover the log up to `kept`.
+    /// Creates the state for a snapshot that covers the log up to `kept`.
     pub(super) fn new(kept: Index) -> Self {
         Self { kept, ..Self::default() }
     }
@@ -53,7 +55,7 @@ impl Rows {
         self.request_at
     }
 
-    /// A record was applied, which may have changed rows. They are requested at `by` at the latest.
+    /// Accounts for an applied record, and schedules a request for rows no later than `by`.
     pub(super) fn record_applied(&mut self, bytes: usize, by: Time) {
         if !self.is_requested {
             self.applied_bytes += bytes;
@@ -61,8 +63,8 @@ impl Rows {
         }
     }
 
-    /// Returns whether the rows have to be requested now, and counts them as requested.
-    fn ask(&mut self, now: Time) -> bool {
+    /// Returns whether a request for rows is due, and if so marks it as sent.
+    fn take_due_request(&mut self, now: Time) -> bool {
         let is_due = self.applied_bytes >= APPLIED_BYTES_MAX || self.request_at.is_some_and(|at| at <= now);
         if is_due {
             (self.applied_bytes, self.request_at, self.is_requested) = (0, None, true);
@@ -74,47 +76,47 @@ impl Rows {
         self.restoring.is_some()
     }
 
-    /// An entry was applied. Pieces have at least `piece_bytes_min`.
-    pub(super) fn entry_applied(&mut self, index: Index, bytes: usize, piece_bytes_min: u64) {
-        self.cut_piece(piece_bytes_min);
-        self.piece_bytes += bytes as u64;
-        if self.pieces.is_empty() {
-            self.pieces.push_back(index);
+    /// Adds an applied entry to the current span. A span is closed once it holds `span_bytes_min` bytes.
+    pub(super) fn entry_applied(&mut self, index: Index, bytes: usize, span_bytes_min: u64) {
+        self.close_full_span(span_bytes_min);
+        self.span_bytes += bytes as u64;
+        if self.spans.is_empty() {
+            self.spans.push_back(index);
         }
-        self.piece_done(index);
+        self.extend_span(index);
     }
 
-    fn piece_done(&mut self, index: Index) {
-        if let Some(last) = self.pieces.back_mut() {
+    fn extend_span(&mut self, index: Index) {
+        if let Some(last) = self.spans.back_mut() {
             *last = index;
         }
     }
 
-    /// Begins a new piece if the last one is large enough.
-    fn cut_piece(&mut self, piece_bytes_min: u64) {
-        if self.piece_bytes >= piece_bytes_min
-            && let Some(last) = self.pieces.back().copied()
+    /// Starts a new span if the current one is full.
+    fn close_full_span(&mut self, span_bytes_min: u64) {
+        if self.span_bytes >= span_bytes_min
+            && let Some(last) = self.spans.back().copied()
         {
-            self.piece_bytes = 0;
-            self.pieces.push_back(last);
+            self.span_bytes = 0;
+            self.spans.push_back(last);
         }
     }
 
-    /// The entry up to which the log can be compacted now, if any. The newer half stays.
+    /// Returns the index up to which the log can be compacted now, if any. The newer half is retained.
     fn compactable(&mut self) -> Option<Index> {
-        let behind = self.pieces.iter().filter(|last| **last <= self.kept).count() as u64;
-        if behind <= PIECES {
+        let behind = self.spans.iter().filter(|last| **last <= self.kept).count() as u64;
+        if behind <= SPANS {
             return None;
         }
         let mut upto = None;
-        for _ in 0..behind - PIECES / 2 {
-            upto = self.pieces.pop_front();
+        for _ in 0..behind - SPANS / 2 {
+            upto = self.spans.pop_front();
         }
         upto
     }
 }
 
-/// The metadata that is stored with the rows.
+/// The snapshot metadata, which is stored with the rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     /// The number of applied records.
@@ -126,21 +128,21 @@ pub(super) struct Meta {
 
 encoded! { struct Meta { records, members_index, members, sessions } }
 
-const FORM: u64 = 1;
+const FORMAT_VERSION: u64 = 1;
 
 impl Meta {
     pub(super) fn to_bytes(&self) -> Bytes {
-        let mut bytes = FORM.encoded();
+        let mut bytes = FORMAT_VERSION.encoded();
         self.put(&mut bytes);
         bytes.into()
     }
 
     pub(super) fn decode(bytes: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new(bytes);
-        let form = reader.number()?;
-        if form != FORM {
+        let version = reader.number()?;
+        if version != FORMAT_VERSION {
             return Err(WireError::new(format!(
-                "the metadata of the rows has format {form}; only format {FORM} is known"
+                "the metadata of the rows has format {version}; only format {FORMAT_VERSION} is known"
             )));
         }
         reader.read_all()
@@ -148,14 +150,14 @@ impl Meta {
 }
 
 impl Raft {
-    /// Requests the rows of the service if they are due.
+    /// Requests the service's changed rows if a snapshot is due.
     pub(super) fn request_rows(&mut self) {
-        if self.applying.rows.ask(self.now) {
+        if self.applying.rows.take_due_request(self.now) {
             self.out.push(LogOutput::WantsRows);
         }
     }
 
-    /// Stores the rows of the service. They cover exactly the records applied so far.
+    /// Stores the service's changed rows. They reflect exactly the records applied so far.
     pub(super) fn on_rows(&mut self, rows: Vec<Row>) {
         if self.applying.rows.is_restoring() {
             // These rows belong to a state that is about to be replaced.
@@ -171,7 +173,7 @@ impl Raft {
         self.disk.defer(lsn, Deferred::RowsStored(self.applying.applied));
     }
 
-    /// The rows on the disk cover the log up to `index`: compacts its older half.
+    /// Handles a snapshot up to `index` becoming durable, and compacts the log if it is large enough.
     pub(super) fn on_rows_stored(&mut self, index: Index) {
         self.applying.rows.kept = self.applying.rows.kept.max(index);
         if let Some(upto) = self.applying.rows.compactable()
@@ -182,7 +184,7 @@ impl Raft {
         }
     }
 
-    /// Begins to restore the service from the rows on the disk.
+    /// Starts restoring the service from the snapshot on disk.
     pub(super) fn restore(&mut self, kept: Index) {
         self.applying.rows = Rows { restoring: Some(0), ..Rows::new(kept) };
         self.read_rows(OWN_TOKEN, 0);
@@ -198,7 +200,7 @@ impl Raft {
             return self.send_part(token, part, applied, rows, last);
         }
         if self.applying.rows.restoring != Some(part) || applied.index != self.applying.rows.kept {
-            // This read began before a snapshot replaced the rows.
+            // This read is stale: a newer snapshot has replaced the rows since it started.
             return;
         }
         self.out.push(LogOutput::Restore {
@@ -222,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newer_half_of_the_log_stays() {
+    fn compaction_retains_the_newer_half_of_the_log() {
         let mut rows = Rows::new(Index(0));
         for index in 1..=100 {
             rows.entry_applied(Index(index), 10, 10);
@@ -235,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_read_as_it_was_written() {
+    fn metadata_round_trips() {
         let mut sessions = Sessions::default();
         sessions.open(Index(3), 9);
         let members = Membership::of_voters(["a", "b"]);

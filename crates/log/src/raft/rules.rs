@@ -1,7 +1,8 @@
-//! The safety rules of Raft, each with a switch. The simulation turns them off one at a time to show that its checkers
-//! detect the damage.
+//! Switches for Raft's safety rules. The simulation disables one rule at a time to prove that its checkers
+//! detect the resulting violations.
 
-/// Which rules a member obeys. Servers obey [`RuleSwitches::ALL`]; only tests of the checkers leave one out.
+/// The safety rules that a member follows. Servers use [`RuleSwitches::ALL`]. Only tests of the checkers
+/// disable a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -12,31 +13,32 @@ pub struct RuleSwitches {
     pub commit_needs_current_term: bool,
     /// A vote goes only to a candidate whose log is at least as up to date (section 5.4.1).
     pub vote_checks_log: bool,
-    /// At most one vote a term (section 5.2).
+    /// A member votes at most once per term (section 5.2).
     pub one_vote_a_term: bool,
-    /// Entries count for a member only when they are on its disk.
+    /// A member counts as having an entry only when the entry is durable.
     pub acknowledge_after_sync: bool,
-    /// Term and vote are on the disk before they are sent.
+    /// The term and vote are durable before they are sent.
     pub vote_after_sync: bool,
     /// Entries that conflict with the leader's log are removed, with all that follow (section 5.3).
     pub truncate_conflicts: bool,
-    /// Voters change by joint consensus, with majorities of both sides (section 6).
+    /// Membership changes use joint consensus, which needs majorities of the old and the new voters (section
+    /// 6).
     pub joint_consensus: bool,
-    /// Before it answers a read, a leader confirms its leadership with a majority (thesis, section 6.4) or holds a
-    /// lease.
+    /// Before it answers a read, a leader confirms its leadership with a majority (thesis, section 6.4) or
+    /// holds a lease.
     pub reads_confirm: bool,
     /// A member that had recent contact with a leader does not vote (thesis, sections 4.2.3 and 6.4.1).
     pub votes_wait_for_leases: bool,
-    /// A lease is shorter than the election timeout on which it rests, by the clock drift allowed for.
+    /// A lease is shorter than the election timeout by the maximum clock drift.
     pub leases_allow_for_drift: bool,
-    /// A member with a damaged log neither votes nor counts until it is repaired.
+    /// A member with a damaged log neither votes nor counts towards a quorum until it is repaired.
     pub damage_is_repaired: bool,
-    /// Sessions detect repeated proposals (thesis, section 6.3).
+    /// Sessions deduplicate proposals (thesis, section 6.3).
     pub sessions: bool,
 }
 
 impl RuleSwitches {
-    /// All of them.
+    /// Enables every rule.
     pub const ALL: Self = Self {
         commit_needs_current_term: true,
         vote_checks_log: true,

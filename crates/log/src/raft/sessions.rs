@@ -1,5 +1,5 @@
-//! Client sessions, by which repeated records are detected (thesis, section 6.3). They are part of the replicated
-//! state: they change only by applied log entries.
+//! Client sessions, which deduplicate records (thesis, section 6.3). They are part of the replicated state,
+//! so only applied entries change them.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use ovid_agent::Index;
 
 use super::codec::encoded;
 
-/// The sessions, by the index of the entry that opened each.
+/// The sessions, keyed by the index of the entry that opened them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sessions {
     known: BTreeMap<u64, Session>,
@@ -15,7 +15,7 @@ pub(super) struct Sessions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Session {
-    /// The number of its next record.
+    /// The next expected record number.
     next: u64,
     used: Index,
 }
@@ -24,16 +24,18 @@ encoded! { struct Sessions { known } }
 encoded! { struct Session { next, used } }
 
 impl Sessions {
-    /// The next record number of a session; `None` if it was never opened or was evicted.
+    /// Returns a session's next record number, or `None` if the session was never opened or was evicted.
     pub(super) fn next(&self, session: u64) -> Option<u64> {
         self.known.get(&session).map(|session| session.next)
     }
 
-    /// Opens a session, named by the entry `index`. If there are too many, the least recently used one is evicted.
+    /// Opens a session whose ID is `index`. If that exceeds `sessions_max`, evicts the least recently used
+    /// session.
     pub(super) fn open(&mut self, index: Index, sessions_max: usize) {
         self.known.insert(index.0, Session { next: 1, used: index });
         while self.known.len() > sessions_max {
-            // Searched for only here: sessions are opened rarely, but used with each record.
+            // A linear search is fine here, because sessions are rarely opened. It keeps the per-record path
+            // cheap.
             let oldest = self.known.iter().min_by_key(|(_, session)| session.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
@@ -41,8 +43,8 @@ impl Sessions {
         }
     }
 
-    /// Whether the record `number` of a session, in the entry `index`, is the expected one. If so, the next number is
-    /// expected from now on.
+    /// Accepts record `number` of a session if it is the next expected one, and returns whether it was.
+    /// `index` is the record's entry.
     pub(super) fn take(&mut self, session: u64, number: u64, index: Index) -> bool {
         match self.known.get_mut(&session) {
             Some(known) if known.next == number => {
@@ -66,7 +68,7 @@ mod tests {
         sessions.open(Index(4), 10);
         assert!(!sessions.take(4, 2, Index(5)), "out of order");
         assert!(sessions.take(4, 1, Index(6)));
-        assert!(!sessions.take(4, 1, Index(7)), "a second time");
+        assert!(!sessions.take(4, 1, Index(7)), "duplicate");
         assert_eq!(sessions.next(4), Some(2));
     }
 
@@ -82,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn sessions_come_back_as_they_were_written() {
+    fn sessions_round_trip() {
         let mut sessions = Sessions::default();
         sessions.open(Index(3), 10);
         sessions.open(Index(5), 10);

@@ -1,16 +1,16 @@
-//! The scenario `raft`: servers with a log replicated by Raft, each with its own disk and a service that
+//! The `raft` scenario: servers that replicate a log with Raft, each with its own disk and a service that
 //! counts records.
 //!
-//! The rules are the guarantees of Raft's paper (figure 3) and those that its users rely on, and that a
-//! majority without faults makes progress.
+//! The checkers verify the safety properties in figure 3 of the Raft paper, the guarantees that clients rely
+//! on, and that a healthy majority makes progress.
 //!
-//! All kinds of faults occur, with one limit. Disks are damaged or fail at only a few servers at a time, so
-//! that a majority of every set of voters stays intact. That is one server in runs in which the voters change
-//! (half of all runs), and a minority of the voters in the others.
+//! All kinds of faults are injected, with one limit: only a few servers at a time have a damaged or failed
+//! disk, so that a majority of every voter set stays intact. The limit is one server in runs with membership
+//! changes (half of all runs), and a minority of the voters in other runs.
 
-mod answers;
-mod ledger;
+mod counter;
 mod logs;
+mod replies;
 #[cfg(test)]
 mod tests;
 mod watch;
@@ -27,14 +27,14 @@ use ovid_sim::{
 };
 use ovid_trace::Event;
 
-use self::answers::{Acknowledged, CommittedRecords, Progress, SameRecords};
-use self::ledger::{Feed, Ledger};
+use self::counter::{Counter, Feed};
 use self::logs::{Completeness, Durable, Matching};
+use self::replies::{Acknowledged, CommittedRecords, Progress, SameRecords};
 use self::watch::{OneLeader, SharedViews, Views, Watch};
 use super::{Options, Raft, Reads, RuleSwitches};
 use crate::replicated::{Identity, LOG_ROUTE, MemberId, Replicated};
 
-/// The scenario `raft`.
+/// The `raft` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RaftScenario;
 
@@ -71,18 +71,18 @@ fn names(count: u32) -> Vec<String> {
     (0..count).map(|number| format!("s{number}")).collect()
 }
 
-/// A server: a Raft log with a ledger as its service.
-type Node = Replicated<Raft, Ledger>;
+/// A server: a Raft log with a `Counter` as its service.
+type Node = Replicated<Raft, Counter>;
 
 /// The servers, and the state that the checkers share.
 struct Cluster {
-    setting: Setting,
+    parameters: Parameters,
     rules: RuleSwitches,
     /// Whether members detect that they have lost their disk.
     checks_identity: bool,
-    /// As [`Settings::forgetful_disks`].
+    /// See [`Settings::forgetful_disks`].
     forgetful_disks: bool,
-    /// The severity of faults, unless it is to be drawn.
+    /// The severity of faults, or `None` to choose it at random.
     severity: Option<Severity>,
     members: Rc<[MemberId]>,
     moves: Moves,
@@ -91,44 +91,44 @@ struct Cluster {
     records: CommittedRecords,
 }
 
-/// The settings that are drawn for a whole run.
-struct Setting {
+/// The parameters that are chosen at random once per run.
+struct Parameters {
     servers: u32,
-    /// The number of initial voters. They are the first servers.
+    /// The number of initial voters, which are the lowest-numbered servers.
     voters: u32,
     /// Whether the set of voters changes.
     changes: bool,
-    /// Whether voters may be removed. This is excluded if disks can be damaged: too few intact voters might
-    /// remain.
+    /// Whether voters may be removed. This is disabled if disks can be damaged, because too few intact voters
+    /// might remain.
     removals: bool,
     options: Options,
     carrier: Carrier,
-    /// By how many millionths each server's clock runs fast.
+    /// Each server's clock drift, in parts per million.
     drifts: Vec<i32>,
     /// Whether disks take up to 50 ms to sync, so that crashes often occur before a sync.
     slow_disks: bool,
-    /// The percentage of steps that change the membership, if that changes at all.
+    /// The percentage of steps that change the membership, if `changes` is set.
     changes_percent: u64,
-    /// The percentages of steps that append a record, and that query the count.
+    /// The percentage of steps that append a record. `counts` is the percentage that read the count.
     appends: u64,
     counts: u64,
 }
 
 /// The session for commands during the steps.
 const USER: Session = Session(1);
-/// The session for the last commands, after all faults have ended.
+/// The session for the final commands, which are sent after all faults have ended.
 const USER_LAST: Session = Session(2);
-/// The largest clock drift, in millionths. Two clocks then differ by less than the 50 thousandths for which
-/// the leases allow.
+/// The maximum clock drift, in parts per million. It keeps any two clocks within the 5% that leases allow
+/// for.
 const DRIFT_PPM_MAX: u64 = 24_000;
 
-impl Setting {
+impl Parameters {
     fn of(plan: &Plan) -> Self {
-        let mut rng = Rng::new(plan.seed ^ SETTING);
+        let mut rng = Rng::new(plan.seed ^ SEED_SALT);
         let sizes: Vec<u32> = [3, 5, 7].into_iter().filter(|size| *size <= plan.servers).collect();
         let voters = rng.pick(&sizes).copied().unwrap_or(plan.servers);
-        // At most two servers beside the voters: each costs time and adds little coverage.
-        let spares = u32::try_from(rng.below(3)).expect("few");
+        // Use at most two spare servers, because each one costs time and adds little coverage.
+        let spares = u32::try_from(rng.below(3)).expect("less than 3");
         let changes = rng.chance(Probability::percent(50)) && voters >= 3;
         let reads = [Reads::Index, Reads::Lease][rng.index(2)];
         let election = Duration::from_millis([100, 150, 250][rng.index(3)]);
@@ -166,7 +166,7 @@ impl Setting {
         }
     }
 
-    /// A command that changes the membership.
+    /// Returns a random membership command.
     fn change(&self, rng: &mut Rng) -> String {
         let mut names = names(self.servers);
         rng.shuffle(&mut names);
@@ -184,19 +184,20 @@ impl Setting {
     }
 }
 
-/// The interval at which servers introduce themselves on a carrier without links, until they know all others.
-const GREETS_EVERY: Duration = Duration::from_millis(100);
+/// The interval between hello messages on a carrier without links. A server sends them until it knows all its
+/// peers.
+const GREETING_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An arbitrary number that seeds are unlikely to be close to.
-const SETTING: u64 = 0x7261_6674_2E73_696D;
+/// An arbitrary salt that separates the parameters' random stream from other uses of the seed.
+const SEED_SALT: u64 = 0x7261_6674_2E73_696D;
 
 impl Cluster {
     fn new(plan: &Plan, rules: RuleSwitches) -> Self {
-        let setting = Setting::of(plan);
-        let members = names(setting.servers).iter().map(|name| MemberId::of(name)).collect();
-        let moves = Moves::of(plan, setting.servers);
+        let parameters = Parameters::of(plan);
+        let members = names(parameters.servers).iter().map(|name| MemberId::of(name)).collect();
+        let moves = Moves::of(plan, parameters.servers);
         Self {
-            setting,
+            parameters,
             rules,
             checks_identity: true,
             forgetful_disks: false,
@@ -213,7 +214,7 @@ impl Cluster {
     fn command_one(&self, world: &mut World<Node>, rng: &mut Rng) {
         let Some(peer) = Self::any_running(world, rng) else { return };
         let drawn = rng.below(100);
-        let (appends, counts) = (self.setting.appends, self.setting.counts);
+        let (appends, counts) = (self.parameters.appends, self.parameters.counts);
         if drawn < appends {
             let burst = [1, 1, 1, 5][rng.index(4)];
             for _ in 0..burst {
@@ -221,12 +222,12 @@ impl Cluster {
             }
         } else if drawn < appends + counts {
             world.command(peer, USER, "count");
-        } else if drawn < appends + counts + self.setting.changes_percent && self.setting.changes {
-            world.command(peer, USER, &self.setting.change(rng));
+        } else if drawn < appends + counts + self.parameters.changes_percent && self.parameters.changes {
+            world.command(peer, USER, &self.parameters.change(rng));
         }
     }
 
-    /// A running server, if there is one.
+    /// Picks a random running server, if there is one.
     fn any_running(world: &World<Node>, rng: &mut Rng) -> Option<Peer> {
         let peers: Vec<Peer> = world.peers().filter(|peer| world.is_alive(*peer)).collect();
         rng.pick(&peers).copied()
@@ -237,28 +238,28 @@ impl Service for Cluster {
     type Agent = Node;
 
     fn make(&mut self, peer: Peer, seed: u64) -> Node {
-        let voters = names(self.setting.voters);
+        let voters = names(self.parameters.voters);
         let name = format!("s{}", self.moves.addresses.server_at(peer));
-        let raft = Raft::new(self.setting.options.clone(), &name, &voters, seed).with_rules(self.rules);
+        let raft = Raft::new(self.parameters.options.clone(), &name, &voters, seed).with_rules(self.rules);
         let raft = if self.checks_identity { raft.with_identity() } else { raft };
-        let ledger = Ledger::new(peer, seed, Rc::clone(&self.feed));
-        let greets =
-            (self.setting.carrier == Carrier::Datagram).then_some((GREETS_EVERY, self.members.len() - 1));
-        Node::new(raft, ledger, Identity { name, life: seed, greets })
+        let counter = Counter::new(peer, seed, Rc::clone(&self.feed));
+        let greets = (self.parameters.carrier == Carrier::Datagram)
+            .then_some((GREETING_INTERVAL, self.members.len() - 1));
+        Node::new(raft, counter, Identity { name, life: seed, greets })
     }
 
     fn build(&mut self, world: &mut World<Node>, _: &Plan) {
-        for number in 0..self.setting.servers {
+        for number in 0..self.parameters.servers {
             let peer = Peer(number);
             let agent = self.make(peer, world.seed_for(peer));
-            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they are added");
             world.name(peer, format!("s{number}"));
             world.give_store(peer);
-            world.drift(peer, self.setting.drifts[peer.index()]);
+            world.drift(peer, self.parameters.drifts[peer.index()]);
             for other in 0..number {
                 world.link(Peer(other), peer);
             }
-            let others = (0..self.setting.servers).filter(|other| *other != number);
+            let others = (0..self.parameters.servers).filter(|other| *other != number);
             let others: Vec<(Peer, Port)> = others.map(|other| (Peer(other), Port::LOG)).collect();
             world.route(peer, LOG_ROUTE, &others);
         }
@@ -275,7 +276,7 @@ impl Service for Cluster {
     }
 
     fn last_act(&mut self, world: &mut World<Node>) {
-        // The time limit for progress assumes known delays of messages and disks.
+        // The liveness timeout assumes bounded network and disk delays.
         world.set_delays(Delay::uniform_ms(1, 10), Delay::uniform_ms(0, 5));
         for peer in world.peers() {
             for line in ["append", "count"] {
@@ -312,7 +313,7 @@ impl Service for Cluster {
             damaged || world.has_failed(*other) || views.broken.contains(other)
         };
         let others = world.peers().filter(|other| *other != peer && broken(other)).count();
-        let voters = if self.setting.changes { 3 } else { self.setting.voters };
+        let voters = if self.parameters.changes { 3 } else { self.parameters.voters };
         others >= usize::try_from(voters.saturating_sub(1) / 2).expect("a number of servers")
     }
 
@@ -323,10 +324,10 @@ impl Service for Cluster {
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.forgetful_disks = self.forgetful_disks;
-        if self.setting.slow_disks {
+        if self.parameters.slow_disks {
             settings.syncing = Delay::uniform_ms(0, 50);
         }
-        // The tail of delays must fit into the election timeouts.
+        // Keep the tail latency below the election timeout.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 4;
         }

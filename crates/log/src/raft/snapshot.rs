@@ -1,5 +1,5 @@
-//! Snapshots for members that need entries which the leader's log no longer holds (`InstallSnapshot`; Raft, section 7). A
-//! snapshot consists of the rows of the leader's service and is sent in parts.
+//! Snapshot transfer to members that need entries which the leader has compacted (`InstallSnapshot`; Raft,
+//! section 7). A snapshot consists of the service's rows and is sent in chunks.
 
 use ovid_agent::{Applied, Index, Read, Refusal, Row, Term, Write};
 
@@ -7,7 +7,7 @@ use super::Raft;
 use super::log::Log;
 use super::membership::Memberships;
 use super::message::{Message, Snapshot};
-use super::progress::{Flow, Sending};
+use super::progress::{Flow, SnapshotTransfer};
 use super::rows::{Meta, Rows};
 use crate::replicated::{LogOutput, MemberId};
 
@@ -16,38 +16,39 @@ use crate::replicated::{LogOutput, MemberId};
 pub(super) struct Incoming {
     from: MemberId,
     token: u64,
-    /// The next part.
+    /// The next expected chunk.
     next: u64,
 }
 
-/// A token has so many low bits for the number of the snapshot. The bits above hold the term.
+/// The number of low bits of a token that hold the transfer's sequence number. The high bits hold the term.
 const TOKEN_BITS: u32 = 24;
 
-/// Instead of the next part: the member already has everything that the snapshot covers.
-const ENOUGH: u64 = u64::MAX;
+/// A special value of `next` in a reply: the member already has everything that the snapshot covers.
+const UP_TO_DATE: u64 = u64::MAX;
 
 // The leader's side.
 impl Raft {
-    /// Begins to send a snapshot: the leader's log begins after the end of the member's.
+    /// Starts sending a snapshot to a member whose log ends before the leader's log starts.
     pub(super) fn begin_snapshot(&mut self, id: MemberId) {
         if self.applying.rows.kept() < self.log.base() {
-            // The rows do not reach the start of the log, so there is no complete snapshot.
+            // There is a gap between the snapshot and the log, so the snapshot would be of no use.
             self.out.note(|| format!("raft: cannot send a snapshot to {id}: the rows do not reach the log"));
             return;
         }
         let now = self.now;
         let Some(leadership) = &mut self.leadership else { return };
         leadership.tokens += 1;
-        // Tokens are unique, so that parts of two snapshots are never combined, here or at the receiver.
+        // Tokens are unique, so that neither side can mix up the chunks of two snapshots.
         let token = self.term.0 << TOKEN_BITS | leadership.tokens;
         let Some(progress) = leadership.progress.get_mut(&id) else { return };
         progress.inflight.clear();
-        progress.flow = Flow::Snapshot(Box::new(Sending { token, part: 0, sent: None, sent_at: now }));
+        progress.flow =
+            Flow::Snapshot(Box::new(SnapshotTransfer { token, part: 0, sent: None, sent_at: now }));
         self.counters.snapshots += 1;
         self.read_rows(token, 0);
     }
 
-    /// Cancels the snapshot to a member.
+    /// Cancels the snapshot transfer to a member.
     pub(super) fn end_snapshot(&mut self, id: MemberId) {
         let Some(progress) = self.leadership.as_mut().and_then(|leadership| leadership.progress.get_mut(&id))
         else {
@@ -60,7 +61,7 @@ impl Raft {
         }
     }
 
-    /// Sends a part that was read from the disk.
+    /// Sends a chunk that has been read from disk.
     pub(super) fn send_part(&mut self, token: u64, part: u64, applied: Applied, rows: Vec<Row>, last: bool) {
         let (term, now) = (self.term, self.now);
         let Some(leadership) = &mut self.leadership else { return };
@@ -75,15 +76,15 @@ impl Raft {
         }
     }
 
-    /// Repeats unanswered parts, which may be lost.
+    /// Retransmits the chunks whose acknowledgement has timed out.
     pub(super) fn resend_snapshots(&mut self) {
-        let (now, patience) = (self.now, self.options.election);
+        let (now, timeout) = (self.now, self.options.election);
         let Some(leadership) = &mut self.leadership else { return };
         let mut again = Vec::new();
         for (id, progress) in &mut leadership.progress {
             let Flow::Snapshot(sending) = &mut progress.flow else { continue };
             if let Some(snapshot) = &sending.sent
-                && now.since(sending.sent_at) >= patience
+                && now.since(sending.sent_at) >= timeout
             {
                 sending.sent_at = now;
                 again.push((*id, snapshot.clone()));
@@ -95,7 +96,7 @@ impl Raft {
     }
 
     pub(super) fn on_snapshot_reply(&mut self, from: MemberId, term: Term, token: u64, next: u64) {
-        self.observe(term);
+        self.observe_term(term);
         let Some(progress) =
             self.leadership.as_mut().and_then(|leadership| leadership.progress.get_mut(&from))
         else {
@@ -106,10 +107,10 @@ impl Raft {
         if next == 0 {
             return self.end_snapshot(from);
         }
-        if next != ENOUGH && next != sending.part + 1 {
+        if next != UP_TO_DATE && next != sending.part + 1 {
             return;
         }
-        if next != ENOUGH && !sent.last {
+        if next != UP_TO_DATE && !sent.last {
             sending.part = next;
             sending.sent = None;
             return self.read_rows(token, next);
@@ -123,23 +124,24 @@ impl Raft {
     }
 }
 
-// The followers' side.
+// The follower's side.
 impl Raft {
     pub(super) fn on_snapshot(&mut self, from: MemberId, snapshot: Snapshot) {
         if !self.accept_leader(from, snapshot.term) {
-            return self.answer(from, Message::SnapshotReply { term: self.term, token: 0, next: 0 });
+            return self
+                .send_when_durable(from, Message::SnapshotReply { term: self.term, token: 0, next: 0 });
         }
         let (term, token, part) = (self.term, snapshot.token, snapshot.part);
         let applied = &snapshot.applied;
-        // Acknowledged entries have to stay: if the logs match up to the snapshot, the log is kept.
+        // Acknowledged entries must not be discarded, so keep the log if it matches up to the snapshot.
         if applied.index <= self.committed || self.log.term(applied.index) == Some(applied.term) {
-            // A late part must not cancel another snapshot that is being received.
+            // A late chunk must not cancel the transfer of a different snapshot.
             if self.applying.incoming.as_ref().is_some_and(|known| known.token == token) {
                 self.applying.incoming = None;
             }
             self.agree(applied.index.min(self.log.last()), applied.index);
             if self.disk.stored_index() >= applied.index {
-                self.answer(from, Message::SnapshotReply { term, token, next: ENOUGH });
+                self.send_when_durable(from, Message::SnapshotReply { term, token, next: UP_TO_DATE });
             }
             return;
         }
@@ -155,12 +157,12 @@ impl Raft {
         let Some(incoming) =
             self.applying.incoming.as_mut().filter(|known| known.from == from && known.token == token)
         else {
-            // The earlier parts are missing, because this member has restarted.
-            return self.answer(from, Message::SnapshotReply { term, token, next: 0 });
+            // The earlier chunks are missing because this member has restarted.
+            return self.send_when_durable(from, Message::SnapshotReply { term, token, next: 0 });
         };
         if part < incoming.next {
             let next = part + 1;
-            return self.answer(from, Message::SnapshotReply { term, token, next });
+            return self.send_when_durable(from, Message::SnapshotReply { term, token, next });
         }
         if part > incoming.next {
             return;
@@ -172,12 +174,12 @@ impl Raft {
         if snapshot.last {
             self.install(from, snapshot.applied, reply);
         } else {
-            // Acknowledged only when stored, so that the sender is not faster than the disk.
+            // Acknowledge only when the chunk is durable, so that the sender cannot outrun the disk.
             self.disk.defer(lsn, super::Deferred::Send(from, reply));
         }
     }
 
-    /// All parts have arrived: replaces the log and the service's state.
+    /// Replaces the log and the service's state once all chunks have arrived.
     fn install(&mut self, from: MemberId, applied: Applied, reply: Message) {
         self.applying.incoming = None;
         let meta = match Meta::decode(&applied.meta) {
@@ -195,26 +197,27 @@ impl Raft {
         self.defer_installed(index, from, reply);
         self.members = Memberships::new(meta.members_index, meta.members.clone());
         self.persist();
-        (self.committed, self.applying.applied, self.following.agreed) = (index, index, index);
-        self.following.acknowledged = Index(0);
+        (self.committed, self.applying.applied, self.follower.agreed) = (index, index, index);
+        self.follower.acknowledged = Index(0);
         self.applying.disk_reads.clear();
-        self.take_meta(meta);
-        self.adopt_log_number_of(from);
+        self.restore_meta(meta);
+        self.adopt_log_id_of(from);
         self.skip_proposals();
         self.restore(index);
     }
 
-    /// Continues from the metadata stored with the rows.
-    pub(super) fn take_meta(&mut self, meta: Meta) {
+    /// Restores the record count and the sessions from the snapshot metadata.
+    pub(super) fn restore_meta(&mut self, meta: Meta) {
         self.applying.records = meta.records;
         self.applying.sessions = meta.sessions;
         self.applying.rows = Rows::new(self.applying.applied);
     }
 
-    /// Drops the proposals of this member that the snapshot covers.
+    /// Drops this member's proposals that the snapshot covers.
     fn skip_proposals(&mut self) {
         let Some(session) = self.proposals.session() else {
-            // A session may have been opened for the old request, in an entry that this member never saw.
+            // The snapshot may cover the entry that answered the old session request, so request a new
+            // session.
             return self.proposals.lose_session(&mut self.rng);
         };
         if let Some(next) = self.applying.sessions.next(session) {

@@ -22,7 +22,7 @@ impl Counters {
         vec![
             ("elections", counters.elections),
             ("leaderships", counters.leaderships),
-            // The former name, which programs of users may read.
+            // The former name of `leaderships`, which users' programs may still read.
             ("reigns", counters.leaderships),
             ("appends", counters.appends),
             ("entries", counters.entries),
@@ -54,7 +54,7 @@ impl Raft {
         Status {
             role,
             term: self.term,
-            leader: self.following.leader,
+            leader: self.follower.leader,
             voters: members.named(&members.all_voters()),
             learners: members.named(&members.learners),
             changing: members.is_joint() || self.members.latest_index() > self.committed,

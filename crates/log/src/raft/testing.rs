@@ -1,5 +1,5 @@
-//! A cluster of members with in-memory disks, for tests. Tests deliver, drop and delay messages by hand, and control
-//! the time.
+//! A test cluster with in-memory disks. Tests deliver, drop and delay messages explicitly, and control the
+//! clock.
 
 mod image;
 
@@ -26,23 +26,23 @@ pub(super) fn ms(milliseconds: u64) -> Duration {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) raft: Raft,
-    pub(super) lives: bool,
-    /// The disk with all writes, and the disk with the durable ones only.
+    pub(super) is_alive: bool,
+    /// The disk including unsynced writes. `durable` has only the synced writes.
     pub(super) seen: Image,
     pub(super) durable: Image,
     unsynced: VecDeque<Write>,
     synced: Lsn,
     /// Whether `settle` makes writes durable.
     pub(super) syncs: bool,
-    /// Whether the service keeps rows: each record under its index.
-    pub(super) keeps: bool,
+    /// Whether the service takes snapshots. If so, it stores each record as a row, keyed by its index.
+    pub(super) keeps_rows: bool,
     /// The rows that changed since the last request for rows.
     fresh: Vec<Row>,
     snapshots: BTreeMap<u64, (Applied, Vec<(Bytes, Bytes)>)>,
     pub(super) reads: VecDeque<Read>,
-    /// The records that the service received in this life, after those that were restored.
+    /// The service's records: those restored from the snapshot, followed by those applied since.
     pub(super) records: Vec<Bytes>,
-    /// How many of the records a checker has seen.
+    /// The number of records that a checker has already verified.
     pub(super) records_checked: usize,
     pub(super) refused: Vec<Refusal>,
     pub(super) barriers: Vec<u64>,
@@ -58,8 +58,8 @@ pub(super) struct Cluster {
     pub(super) now: Time,
     pub(super) nodes: BTreeMap<MemberId, Node>,
     /// Messages in flight, in the order in which they were sent.
-    pub(super) flights: VecDeque<(MemberId, MemberId, Message)>,
-    /// Directed links that lose all messages.
+    pub(super) in_flight: VecDeque<(MemberId, MemberId, Message)>,
+    /// The directed links that drop all messages.
     pub(super) cut: BTreeSet<(MemberId, MemberId)>,
     options: Options,
     rules: RuleSwitches,
@@ -75,7 +75,7 @@ pub(super) fn id(name: &str) -> MemberId {
 }
 
 impl Cluster {
-    /// Running, connected servers without a leader.
+    /// Creates a cluster of running, connected servers without a leader.
     pub(super) fn new(names: &[&str]) -> Self {
         Self::with(names, Options::default())
     }
@@ -86,12 +86,12 @@ impl Cluster {
         cluster
     }
 
-    /// Servers that are not started, so that a test can fill their disks.
+    /// Creates a cluster without starting it, so that a test can fill the disks first.
     pub(super) fn unstarted(names: &[&str], options: Options) -> Self {
         let mut cluster = Self {
             now: Time::since_start(Duration::from_secs(1)),
             nodes: BTreeMap::new(),
-            flights: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
             options,
             rules: RuleSwitches::ALL,
@@ -110,19 +110,19 @@ impl Cluster {
         self.rules = rules;
     }
 
-    /// Members that are started from now on check the identity of their log.
+    /// Enables the log identity check for members that start from now on.
     pub(super) fn check_identity(&mut self) {
         self.checks_identity = true;
     }
 
-    /// Members that are started from now on use another random seed.
+    /// Changes the random seed for members that start from now on.
     pub(super) fn reseed(&mut self, seed: u64) {
         self.seed = seed;
     }
 
-    /// Stops a server and empties its disk.
+    /// Stops a server and wipes its disk.
     pub(super) fn lose_disk(&mut self, name: &str) {
-        if self.node(name).lives {
+        if self.node(name).is_alive {
             self.crash(name);
         }
         self.node_mut(name).durable = Image::default();
@@ -131,7 +131,7 @@ impl Cluster {
     /// Starts all stopped servers with the current rule switches.
     pub(super) fn start_all(&mut self) {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
-            if !self.nodes[&id].lives {
+            if !self.nodes[&id].is_alive {
                 self.start(id);
             }
         }
@@ -148,13 +148,13 @@ impl Cluster {
         let node = Node {
             name: name.to_owned(),
             raft,
-            lives: false,
+            is_alive: false,
             seen: Image::default(),
             durable: Image::default(),
             unsynced: VecDeque::new(),
             synced: Lsn(0),
             syncs: true,
-            keeps: false,
+            keeps_rows: false,
             fresh: Vec::new(),
             leads: Vec::new(),
             scanned: Vec::new(),
@@ -183,7 +183,7 @@ impl Cluster {
         let raft = self.raft(&name);
         let node = self.nodes.get_mut(&id).expect("known");
         node.raft = raft;
-        node.lives = true;
+        node.is_alive = true;
         node.seen = node.durable.clone();
         node.unsynced.clear();
         node.synced = Lsn(0);
@@ -198,7 +198,7 @@ impl Cluster {
         self.input(id, LogInput::Start);
         let others: Vec<MemberId> = self.nodes.keys().copied().filter(|other| *other != id).collect();
         for other in others {
-            if self.nodes[&other].lives {
+            if self.nodes[&other].is_alive {
                 self.input(other, LogInput::MemberUp(id));
                 self.input(id, LogInput::MemberUp(other));
             }
@@ -212,10 +212,10 @@ impl Cluster {
     /// Crashes a server: writes that are not durable are lost, and its links break.
     pub(super) fn crash(&mut self, name: &str) {
         let gone = id(name);
-        self.node_mut(name).lives = false;
-        self.flights.retain(|(from, to, _)| *from != gone && *to != gone);
+        self.node_mut(name).is_alive = false;
+        self.in_flight.retain(|(from, to, _)| *from != gone && *to != gone);
         let others: Vec<MemberId> =
-            self.nodes.values().filter(|node| node.lives).map(|node| id(&node.name)).collect();
+            self.nodes.values().filter(|node| node.is_alive).map(|node| id(&node.name)).collect();
         for other in others {
             self.input(other, LogInput::MemberDown(gone, Why::Broken));
         }
@@ -237,32 +237,32 @@ impl Cluster {
         self.raft_of(name).status()
     }
 
-    /// Passes an input to a member and carries out the outputs, except syncs, reads and deliveries.
+    /// Passes an input to a member and executes the outputs. Syncs, reads and messages are only queued.
     pub(super) fn input(&mut self, to: MemberId, input: LogInput<'_, Message>) {
         let now = self.now;
         let node = self.nodes.get_mut(&to).expect("known");
         let mut out = LogOutbox::new(true);
         node.raft.handle(now, input, &mut out);
         let outputs: Vec<_> = out.drain().collect();
-        self.carry_out(to, outputs);
+        self.execute(to, outputs);
     }
 
-    /// Runs a function on a member directly, and carries out the outputs.
+    /// Calls `act` directly on a member, and executes the outputs.
     pub(super) fn act(&mut self, name: &str, act: impl FnOnce(&mut Raft)) {
         let now = self.now;
         let raft = &mut self.node_mut(name).raft;
         raft.now = now;
         act(raft);
         let outputs: Vec<_> = raft.out.drain().collect();
-        self.carry_out(id(name), outputs);
+        self.execute(id(name), outputs);
     }
 
-    fn carry_out(&mut self, of: MemberId, outputs: Vec<LogOutput<Message>>) {
+    fn execute(&mut self, of: MemberId, outputs: Vec<LogOutput<Message>>) {
         let node = self.nodes.get_mut(&of).expect("known");
         let mut rows_requested = false;
         for output in outputs {
             match output {
-                LogOutput::Send(to, message) => self.flights.push_back((of, to, message)),
+                LogOutput::Send(to, message) => self.in_flight.push_back((of, to, message)),
                 LogOutput::Write(write) => {
                     node.seen.take(write.clone());
                     node.unsynced.push_back(write);
@@ -285,7 +285,7 @@ impl Cluster {
                     node.records.extend(rows.into_iter().filter_map(|row| row.value));
                     assert!(
                         last.is_none_or(|last| last.0 == node.records.len() as u64),
-                        "a part of the rows is missing"
+                        "a chunk of the snapshot is missing"
                     );
                 }
                 LogOutput::Changed { token, result } => node.changed.push((token, result)),
@@ -299,7 +299,7 @@ impl Cluster {
                 LogOutput::Scanned(rows) => node.scanned.push(rows),
             }
         }
-        if node.keeps && rows_requested {
+        if node.keeps_rows && rows_requested {
             let rows = std::mem::take(&mut node.fresh);
             self.input(of, LogInput::StoreRows { rows });
         }
@@ -357,23 +357,23 @@ impl Cluster {
         true
     }
 
-    /// Delivers the oldest message in flight; false if there is none.
+    /// Delivers the oldest message in flight. Returns false if there is none.
     pub(super) fn deliver_one(&mut self) -> bool {
-        let Some((from, to, message)) = self.flights.pop_front() else { return false };
-        if self.nodes[&to].lives && !self.cut.contains(&(from, to)) {
+        let Some((from, to, message)) = self.in_flight.pop_front() else { return false };
+        if self.nodes[&to].is_alive && !self.cut.contains(&(from, to)) {
             self.delivered.push((from, to, message.clone()));
             self.input(to, LogInput::Message { from, message });
         }
         true
     }
 
-    /// Runs everything that can happen without time passing.
+    /// Runs the cluster until it is idle, without advancing the clock.
     pub(super) fn settle(&mut self) {
         for _ in 0..100_000 {
             let mut is_quiet = true;
             for of in self.nodes.keys().copied().collect::<Vec<_>>() {
                 let node = &self.nodes[&of];
-                if !node.lives {
+                if !node.is_alive {
                     continue;
                 }
                 let (name, syncs, is_unsynced) = (node.name.clone(), node.syncs, !node.unsynced.is_empty());
@@ -395,13 +395,17 @@ impl Cluster {
         panic!("the cluster never settles");
     }
 
-    /// Lets time pass.
+    /// Advances the clock, running the cluster at each deadline on the way.
     pub(super) fn advance(&mut self, by: Duration) {
         let end = self.now + by;
         loop {
             self.settle();
-            let next =
-                self.nodes.values().filter(|node| node.lives).filter_map(|node| node.raft.deadline()).min();
+            let next = self
+                .nodes
+                .values()
+                .filter(|node| node.is_alive)
+                .filter_map(|node| node.raft.deadline())
+                .min();
             match next {
                 Some(at) if at <= end => self.now = self.now.max(at),
                 _ => break,
@@ -411,7 +415,7 @@ impl Cluster {
         self.settle();
     }
 
-    /// Makes this server begin an election now, even if others had recent contact with a leader.
+    /// Forces a server to start an election, even if the others have recently heard from a leader.
     pub(super) fn campaign(&mut self, name: &str) {
         self.act(name, |raft| {
             raft.set_election_timer();
@@ -431,7 +435,7 @@ impl Cluster {
         self.input(id(name), LogInput::Propose { record });
     }
 
-    pub(super) fn ask(&mut self, name: &str, token: u64) {
+    pub(super) fn barrier(&mut self, name: &str, token: u64) {
         self.input(id(name), LogInput::Barrier { token });
     }
 
@@ -440,7 +444,7 @@ impl Cluster {
     }
 
     /// Cuts the link between two servers in both directions.
-    pub(super) fn part(&mut self, one: &str, other: &str) {
+    pub(super) fn partition(&mut self, one: &str, other: &str) {
         self.cut.insert((id(one), id(other)));
         self.cut.insert((id(other), id(one)));
     }
@@ -448,7 +452,7 @@ impl Cluster {
     /// Cuts the links of a server to all others.
     pub(super) fn isolate(&mut self, name: &str) {
         for other in self.nodes.values().map(|node| node.name.clone()).collect::<Vec<_>>() {
-            self.part(name, &other);
+            self.partition(name, &other);
         }
     }
 
@@ -457,7 +461,7 @@ impl Cluster {
     }
 
     pub(super) fn leaders(&self) -> Vec<&str> {
-        let leads = |node: &&Node| node.lives && node.raft.status().role == MemberRole::Leader;
+        let leads = |node: &&Node| node.is_alive && node.raft.status().role == MemberRole::Leader;
         self.nodes.values().filter(leads).map(|node| node.name.as_str()).collect()
     }
 
@@ -472,11 +476,11 @@ impl Cluster {
         (first.0..=last.0).map(|index| raft.log.term(Index(index)).expect("known").0).collect()
     }
 
-    /// Fills a disk with entries of these terms, and stores `term` as the current one.
+    /// Fills a disk with entries of the given terms, and stores `term` as the current term.
     pub(super) fn fill(&mut self, name: &str, terms: &[u64], term: u64) {
         let image = &mut self.node_mut(name).durable;
         for (index, of) in (1..).zip(terms) {
-            let record = super::entry::Payload::Nothing.to_bytes();
+            let record = super::entry::Payload::NoOp.to_bytes();
             image.entries.insert(Index(index), Entry { index: Index(index), term: Term(*of), record });
         }
         self.fill_state(name, term, None);

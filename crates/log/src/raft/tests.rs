@@ -1,11 +1,11 @@
-//! One test for each claim of the papers, named after its section.
+//! One test for each claim in the Raft paper and thesis, named after its section.
 
-mod chance;
+mod bootstrap;
 mod clients;
 mod elections;
-mod founding;
 mod membership;
 mod messages;
+mod random;
 mod reads;
 mod repair;
 mod replication;

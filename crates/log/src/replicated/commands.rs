@@ -1,4 +1,4 @@
-//! The operator's commands for a replicated log, and their answers.
+//! The operator commands for a replicated log, and their replies.
 
 use std::fmt::Write as _;
 
@@ -13,9 +13,9 @@ const HELP: &str = "log status, log members, log add <id>, log voters <id> <id> 
 /// A parsed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LogCommand {
-    /// Answered at once with this text.
+    /// Reply immediately with this text.
     Answer(String),
-    /// Passed to the log.
+    /// Pass this change to the log.
     Change(Change),
 }
 
@@ -24,7 +24,7 @@ pub(super) fn is_for_log(line: &[u8]) -> bool {
     line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty()) == Some(b"log")
 }
 
-/// Parses a command for the log. An error is the text of the answer.
+/// Parses a `log` command. The error is the text of the reply.
 pub(super) fn parse(
     line: &str,
     status: &Status,
@@ -48,17 +48,19 @@ pub(super) fn parse(
         ["transfer", id] => Change::Transfer(id.to_owned()),
         ["alone", id] => Change::ContinueAlone(id.to_owned()),
         [verb @ ("add" | "remove" | "transfer" | "alone"), ..] => {
-            return Err(format!("error usage log {verb} wants one id: log {verb} <id>"));
+            return Err(format!("error usage log {verb} needs one id: log {verb} <id>"));
         }
         ["voters", ..] => {
-            return Err("error usage log voters wants the ids of all who are to have a vote".to_owned());
+            return Err(
+                "error usage log voters needs the ids of all voters: log voters <id> <id> ...".to_owned()
+            );
         }
-        [verb, ..] => return Err(format!("error usage unknown command {verb:?}; known are {HELP}")),
+        [verb, ..] => return Err(format!("error usage unknown command {verb:?}; the commands are {HELP}")),
     };
     Ok(LogCommand::Change(change))
 }
 
-/// Checks that these servers exist: a member has exchanged greetings with each, or it belongs to the log.
+/// Checks that each of these servers exists: it has greeted this member, or it already belongs to the log.
 fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), String> {
     let belongs = |id: &str| {
         let mut all = status.voters.iter().chain(&status.learners);
@@ -67,12 +69,12 @@ fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), S
     match ids.iter().find(|id| !belongs(id)) {
         None => Ok(()),
         Some(id) => Err(format!(
-            "error unknown no server {id:?} has been heard of: it has to be among the members of the log in the configuration, and run"
+            "error unknown no server {id:?} is known: it must be running, and listed among the log's members in the configuration"
         )),
     }
 }
 
-/// The status of a log in one line, as names and values. `number` is that of the log.
+/// Formats the status as one line of `name=value` pairs. `number` is the log ID.
 pub(super) fn status_line(status: &Status, number: Option<u64>) -> String {
     let leader = status.leader.map_or("none".to_owned(), |leader| name(status, leader));
     let Status { role, term, first, last, stored, committed, applied, records, kept, .. } = status;
@@ -89,17 +91,17 @@ pub(super) fn status_line(status: &Status, number: Option<u64>) -> String {
     line
 }
 
-/// The members of the log in one line.
+/// Formats the members of the log as one line.
 fn member_list(status: &Status, members: &Members) -> String {
     let own = members.own_id();
     let show = |(member, name): &(MemberId, String), vote: &str| {
-        let place = match *member {
+        let reachability = match *member {
             member if member == own => "here",
             member if members.is_up(member) => "up",
             _ => "down",
         };
         let leads = if status.leader == Some(*member) { ",leader" } else { "" };
-        format!("{name}={vote},{place}{leads}")
+        format!("{name}={vote},{reachability}{leads}")
     };
     let voters = status.voters.iter().map(|member| show(member, "voter"));
     let learners = status.learners.iter().map(|member| show(member, "learner"));
@@ -110,7 +112,7 @@ fn member_list(status: &Status, members: &Members) -> String {
     words.join(" ")
 }
 
-/// The status of a log for operators.
+/// Converts the status to the form that operators see.
 pub(super) fn log_status(status: &Status, members: &Members) -> LogStatus {
     let own = members.own_id();
     let progress = |member: MemberId| match member {
@@ -141,13 +143,13 @@ pub(super) fn log_status(status: &Status, members: &Members) -> LogStatus {
     shown
 }
 
-/// A member's name, or its number if the name is unknown.
+/// Returns a member's name, or its ID if the name is unknown.
 fn name(status: &Status, member: MemberId) -> String {
     let mut all = status.voters.iter().chain(&status.learners);
     all.find(|(id, _)| *id == member).map_or_else(|| member.to_string(), |(_, name)| name.clone())
 }
 
-/// The answer to a requested change.
+/// Formats the result of a change as a reply.
 pub(super) fn outcome(result: &Result<(), ChangeError>) -> String {
     let word = match result {
         Ok(()) => return "ok".to_owned(),
@@ -211,12 +213,12 @@ mod tests {
         assert_eq!(answer("log members"), "ok a=voter,here b=voter,up,leader c=voter,down d=learner,down");
         let stranger = Status { leader: Some(MemberId(10)), trouble: Some("no \"room\"".into()), ..status() };
         let line = status_line(&stranger, Some(0x2a));
-        assert!(line.contains(" leader=a "), "its number: {line}");
+        assert!(line.contains(" leader=a "), "expected the leader's ID: {line}");
         assert!(line.ends_with(r#" log=2a trouble="no \"room\"""#), "{line}");
     }
 
     #[test]
-    fn only_a_leader_knows_how_far_others_are() {
+    fn only_a_leader_knows_the_progress_of_other_members() {
         let shown = log_status(&Status { stored: Index(8), ..status() }, &members());
         let of = |shown: &LogStatus| -> Vec<_> {
             let member =
@@ -250,17 +252,18 @@ mod tests {
         assert_eq!(change("log  voters a e"), Ok(LogCommand::Change(voters)));
         assert_eq!(change("log remove x"), Ok(LogCommand::Change(Change::Remove("x".into()))));
         assert_eq!(change("log transfer b"), Ok(LogCommand::Change(Change::Transfer("b".into()))));
-        assert!(answer("log voters a x").starts_with("error unknown no server \"x\" has been heard of"));
-        assert_eq!(answer("log add"), "error usage log add wants one id: log add <id>");
-        assert!(answer("log voters").starts_with("error usage log voters wants"));
+        assert!(answer("log voters a x").starts_with("error unknown no server \"x\" is known"));
+        assert_eq!(answer("log add"), "error usage log add needs one id: log add <id>");
+        assert!(answer("log voters").starts_with("error usage log voters needs"));
         assert!(
-            answer("log delete").starts_with("error usage unknown command \"delete\"; known are log status")
+            answer("log delete")
+                .starts_with("error usage unknown command \"delete\"; the commands are log status")
         );
         assert!(answer("log").starts_with("ok commands: log status"));
     }
 
     #[test]
-    fn the_answer_to_a_change_is_one_word_and_a_sentence() {
+    fn a_failed_change_has_an_error_code_and_a_description() {
         assert_eq!(outcome(&Ok(())), "ok");
         assert_eq!(
             outcome(&Err(ChangeError::NoLeader)),

@@ -1,13 +1,13 @@
-//! What a configuration wants of the log of a service.
+//! The desired membership of a service's log, as given by the configuration.
 
-/// The members that a log should have. The log changes its voters until they are these.
+/// The desired membership of a log. The log changes its voters until they match.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Goal {
-    /// The members that should have the records and a vote.
+    /// The members that should be voters.
     pub voters: Vec<String>,
-    /// All other agents that can be members. They may have been voters before, and may become voters later.
+    /// All other agents that can be members. They may be former or future voters.
     pub standbys: Vec<String>,
-    /// Whether the member with this goal should lead.
+    /// Whether the member that holds this goal is the preferred leader.
     pub leads: bool,
 }
 
@@ -16,15 +16,15 @@ impl Goal {
         self.voters.iter().any(|voter| voter == name)
     }
 
-    /// The goal as names of routes. A running agent learns of a new configuration only by
-    /// [`Input::Rerouted`](ovid_agent::Input::Rerouted), so its host adds these to the names there.
+    /// Encodes the goal as pseudo route names. A running agent only learns of a new configuration through
+    /// [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the host adds these names to that input.
     pub fn routes(&self) -> impl Iterator<Item = String> {
         let voters = self.voters.iter().map(|name| format!("{VOTER}{name}"));
         let standbys = self.standbys.iter().map(|name| format!("{STANDBY}{name}"));
         voters.chain(standbys).chain(self.leads.then(|| LEADS.to_owned()))
     }
 
-    /// Removes such names from `routes`, and returns their goal.
+    /// Removes the pseudo route names from `routes`, and returns the goal that they encode.
     pub(super) fn take_from(routes: &mut Vec<String>) -> Option<Self> {
         let mut goal = Self::default();
         routes.retain(|route| {

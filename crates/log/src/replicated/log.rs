@@ -1,5 +1,5 @@
-//! The interface of a replicated log: its inputs and outputs. A service does not see it: it only proposes records and
-//! receives committed ones; see [`Replicated`](super::Replicated).
+//! The interface of a replicated log: its inputs and outputs. Services do not use it directly. They only
+//! propose records and receive committed ones, through [`Replicated`](super::Replicated).
 
 use std::fmt;
 
@@ -14,15 +14,17 @@ use thiserror::Error;
 
 use super::Goal;
 
-/// A log that several servers agree on. Sans-io like an agent: one input, then all its outputs in order, then the next input.
+/// A log that several servers agree on. Like an agent, it is sans-io: the host passes one input and executes
+/// all its outputs in order before passing the next.
 ///
-/// **Guarantees of every implementation.**
-/// - All members apply the same records with the same indexes, ascending from 1 without gaps.
-/// - A proposed record is applied at most once at each member. The records that one member proposes between two
-///   restarts are applied in the order of their proposals. A record is eventually applied if its proposer stays up and
-///   a majority is connected, unless it was refused.
-/// - A record is applied only when it is on the disks of a majority.
-/// - A barrier is answered only after every record is applied that was committed at any member before the request.
+/// **Every implementation guarantees the following.**
+/// - All members apply the same records with the same indexes, counting from 1 without gaps.
+/// - A proposed record is applied at most once on each member. The records that a member proposes between two
+///   restarts are applied in the order it proposed them. Unless it is refused, a record is eventually applied
+///   if its proposer stays up and a majority is connected.
+/// - A record is applied only when it is durable on a majority.
+/// - A barrier completes only after this member has applied every record that was committed anywhere before
+///   the barrier was requested.
 pub trait ReplicatedLog {
     /// The messages between members.
     type Msg: Wire;
@@ -30,8 +32,8 @@ pub trait ReplicatedLog {
     /// Handles one input and appends the outputs to `out`.
     fn handle(&mut self, now: Time, input: LogInput<'_, Self::Msg>, out: &mut LogOutbox<Self::Msg>);
 
-    /// For a log on servers outside of the grid: handles an event of the host, and returns whether it follows from a
-    /// [`HostRequest`] of the log. All other events go to the service.
+    /// Offers a host event to a log that uses external servers. Returns whether the event results from one of
+    /// the log's own [`HostRequest`]s. If not, the event goes to the service.
     fn handle_host_event(
         &mut self,
         _now: Time,
@@ -41,30 +43,33 @@ pub trait ReplicatedLog {
         false
     }
 
-    /// For a log on servers outside of the grid: takes its next request. All are taken after each input and each event.
+    /// Returns the next request of a log that uses external servers. The host drains these after every input
+    /// and event.
     fn next_host_request(&mut self) -> Option<HostRequest> {
         None
     }
 
-    /// The time of the next [`LogInput::Timeout`].
+    /// Returns when the log needs its next [`LogInput::Timeout`].
     fn deadline(&self) -> Option<Time>;
 
-    /// The state of this member, for operators and checkers.
+    /// Returns this member's status, for operators and checkers.
     fn status(&self) -> Status;
 
-    /// Sets the members that the log should have: before the first input, and again when the configuration changes.
+    /// Sets the desired membership. Called before the first input, and again whenever the configuration
+    /// changes.
     fn set_goal(&mut self, _goal: &Goal) {}
 
-    /// The number that identifies the log, if it has one.
+    /// Returns the log ID, if the log has one.
     fn number(&self) -> Option<u64> {
         None
     }
 
-    /// The counters, by name.
+    /// Returns the log's named counters.
     fn counters(&self) -> Vec<(&'static str, u64)>;
 }
 
-/// A request of a log whose servers are outside of the grid. Its tokens have to differ from those of the service.
+/// A request from a log that uses servers outside the grid. Its tokens must not collide with the service's
+/// tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HostRequest {
@@ -72,7 +77,7 @@ pub enum HostRequest {
     Compute { token: u64, work: Work },
 }
 
-/// An event that may follow from a [`HostRequest`].
+/// An event that may be the result of a [`HostRequest`].
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum HostEvent<'a> {
@@ -80,14 +85,14 @@ pub enum HostEvent<'a> {
     Computed { token: u64, done: &'a Done },
 }
 
-/// A member of a replicated log. The number is derived from the name, so it is the same on all servers and after every
-/// restart.
+/// The ID of a member of a replicated log. It is derived from the member's name, so it is the same on all
+/// servers and across restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MemberId(pub u64);
 
 impl MemberId {
-    /// The number of the member `name`: 64-bit FNV-1a (Fowler, Noll, Vo). A log whose members' names collide is refused
-    /// when it is configured.
+    /// Returns the ID of the member `name`, which is its 64-bit FNV-1a hash. A configuration in which two
+    /// members of a log have the same ID is rejected.
     pub fn of(name: &str) -> Self {
         Self(fnv(name))
     }
@@ -102,7 +107,7 @@ impl fmt::Display for MemberId {
 /// An input of a replicated log.
 #[derive(Debug)]
 pub enum LogInput<'a, M> {
-    /// The contents of the disk; always the first input.
+    /// The recovered contents of the disk. This is always the first input.
     Recovered(&'a Recovered),
     /// The log starts. From now on it may use all outputs.
     Start,
@@ -120,28 +125,29 @@ pub enum LogInput<'a, M> {
     Propose {
         record: Bytes,
     },
-    /// The service requests a barrier, to read up-to-date state.
+    /// The service requests a read barrier, so that it can read up-to-date state.
     Barrier {
-        /// Returned with the answer.
+        /// Returned in [`LogOutput::Barrier`].
         token: u64,
     },
     /// A request to change the membership or the leader.
     Change {
-        /// Returned with the answer.
+        /// Returned in [`LogOutput::Changed`].
         token: u64,
         change: Change,
     },
-    /// The answer to [`LogOutput::WantsRows`]: the rows that have changed since the last request. They reflect exactly
-    /// the records applied so far. The host passes this input after all outputs of the input that led to the request,
-    /// and before any other input that applies records. A service that keeps no rows does not answer.
+    /// The response to [`LogOutput::WantsRows`]: the snapshot rows that have changed since the last request.
+    /// They reflect exactly the records applied so far. The host passes this input after executing all
+    /// outputs of the input that caused the request, and before any other input that applies records. A
+    /// service without rows never responds.
     StoreRows {
-        /// Each key at most once.
+        /// The changed rows. Each key appears at most once.
         rows: Vec<Row>,
     },
-    /// The service scans a range of its stored rows. Not answered if the rows are about to be replaced
-    /// ([`LogOutput::Restore`]).
+    /// The service scans a range of its stored rows. The scan gets no response if a [`LogOutput::Restore`] is
+    /// about to replace the rows.
     Scan(RangeScan),
-    /// All writes up to this one are durable.
+    /// All writes up to this LSN are durable.
     Stored(Lsn),
     /// The disk has failed permanently.
     StoreFailed(&'a str),
@@ -160,7 +166,7 @@ pub enum LogOutput<M> {
     Read(Read),
     /// Apply a committed record to the service.
     Committed {
-        /// The number of the record, from 1 without gaps.
+        /// The record's index, counting from 1 without gaps.
         index: Index,
         record: Bytes,
     },
@@ -170,26 +176,27 @@ pub enum LogOutput<M> {
         record: Bytes,
         why: Refusal,
     },
-    /// Answer a barrier: the service's state is up to date.
+    /// Complete a read barrier: the service's state is now up to date.
     Barrier {
         /// The token of the request.
         token: u64,
     },
-    /// Request the rows of the service that have changed; answered by [`LogInput::StoreRows`].
+    /// Request the service's changed snapshot rows. The host responds with [`LogInput::StoreRows`].
     WantsRows,
-    /// Tell the service that this member became the leader, or stopped being it. At the start it is not. A new leader
-    /// reports this once it has applied every record of earlier terms.
+    /// Tell the service that this member has become the leader or has stopped being the leader. Members start
+    /// as non-leaders. A new leader reports this only after it has applied every record of earlier terms.
     Leads(bool),
     /// The result of a [`LogInput::Scan`].
     Scanned(RangeRows),
-    /// Replace the service's state, as described at [`Input::Restore`](ovid_agent::Input::Restore). Between the first
-    /// and the last part no record is applied and no barrier is answered.
+    /// Replace the service's state with a snapshot, as described at
+    /// [`Input::Restore`](ovid_agent::Input::Restore). Between the first and the last chunk, no record is
+    /// applied and no barrier completes.
     Restore {
-        /// The rows of this part.
+        /// The rows in this chunk.
         rows: Vec<Row>,
-        /// Whether this is the first part.
+        /// Whether this is the first chunk.
         first: bool,
-        /// With the last part: the number of the last record that the rows cover.
+        /// Set in the last chunk, to the index of the last record that the snapshot covers.
         last: Option<Index>,
     },
     /// The result of a [`LogInput::Change`].
@@ -198,7 +205,7 @@ pub enum LogOutput<M> {
         token: u64,
         result: Result<(), ChangeError>,
     },
-    /// This server has left a log with a [`Goal`], and the log needs nothing on its disk any more.
+    /// This server has left a log that has a [`Goal`], so its data can be deleted.
     Left,
     /// A note for the trace.
     Note(String),
@@ -214,7 +221,7 @@ pub struct LogOutbox<M> {
 }
 
 impl<M> LogOutbox<M> {
-    /// An empty outbox. Notes are kept only if `tracing`.
+    /// Creates an empty outbox. Notes are kept only if `tracing` is set.
     pub fn new(tracing: bool) -> Self {
         Self { outputs: Vec::new(), tracing }
     }
@@ -237,28 +244,30 @@ impl<M> LogOutbox<M> {
     }
 }
 
-/// A change of the membership or the leader of a log. It may be requested at any member; followers forward it to the
-/// leader.
+/// A membership change or leadership transfer. It may be requested at any member, and followers forward it to
+/// the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a member that receives the log and has no vote.
+    /// Adds a non-voting member, which only receives the log.
     AddLearner(String),
-    /// Makes exactly these members the voters, in one step. New voters catch up first. All other members leave,
-    /// learners included.
+    /// Makes exactly these members the voters, in a single change. New voters catch up first. All other
+    /// members are removed, including learners.
     SetVoters(Vec<String>),
     /// Removes a voter or a learner.
     Remove(String),
-    /// Makes this voter the leader.
+    /// Transfers leadership to this voter.
     Transfer(String),
-    /// Continues with the data of this member as the only member, when most disks are lost. The request has to be made
-    /// at that member. Records that only the others had are lost.
+    /// Disaster recovery for when a majority of the disks is lost: the named member continues as the only
+    /// member, with its own data. This must be requested at that member. Records that only the other members
+    /// had are lost.
     ContinueAlone(String),
 }
 
-/// Why a change was not made.
+/// The reason why a change failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ChangeError {
-    /// There is no leader, or it lost its leadership during the change. The change may or may not have been made.
+    /// There is no leader, or the leader was deposed during the change. The change may or may not have taken
+    /// effect.
     #[error("nobody leads the log now: ask again")]
     NoLeader,
     /// Another change is in progress; nothing was changed.
@@ -267,7 +276,8 @@ pub enum ChangeError {
     /// The change is invalid; nothing was changed.
     #[error("{0}")]
     Refused(String),
-    /// The change timed out: a new member did not catch up, or the voter did not take over. Nothing was changed.
+    /// The change timed out because a new member did not catch up or the transfer target did not take over.
+    /// Nothing was changed.
     #[error("{0}")]
     TimedOut(String),
 }
@@ -275,23 +285,24 @@ pub enum ChangeError {
 /// The role of a member in its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MemberRole {
-    /// It replicates the leader's log.
+    /// The member replicates the leader's log.
     #[default]
     Follower,
-    /// It runs a pre-vote (Raft thesis, section 9.6).
+    /// The member is running a pre-vote (Raft thesis, section 9.6).
     PreCandidate,
-    /// It requests votes.
+    /// The member is requesting votes.
     Candidate,
     Leader,
-    /// It replicates the log and has no vote.
+    /// The member replicates the log but does not vote.
     Learner,
-    /// Its log is damaged: it neither votes nor leads until it has recovered whatever it may have acknowledged.
+    /// The member's log is damaged. It neither votes nor leads until it has recovered every entry that it may
+    /// have acknowledged.
     Repairing,
-    /// Its disk has failed, and it has stopped.
+    /// The member's disk has failed, and it has stopped.
     Failed,
-    /// Its disk is empty, and it does not know yet whether the log has begun.
+    /// The member's disk is empty, and it does not know yet whether the log has been bootstrapped.
     Waiting,
-    /// It has no records and no vote, until a [`Goal`] gives it one.
+    /// The member has no records and does not vote until a [`Goal`] makes it a voter.
     Standby,
 }
 
@@ -311,35 +322,36 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// The state of one member.
+/// The status of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub role: MemberRole,
     pub term: Term,
     /// The leader of this term, if known.
     pub leader: Option<MemberId>,
-    /// The voters; during a change, those of both sides (joint consensus, Raft section 6).
+    /// The voters. During joint consensus (Raft, section 6), this includes both the old and the new voters.
     pub voters: Vec<(MemberId, String)>,
-    /// The members without a vote.
+    /// The non-voting members.
     pub learners: Vec<(MemberId, String)>,
     /// Whether a membership change is in progress.
     pub changing: bool,
-    /// The first entry in its log.
+    /// The index of the first entry in the member's log.
     pub first: Index,
     pub last: Index,
-    /// The last entry on its disk.
+    /// The index of the last durable entry.
     pub stored: Index,
     /// The commit index.
     pub committed: Index,
-    /// The last applied entry.
+    /// The index of the last applied entry.
     pub applied: Index,
-    /// The number of records applied since the log began, which is the index of the last one.
+    /// The number of service records applied since the start of the log, which is also the last record's
+    /// index.
     pub records: Index,
-    /// The last entry that the stored rows cover.
+    /// The index of the last entry that the stored snapshot covers.
     pub kept: Index,
-    /// Of a leader: the last entry that each other member has on its disk.
+    /// On a leader, the match index of each other member.
     pub progress: Vec<(MemberId, Index)>,
-    /// The error of the disk, if it has failed.
+    /// The disk error, if the disk has failed.
     pub trouble: Option<String>,
 }
 
@@ -348,8 +360,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_of_members_are_those_of_the_published_hash() {
-        // The examples of draft-eastlake-fnv: the empty text, "a" and "foobar".
+    fn member_ids_match_the_fnv_test_vectors() {
+        // The test vectors from draft-eastlake-fnv.
         assert_eq!(MemberId::of(""), MemberId(0xcbf2_9ce4_8422_2325));
         assert_eq!(MemberId::of("a"), MemberId(0xaf63_dc4c_8601_ec8c));
         assert_eq!(MemberId::of("foobar"), MemberId(0x8594_4171_f739_67e8));

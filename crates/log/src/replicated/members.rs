@@ -11,25 +11,25 @@ use super::{Identity, MemberId};
 #[derive(Debug)]
 pub(super) struct Members {
     own: Identity,
-    known: BTreeMap<Peer, Known>,
+    known: BTreeMap<Peer, PeerState>,
     peers: BTreeMap<MemberId, Peer>,
     greet_at: Option<Time>,
     names: BTreeSet<String>,
 }
 
 #[derive(Debug)]
-struct Known {
+struct PeerState {
     member: MemberId,
-    /// The life in its last greeting.
+    /// The incarnation in the member's last greeting.
     life: Option<u64>,
     /// Whether a message has arrived since the link came up.
     up: bool,
 }
 
-/// The receivers of a greeting.
+/// The recipients of a greeting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
-    /// All peers on the log's route: the member behind a new link is unknown.
+    /// All peers on the log's route. Used when it is unknown which member is at the other end of a new link.
     Everyone,
     One(Peer),
 }
@@ -37,9 +37,9 @@ pub(super) enum Greeting {
 /// How a message changes the set of reachable members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Change {
-    /// These members went down: another member runs at their address, or they have restarted.
+    /// The members that went down, because they restarted or another member now runs at their address.
     pub(super) down: Vec<MemberId>,
-    /// The sender came up.
+    /// Whether the sender came up.
     pub(super) is_up: bool,
 }
 
@@ -61,12 +61,12 @@ impl Members {
         MemberId::of(&self.own.name)
     }
 
-    /// Starts the greetings.
+    /// Starts the periodic greetings, if the carrier needs them.
     pub(super) fn start(&mut self, now: Time) {
         self.greet_at = self.own.greets.filter(|(_, others)| *others > 0).map(|_| now);
     }
 
-    /// The time of the next periodic greeting.
+    /// Returns the time of the next periodic greeting.
     pub(super) fn greet_at(&self) -> Option<Time> {
         self.greet_at
     }
@@ -82,18 +82,19 @@ impl Members {
         !all
     }
 
-    /// A link came up. Returns the receivers of a greeting.
+    /// Returns whom to greet after the link to `peer` has come up.
     pub(super) fn link_up(&self, peer: Peer) -> Greeting {
         if self.known.contains_key(&peer) { Greeting::One(peer) } else { Greeting::Everyone }
     }
 
-    /// A link went down. Returns the member that is down because of it.
+    /// Handles a link going down. Returns the member that has become unreachable, if any.
     pub(super) fn link_down(&mut self, peer: Peer) -> Option<MemberId> {
         let known = self.known.get_mut(&peer)?;
         std::mem::take(&mut known.up).then_some(known.member)
     }
 
-    /// A message of `member` arrived from `peer`. A greeting also carries its name and its life.
+    /// Handles a message from `member` via `peer`. `greeting` is the member's name and incarnation if the
+    /// message is a greeting.
     pub(super) fn on_message(
         &mut self,
         now: Time,
@@ -121,12 +122,12 @@ impl Members {
         }
     }
 
-    /// A member runs at a peer where no member, or another one, was known.
+    /// Records that `member` runs at `peer`, which was previously unknown or had a different member.
     fn found_at(&mut self, now: Time, peer: Peer, member: MemberId, life: Option<u64>) -> Change {
-        let replaced = self.known.insert(peer, Known { member, life, up: true });
+        let replaced = self.known.insert(peer, PeerState { member, life, up: true });
         if let Some(replaced) = &replaced {
             self.peers.remove(&replaced.member);
-            // This may be due to a late message, so the missing member is searched for again.
+            // A delayed message may have caused this, so resume greeting to find the displaced member.
             self.greet_at = self.own.greets.map(|(every, _)| now + every);
         }
         let moved = self.peers.insert(member, peer).and_then(|before| self.known.remove(&before));
@@ -134,7 +135,7 @@ impl Members {
         Change { down: was_up.map(|known| known.member).collect(), is_up: true }
     }
 
-    /// The peer at which a member runs, if known.
+    /// Returns the peer at which a member runs, if known.
     pub(super) fn peer(&self, member: MemberId) -> Option<Peer> {
         self.peers.get(&member).copied()
     }
@@ -144,7 +145,7 @@ impl Members {
         self.peer(member).and_then(|peer| self.known.get(&peer)).is_some_and(|known| known.up)
     }
 
-    /// Whether this server has had contact with a server of this name, or has the name itself.
+    /// Whether `name` is this server's own name or the name of a server that has greeted it.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.names.contains(name)
     }
@@ -177,7 +178,7 @@ mod tests {
         assert_eq!(members.link_down(Peer(1)), Some(ANN));
         assert_eq!((members.link_down(Peer(1)), members.link_down(Peer(2))), (None, None));
         assert_eq!(members.link_up(Peer(1)), Greeting::One(Peer(1)));
-        assert!(!members.is_up(ANN), "the link is there, and its server may not have begun");
+        assert!(!members.is_up(ANN), "the link is up, but the member may not have started");
         assert_eq!(members.on_message(Time::ZERO, Peer(1), ANN, Some(hello(6))), Change::UP);
     }
 
@@ -218,7 +219,7 @@ mod tests {
         assert_eq!(members.greet_at(), None);
         members.start(Time::ZERO);
         assert!(members.take_greeting_due(Time::ZERO));
-        assert!(!members.take_greeting_due(Time::ZERO), "not before its time");
+        assert!(!members.take_greeting_due(Time::ZERO), "the next greeting is not due yet");
         assert_eq!(members.greet_at(), Some(Time::ZERO + every));
         members.on_message(Time::ZERO, Peer(1), ANN, None);
         assert!(!members.take_greeting_due(Time::ZERO + every));

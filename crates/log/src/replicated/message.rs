@@ -10,20 +10,20 @@ pub enum ReplicatedMessage<L, S> {
     /// A greeting that identifies the sender.
     Hello {
         name: String,
-        /// A number that changes with each start of the sender.
+        /// The sender's incarnation, which changes on every start.
         life: u64,
-        /// Whether this answers a greeting. Answers are not answered.
+        /// Whether this is a reply to a greeting. Replies are not answered.
         answer: bool,
     },
-    /// A message of the log.
+    /// A message for the log.
     Log { from: MemberId, message: L },
-    /// A message of the service.
+    /// A message for the service.
     Service(S),
 }
 
 impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
-    /// Messages of the log begin with one byte for their kind. Messages of the service are encoded by the service. The
-    /// port distinguishes them.
+    /// The log's messages start with a tag byte. The service encodes its own messages. The port tells the two
+    /// apart.
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Hello { name, life, answer } => {
@@ -44,18 +44,18 @@ impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
         if port != Port::LOG {
             return S::decode(port, bytes).map(Self::Service);
         }
-        let too_short = || WireError::new("a truncated message of a log");
-        let (sort, rest) = bytes.split_first().ok_or_else(too_short)?;
+        let too_short = || WireError::new("truncated log message");
+        let (tag, rest) = bytes.split_first().ok_or_else(too_short)?;
         let (number, rest) = rest.split_first_chunk().ok_or_else(too_short)?;
         let number = u64::from_le_bytes(*number);
-        match *sort {
+        match *tag {
             HELLO | ANSWER => {
                 let name =
-                    std::str::from_utf8(rest).map_err(|_| WireError::new("a name that is not UTF-8"))?;
-                Ok(Self::Hello { name: name.to_owned(), life: number, answer: *sort == ANSWER })
+                    std::str::from_utf8(rest).map_err(|_| WireError::new("the member name is not UTF-8"))?;
+                Ok(Self::Hello { name: name.to_owned(), life: number, answer: *tag == ANSWER })
             }
             LOG => Ok(Self::Log { from: MemberId(number), message: L::decode(port, rest)? }),
-            other => Err(WireError::new(format!("unknown kind of message of a log: {other}"))),
+            other => Err(WireError::new(format!("unknown log message tag: {other}"))),
         }
     }
 
@@ -83,7 +83,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back_as_they_were_sent(name: String, life: u64, answer: bool, port in 0..u16::MAX) {
+        fn messages_round_trip(name: String, life: u64, answer: bool, port in 0..u16::MAX) {
             let from = MemberId(life);
             let messages = [
                 (Port::LOG, Message::Hello { name: name.clone(), life, answer }),

@@ -1,4 +1,5 @@
-//! Carries out the outputs of the log and of the service: each for the other, or for the host.
+//! Executes the outputs of the log and the service. Each output becomes an input for the other, or goes to
+//! the host.
 
 use bytes::Bytes;
 use log::{info, warn};
@@ -11,7 +12,7 @@ use super::{
 };
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
-    /// Passes an input to the log and carries out the outputs.
+    /// Passes an input to the log and executes the outputs.
     pub(super) fn pass_to_log(
         &mut self,
         now: Time,
@@ -19,10 +20,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
         self.log.handle(now, input, &mut self.log_out);
-        self.carry_out_all(now, out);
+        self.execute_all(now, out);
     }
 
-    /// Returns whether an event belongs to the log, which has then handled it.
+    /// Offers a host event to the log, and returns whether the log handled it.
     pub(super) fn offer_to_log(
         &mut self,
         now: Time,
@@ -31,27 +32,27 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     ) -> bool {
         let is_handled = self.log.handle_host_event(now, event, &mut self.log_out);
         if is_handled {
-            self.carry_out_all(now, out);
+            self.execute_all(now, out);
         }
         is_handled
     }
 
-    fn carry_out_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+    fn execute_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         while let Some(request) = self.log.next_host_request() {
             match request {
                 HostRequest::Network(request) => out.outside(request),
                 HostRequest::Compute { token, work } => out.compute(token, work),
             }
         }
-        // Taken out while the outputs are carried out. The log gets no input meanwhile.
+        // The outbox can be taken, because the log gets no input while its outputs are being executed.
         let mut outputs = std::mem::replace(&mut self.log_out, LogOutbox::new(false));
         for output in outputs.drain() {
-            self.carry_out(now, output, out);
+            self.execute(now, output, out);
         }
         self.log_out = outputs;
     }
 
-    fn carry_out(&mut self, now: Time, output: LogOutput<L::Msg>, out: &mut Outbox<<Self as Agent>::Msg>) {
+    fn execute(&mut self, now: Time, output: LogOutput<L::Msg>, out: &mut Outbox<<Self as Agent>::Msg>) {
         match output {
             LogOutput::Send(to, message) => {
                 if let Some(peer) = self.members.peer(to) {
@@ -153,7 +154,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Passes an input to the service, unless the current phase forbids it, and carries out the outputs.
+    /// Passes an input to the service, unless the current phase forbids it, and executes the outputs.
     pub(super) fn pass_to_service(
         &mut self,
         now: Time,
@@ -178,18 +179,18 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 }
                 Output::Send { to: Dest::Route(name), .. } if name == LOG_ROUTE => self.counts.refused += 1,
                 Output::Look(scan) => {
-                    self.scans_made += 1;
-                    self.scans.insert(self.scans_made, scan.token);
+                    self.last_scan_id += 1;
+                    self.scans.insert(self.last_scan_id, scan.token);
                     self.log_requests
-                        .push_back(LogRequest::Scan(RangeScan { token: self.scans_made, ..scan }));
+                        .push_back(LogRequest::Scan(RangeScan { token: self.last_scan_id, ..scan }));
                 }
                 output => out.push(output.map(ReplicatedMessage::Service)),
             }
         }
     }
 
-    /// Passes the service's requests to the log, until none is left. Rows go first, so that they reflect exactly the
-    /// records applied so far.
+    /// Passes all of the service's queued requests to the log. Rows go first, so that they reflect exactly
+    /// the records applied so far.
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         loop {
             if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {

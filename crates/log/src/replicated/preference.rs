@@ -1,5 +1,5 @@
-//! A member that should lead asks for the leadership while another one has it. So the logs that share some boxes are led
-//! by different ones, also after a box was down.
+//! Preferred leaders. A member that should lead requests a leadership transfer whenever another member leads.
+//! This spreads the leaders of logs that share boxes across those boxes, even after a box has been down.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 
 use super::{Change, MemberRole, Status};
 
-/// When a member that should lead looks next whether it does.
+/// The timer after which a preferred leader checks whether it is the leader.
 #[derive(Debug)]
 pub(super) struct Preference {
     pub(super) at: Time,
@@ -16,27 +16,27 @@ pub(super) struct Preference {
 
 impl Default for Preference {
     fn default() -> Self {
-        Self { at: Time::ZERO + WAIT, wait: WAIT }
+        Self { at: Time::ZERO + BACKOFF_MIN, wait: BACKOFF_MIN }
     }
 }
 
 impl Preference {
-    /// The change to request now, if one is due. The log takes no records while the leadership passes on, so a member that
-    /// asks in vain waits longer and longer.
+    /// Returns the transfer to request now, if one is due. The log accepts no records during a transfer, so
+    /// failed attempts back off exponentially.
     pub(super) fn change(&mut self, now: Time, name: &str, status: &Status) -> Option<Change> {
         if now < self.at {
             return None;
         }
         let can_lead = status.role == MemberRole::Follower && status.leader.is_some();
         let asks = can_lead && !status.changing && status.applied == status.committed;
-        self.wait = if asks { (self.wait * 2).min(WAIT_MAX) } else { WAIT };
+        self.wait = if asks { (self.wait * 2).min(BACKOFF_MAX) } else { BACKOFF_MIN };
         self.at = now + self.wait;
         asks.then(|| Change::Transfer(name.to_owned()))
     }
 }
 
-const WAIT: Duration = Duration::from_secs(2);
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -44,7 +44,7 @@ mod tests {
     use crate::replicated::MemberId;
 
     #[test]
-    fn a_member_asks_while_it_follows_and_less_and_less_often() {
+    fn a_follower_requests_transfers_with_exponential_backoff() {
         let mut preference = Preference::default();
         let follower = Status { leader: Some(MemberId(1)), ..Status::default() };
         let mut asked = Vec::new();

@@ -1,4 +1,4 @@
-//! A service on a log with a single member. The test plays the disk.
+//! Tests of a service on a fake single-member log. The test simulates the disk.
 
 use ovid_agent::{
     Applied, Commands, Index, Lsn, NoMessage, Output, RangeRows, Read, Session, Term, Text, Write,
@@ -9,20 +9,22 @@ use super::*;
 const REQUEST: Request = Request { session: Session(1), number: 7 };
 const BOB: Peer = Peer(2);
 
-/// A log that applies a proposal as soon as it is stored, and answers barriers and scans at once. It requests rows with
-/// each record. Messages control it: `lead` and `follow` change the leadership, `first` and `last` replace the
-/// service's state, `late` answers delayed scans.
+/// A fake log that applies a proposal as soon as it is stored, and answers barriers and scans immediately. It
+/// requests rows after every record.
+///
+/// Tests control it with messages: `lead` and `follow` change the leadership, `first` and `last` deliver the
+/// first and last chunk of a snapshot, and `late` answers the delayed scans.
 #[derive(Debug, Default)]
-struct Lone {
+struct FakeLog {
     last: u64,
     waiting: VecDeque<Bytes>,
-    /// Scans that are answered after the message `late`.
+    /// The scan results that are held back until the message `late`.
     late: Vec<RangeRows>,
     inputs: Vec<String>,
     trouble: Option<String>,
 }
 
-impl ReplicatedLog for Lone {
+impl ReplicatedLog for FakeLog {
     type Msg = Text;
 
     fn handle(&mut self, _: Time, input: LogInput<'_, Text>, out: &mut LogOutbox<Text>) {
@@ -109,16 +111,16 @@ impl ReplicatedLog for Lone {
     }
 }
 
-/// Proposes the lines it receives and keeps the last record as a row. It proposes another record when `twice` is
-/// committed.
+/// A service that proposes each line it receives and keeps the last record as a row. When the record `twice`
+/// is committed, it proposes another record.
 #[derive(Debug, Default)]
-struct Notes {
+struct TestService {
     last: Option<Bytes>,
     inputs: Vec<String>,
     wakes: Option<Time>,
 }
 
-impl Agent for Notes {
+impl Agent for TestService {
     type Msg = Text;
 
     fn handle(&mut self, _: Time, input: Input<'_, Text>, out: &mut Outbox<Text>) {
@@ -170,24 +172,27 @@ impl Agent for Notes {
     }
 }
 
-struct Bench {
-    agent: Replicated<Lone, Notes>,
+struct Harness {
+    agent: Replicated<FakeLog, TestService>,
     outputs: Vec<Output<ReplicatedMessage<Text, Text>>>,
 }
 
-impl Bench {
+impl Harness {
     fn new() -> Self {
         let identity = Identity { name: "ann".into(), life: 1, greets: None };
-        Self { agent: Replicated::new(Lone::default(), Notes::default(), identity), outputs: Vec::new() }
+        Self {
+            agent: Replicated::new(FakeLog::default(), TestService::default(), identity),
+            outputs: Vec::new(),
+        }
     }
 
     fn started() -> Self {
-        let mut bench = Self::new();
-        bench.input(Input::Recovered { recovered: &Recovered::default() });
-        bench.input(Input::Start);
-        bench.agent.log.inputs.clear();
-        bench.agent.service.inputs.clear();
-        bench
+        let mut harness = Self::new();
+        harness.input(Input::Recovered { recovered: &Recovered::default() });
+        harness.input(Input::Start);
+        harness.agent.log.inputs.clear();
+        harness.agent.service.inputs.clear();
+        harness
     }
 
     fn input(&mut self, input: Input<'_, ReplicatedMessage<Text, Text>>) {
@@ -196,7 +201,7 @@ impl Bench {
         self.outputs.extend(out.drain());
     }
 
-    /// Returns how many bytes were not consumed, and whether an answer will follow.
+    /// Sends command lines. Returns the number of unconsumed bytes, and whether a reply will follow.
     fn lines(&mut self, lines: &[u8]) -> (usize, bool) {
         let taken = Taken::default();
         self.input(Input::Commands { commands: Commands::new(lines, true, REQUEST, &taken) });
@@ -219,62 +224,63 @@ impl Bench {
 
 #[test]
 fn records_are_applied_once_stored_and_rows_are_requested_after_all_of_them() {
-    let mut bench = Bench::started();
-    assert_eq!(bench.lines(b"one\ntwo\n"), (0, false));
-    let appends = bench.outputs.iter().filter(|output| matches!(output, Output::Write(Write::Append { .. })));
-    assert_eq!((appends.count(), bench.agent.service.inputs.len()), (2, 0));
-    bench.input(Input::Stored { upto: Lsn(2) });
-    assert_eq!(bench.agent.service.inputs, ["1 one", "2 two"]);
-    assert_eq!(bench.agent.log.inputs, ["propose", "propose", "stored(lsn(2))", "keep two"]);
+    let mut harness = Harness::started();
+    assert_eq!(harness.lines(b"one\ntwo\n"), (0, false));
+    let appends =
+        harness.outputs.iter().filter(|output| matches!(output, Output::Write(Write::Append { .. })));
+    assert_eq!((appends.count(), harness.agent.service.inputs.len()), (2, 0));
+    harness.input(Input::Stored { upto: Lsn(2) });
+    assert_eq!(harness.agent.service.inputs, ["1 one", "2 two"]);
+    assert_eq!(harness.agent.log.inputs, ["propose", "propose", "stored(lsn(2))", "keep two"]);
 }
 
 #[test]
 fn requests_made_while_records_are_applied_reach_the_log_afterwards() {
-    let mut bench = Bench::started();
-    bench.lines(b"twice\nlast\n");
-    bench.input(Input::Stored { upto: Lsn(2) });
-    assert_eq!(bench.agent.service.inputs, ["1 twice", "2 last"]);
-    assert_eq!(bench.agent.log.inputs[2..], ["stored(lsn(2))", "keep last", "propose"]);
+    let mut harness = Harness::started();
+    harness.lines(b"twice\nlast\n");
+    harness.input(Input::Stored { upto: Lsn(2) });
+    assert_eq!(harness.agent.service.inputs, ["1 twice", "2 last"]);
+    assert_eq!(harness.agent.log.inputs[2..], ["stored(lsn(2))", "keep last", "propose"]);
 }
 
 #[test]
 fn commands_for_the_log_may_be_mixed_with_those_for_the_service() {
-    let mut bench = Bench::started();
-    let (left, asked) = bench.lines(b"one\nlog status\ntwo\n");
+    let mut harness = Harness::started();
+    let (left, asked) = harness.lines(b"one\nlog status\ntwo\n");
     assert_eq!((left, asked), ("two\n".len(), true));
-    assert!(bench.replies()[0].starts_with("ok standing=follower term=0 leader=none"));
-    assert_eq!(bench.lines(b"two\nsure?\nlog status\n"), ("log status\n".len(), true));
-    assert_eq!(bench.replies(), ["asked"]);
-    assert_eq!(bench.lines(b"log remove bob\n"), (0, true));
-    assert_eq!(bench.replies(), ["error busy another change is under way: ask again when it is done"]);
-    assert_eq!(bench.agent.service.inputs, ["barrier { token: 3 }"]);
+    assert!(harness.replies()[0].starts_with("ok standing=follower term=0 leader=none"));
+    assert_eq!(harness.lines(b"two\nsure?\nlog status\n"), ("log status\n".len(), true));
+    assert_eq!(harness.replies(), ["asked"]);
+    assert_eq!(harness.lines(b"log remove bob\n"), (0, true));
+    assert_eq!(harness.replies(), ["error busy another change is under way: ask again when it is done"]);
+    assert_eq!(harness.agent.service.inputs, ["barrier { token: 3 }"]);
 }
 
 #[test]
 fn a_refused_proposal_is_reported_to_the_service() {
-    let mut bench = Bench::started();
-    bench.lines(b"\n");
-    assert_eq!(bench.agent.service.inputs, ["notcommitted { record: [], why: busy }"]);
+    let mut harness = Harness::started();
+    harness.lines(b"\n");
+    assert_eq!(harness.agent.service.inputs, ["notcommitted { record: [], why: busy }"]);
 }
 
 #[test]
 fn members_identify_each_other_by_greetings() {
-    let mut bench = Bench::started();
-    bench.input(Input::LinkUp { peer: BOB, epoch: Epoch(1) });
+    let mut harness = Harness::started();
+    harness.input(Input::LinkUp { peer: BOB, epoch: Epoch(1) });
     let hello = |answer| ReplicatedMessage::Hello { name: "ann".into(), life: 1, answer };
     let to_all = Output::Send { to: LOG_ROUTE.into(), message: hello(false) };
-    assert_eq!(std::mem::take(&mut bench.outputs), [to_all]);
-    bench.hello(5, false);
+    assert_eq!(std::mem::take(&mut harness.outputs), [to_all]);
+    harness.hello(5, false);
     let to_bob = |message| Output::Send { to: (BOB, Port::LOG).into(), message };
-    assert_eq!(std::mem::take(&mut bench.outputs), [to_bob(hello(true))]);
-    bench.hello(5, true);
-    assert_eq!(bench.outputs, [], "an answer is not answered");
+    assert_eq!(std::mem::take(&mut harness.outputs), [to_bob(hello(true))]);
+    harness.hello(5, true);
+    assert_eq!(harness.outputs, [], "a reply to a greeting is not answered");
     let bob = MemberId::of("bob");
     let log = |from, text: &str| ReplicatedMessage::Log { from, message: Text(text.to_owned()) };
-    bench.input(Input::Message { from: BOB, port: Port::LOG, message: log(bob, "echo") });
-    assert_eq!(std::mem::take(&mut bench.outputs), [to_bob(log(MemberId::of("ann"), "echo"))]);
-    bench.hello(6, true);
-    bench.input(Input::LinkDown { peer: BOB, epoch: Epoch(1), why: Why::Broken });
+    harness.input(Input::Message { from: BOB, port: Port::LOG, message: log(bob, "echo") });
+    assert_eq!(std::mem::take(&mut harness.outputs), [to_bob(log(MemberId::of("ann"), "echo"))]);
+    harness.hello(6, true);
+    harness.input(Input::LinkDown { peer: BOB, epoch: Epoch(1), why: Why::Broken });
     let expected = [
         format!("up {bob}"),
         format!("{bob} says echo"),
@@ -282,53 +288,53 @@ fn members_identify_each_other_by_greetings() {
         format!("up {bob}"),
         format!("down {bob} broken"),
     ];
-    assert_eq!(bench.agent.log.inputs, expected);
+    assert_eq!(harness.agent.log.inputs, expected);
 }
 
 #[test]
 fn a_service_sends_messages_but_cannot_use_the_log_s_route_or_disk() {
-    let mut bench = Bench::started();
+    let mut harness = Harness::started();
     let message = ReplicatedMessage::Service(Text("hello".into()));
-    bench.input(Input::Message { from: BOB, port: Port(1), message: message.clone() });
-    assert_eq!(std::mem::take(&mut bench.outputs), [Output::Send { to: "others".into(), message }]);
-    bench.lines(b"stray\n");
-    assert_eq!(bench.outputs, []);
-    assert!(bench.agent.counters().contains(&("log_refused", 3)));
+    harness.input(Input::Message { from: BOB, port: Port(1), message: message.clone() });
+    assert_eq!(std::mem::take(&mut harness.outputs), [Output::Send { to: "others".into(), message }]);
+    harness.lines(b"stray\n");
+    assert_eq!(harness.outputs, []);
+    assert!(harness.agent.counters().contains(&("log_refused", 3)));
 }
 
 #[test]
 fn commands_get_an_error_after_the_disk_has_failed() {
-    let mut bench = Bench::started();
-    bench.input(Input::StoreFailed { why: "no space" });
-    assert_eq!(bench.agent.service.inputs, ["storefailed { why: \"no space\" }"]);
-    // While it is being restored, the service cannot answer itself.
-    let mut bench = Bench::new();
+    let mut harness = Harness::started();
+    harness.input(Input::StoreFailed { why: "no space" });
+    assert_eq!(harness.agent.service.inputs, ["storefailed { why: \"no space\" }"]);
+    // A service that is being restored cannot reply itself, so the wrapper does.
+    let mut harness = Harness::new();
     let applied = Applied { index: Index(4), term: Term(1), meta: Bytes::new() };
-    bench.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
-    bench.input(Input::Start);
-    bench.input(Input::StoreFailed { why: "damaged" });
-    bench.lines(b"one\n");
-    assert_eq!(bench.replies(), ["error failed the log has failed: damaged"]);
+    harness.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
+    harness.input(Input::Start);
+    harness.input(Input::StoreFailed { why: "damaged" });
+    harness.lines(b"one\n");
+    assert_eq!(harness.replies(), ["error failed the log has failed: damaged"]);
 }
 
 #[test]
 fn a_service_starts_after_its_rows_and_then_learns_of_earlier_links_and_routes() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let applied = Applied { index: Index(4), term: Term(1), meta: Bytes::new() };
-    bench.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
-    assert_eq!(bench.outputs, [Output::Read(Read::Rows { token: 1, part: 0, bytes_max: 1 })]);
-    bench.input(Input::Start);
-    bench.input(Input::LinkUp { peer: BOB, epoch: Epoch(1) });
-    bench.input(Input::Rerouted { routes: &["log".to_owned(), "others".to_owned()] });
+    harness.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
+    assert_eq!(harness.outputs, [Output::Read(Read::Rows { token: 1, part: 0, bytes_max: 1 })]);
+    harness.input(Input::Start);
+    harness.input(Input::LinkUp { peer: BOB, epoch: Epoch(1) });
+    harness.input(Input::Rerouted { routes: &["log".to_owned(), "others".to_owned()] });
     let message = ReplicatedMessage::Service(Text("early".into()));
-    bench.input(Input::Message { from: BOB, port: Port(1), message });
-    assert_eq!(bench.lines(b"one\n"), (0, true));
-    assert!(bench.replies()[0].starts_with("error restoring"));
-    assert_eq!(bench.lines(b"log status\n"), (0, true));
-    assert_eq!(bench.agent.service.inputs, [""; 0]);
+    harness.input(Input::Message { from: BOB, port: Port(1), message });
+    assert_eq!(harness.lines(b"one\n"), (0, true));
+    assert!(harness.replies()[0].starts_with("error restoring"));
+    assert_eq!(harness.lines(b"log status\n"), (0, true));
+    assert_eq!(harness.agent.service.inputs, [""; 0]);
     let found = ovid_agent::Found::Entries { from: Index(1), entries: Vec::new() };
-    bench.input(Input::Found { found });
-    let inputs = &bench.agent.service.inputs;
+    harness.input(Input::Found { found });
+    let inputs = &harness.agent.service.inputs;
     assert!(inputs[0].starts_with("restore { rows: [row"), "{inputs:?}");
     let expected = [
         "start",
@@ -338,12 +344,12 @@ fn a_service_starts_after_its_rows_and_then_learns_of_earlier_links_and_routes()
     ];
     assert_eq!(inputs[1..], expected);
     assert_eq!(
-        bench.agent.counters(),
+        harness.agent.counters(),
         [("log_records", 0), ("log_early", 2), ("log_refused", 0), ("log_replaced", 0)]
     );
 }
 
-impl Bench {
+impl Harness {
     fn send_to_log(&mut self, text: &str) {
         let from = MemberId::of("bob");
         let message = ReplicatedMessage::Log { from, message: Text(text.to_owned()) };
@@ -357,53 +363,53 @@ impl Bench {
 
 #[test]
 fn a_change_of_leadership_is_reported_once_even_if_it_precedes_the_start() {
-    let mut bench = Bench::new();
+    let mut harness = Harness::new();
     let applied = Applied { index: Index(4), term: Term(1), meta: Bytes::new() };
-    bench.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
-    bench.input(Input::Start);
-    bench.send_to_log("lead");
-    assert_eq!(bench.inputs(), [""; 0]);
-    bench.input(Input::Found { found: ovid_agent::Found::Entries { from: Index(1), entries: Vec::new() } });
-    let inputs = bench.inputs();
+    harness.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });
+    harness.input(Input::Start);
+    harness.send_to_log("lead");
+    assert_eq!(harness.inputs(), [""; 0]);
+    harness.input(Input::Found { found: ovid_agent::Found::Entries { from: Index(1), entries: Vec::new() } });
+    let inputs = harness.inputs();
     assert_eq!(inputs[1..], ["start", "leads { leads: true }", "5 later"]);
-    bench.send_to_log("lead");
-    bench.send_to_log("follow");
-    assert_eq!(bench.inputs(), ["leads { leads: false }"]);
+    harness.send_to_log("lead");
+    harness.send_to_log("follow");
+    assert_eq!(harness.inputs(), ["leads { leads: false }"]);
 }
 
 #[test]
 fn scans_are_answered_with_the_tokens_of_the_service() {
-    let mut bench = Bench::started();
-    bench.lines(b"look late\nlook\n");
+    let mut harness = Harness::started();
+    harness.lines(b"look late\nlook\n");
     let looked = "looked { looked: rangerows { token: 3, rows: [], more: false } }";
-    assert_eq!(bench.inputs(), [looked]);
-    bench.send_to_log("late");
-    bench.send_to_log("late");
-    assert_eq!(bench.inputs(), [looked]);
+    assert_eq!(harness.inputs(), [looked]);
+    harness.send_to_log("late");
+    harness.send_to_log("late");
+    assert_eq!(harness.inputs(), [looked]);
 }
 
 #[test]
 fn while_its_state_is_replaced_a_service_gets_only_inputs_that_need_no_state() {
-    let mut bench = Bench::started();
-    bench.lines(b"look late\nsure?\n");
-    bench.agent.service.wakes = Some(Time::ZERO);
-    assert_eq!(bench.agent.deadline(), Some(Time::ZERO));
-    assert_eq!(bench.inputs(), ["barrier { token: 3 }"]);
-    bench.replies();
-    bench.send_to_log("first");
-    assert_eq!(bench.agent.deadline(), None);
-    bench.input(Input::Timeout);
+    let mut harness = Harness::started();
+    harness.lines(b"look late\nsure?\n");
+    harness.agent.service.wakes = Some(Time::ZERO);
+    assert_eq!(harness.agent.deadline(), Some(Time::ZERO));
+    assert_eq!(harness.inputs(), ["barrier { token: 3 }"]);
+    harness.replies();
+    harness.send_to_log("first");
+    assert_eq!(harness.agent.deadline(), None);
+    harness.input(Input::Timeout);
     let message = ReplicatedMessage::Service(Text("hello".into()));
-    bench.input(Input::Message { from: BOB, port: Port(1), message });
-    assert_eq!(bench.lines(b"one\n"), (0, true));
-    assert!(bench.replies()[0].starts_with("error restoring "));
-    assert_eq!(bench.lines(b"log status\n"), (0, true));
-    bench.send_to_log("late");
-    bench.send_to_log("lead");
-    bench.input(Input::LinkUp { peer: Peer(5), epoch: Epoch(1) });
-    bench.input(Input::Rerouted { routes: &["others".to_owned()] });
-    bench.input(Input::Computed { token: 4, done: ovid_agent::Done::Matches(true) });
-    bench.send_to_log("last");
+    harness.input(Input::Message { from: BOB, port: Port(1), message });
+    assert_eq!(harness.lines(b"one\n"), (0, true));
+    assert!(harness.replies()[0].starts_with("error restoring "));
+    assert_eq!(harness.lines(b"log status\n"), (0, true));
+    harness.send_to_log("late");
+    harness.send_to_log("lead");
+    harness.input(Input::LinkUp { peer: Peer(5), epoch: Epoch(1) });
+    harness.input(Input::Rerouted { routes: &["others".to_owned()] });
+    harness.input(Input::Computed { token: 4, done: ovid_agent::Done::Matches(true) });
+    harness.send_to_log("last");
     let expected = [
         "restore { rows: [], first: true, last: none }",
         "linkup { peer: peer(5), epoch: epoch(1) }",
@@ -412,11 +418,11 @@ fn while_its_state_is_replaced_a_service_gets_only_inputs_that_need_no_state() {
         "restore { rows: [], first: false, last: some(index(9)) }",
         "leads { leads: true }",
     ];
-    assert_eq!(bench.inputs(), expected);
-    assert_eq!(bench.agent.deadline(), Some(Time::ZERO));
-    bench.input(Input::Timeout);
-    assert_eq!(bench.inputs(), ["timeout"]);
-    let counters = bench.agent.counters();
+    assert_eq!(harness.inputs(), expected);
+    assert_eq!(harness.agent.deadline(), Some(Time::ZERO));
+    harness.input(Input::Timeout);
+    assert_eq!(harness.inputs(), ["timeout"]);
+    let counters = harness.agent.counters();
     assert!(counters.contains(&("log_early", 2)) && counters.contains(&("log_replaced", 1)), "{counters:?}");
 }
 

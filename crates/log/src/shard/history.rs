@@ -1,5 +1,5 @@
-//! Whether copies of the shards' logs fit together. Backups of different shards are cut by different clocks, so one may
-//! have given up keys that the other has not got yet.
+//! Checks that copies of the shards' logs are mutually consistent. Each shard's backup is cut off by a
+//! different clock, so one shard may have deleted keys that another has not yet received.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use thiserror::Error;
 use super::message::{MARK, Record, unmarked};
 use super::ownership::Ownership;
 
-/// What the log of one shard says about moves. It is read without the service.
+/// The history of moves in one shard's log. It can be read without the service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveHistory {
-    /// The numbers of shards after and before the last move that this shard has begun.
+    /// The shard counts `(to, from)` of the last move that this shard has started.
     pub(super) last: Option<(u32, u32)>,
-    /// Whether it has removed a batch in that move.
+    /// Whether the shard has deleted any batch in that move.
     pub(super) has_advanced: bool,
-    /// The last batch that it has removed, in any move.
+    /// The last batch that the shard has deleted, in any move.
     pub(super) removed: u64,
-    /// The last imported batch of each other shard.
+    /// The last batch imported from each other shard.
     pub(super) imported: BTreeMap<u32, u64>,
 }
 
-/// Why the logs cannot run together. Shards are counted from 1.
+/// The reason why the logs are inconsistent. Shards are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Misfit {
     #[error("it had {0} shards then, and the configuration has fewer")]
@@ -41,7 +41,7 @@ impl MoveHistory {
         }
     }
 
-    /// Follows a record behind the rows. Any step may be in the log several times.
+    /// Processes a record that follows the snapshot. Any step may appear in the log more than once.
     pub fn add_record(&mut self, record: &[u8]) {
         match unmarked(record) {
             Some(Ok(Record::Begin { from, to, .. }))
@@ -60,8 +60,9 @@ impl MoveHistory {
         }
     }
 
-    /// Checks all shards of a service, in order. They have to agree on the last move, and each new shard needs the batches
-    /// that the old ones have removed. It may have the frozen one, too.
+    /// Checks the histories of all shards of a service, given in shard order. They must agree on the last
+    /// move. Each new shard must have every batch that the old shards have deleted, and may also have the
+    /// frozen batch.
     pub fn check(shards: &[Self]) -> Result<(), Misfit> {
         let last = shards.iter().filter_map(|shard| shard.last).max();
         let (to, from) = last.unwrap_or_default();
@@ -115,9 +116,9 @@ mod tests {
     }
 
     #[test]
-    fn two_shards_fit_only_if_each_step_has_its_cause() {
+    fn two_shards_are_consistent_only_at_a_causally_consistent_cut() {
         let advance = |batch| Record::Advance { batch };
-        // The steps of a move in the order in which they happen, each with its shard.
+        // The steps of a move in causal order, each with the shard that logs it.
         let steps =
             [(0, begin(1, 2)), (1, import(0, 1)), (0, advance(1)), (1, import(0, 2)), (0, advance(2))];
         let log = |shard: usize, end: usize| -> Vec<Record> {

@@ -1,5 +1,5 @@
-//! The messages between shards and fronts, and the records of a move. They travel among those of the service, and
-//! begin with [`MARK`].
+//! The control messages between shards and fronts, and the log records of a move. They are interleaved with
+//! the service's own messages and records, and are distinguished by the prefix [`MARK`].
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
@@ -12,29 +12,30 @@ pub enum ShardMessage<M> {
     Control(Control),
 }
 
-/// A message between a shard and a front. Shards are counted from 0.
+/// A message between a shard and a front. Shards are numbered from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// A front asks for a `Status`: now if the member leads, and whenever that changes.
+    /// Subscribes a front to `Status` messages. A leader replies immediately, and every member reports later
+    /// changes.
     Probe,
     Status {
         shard: u32,
         leads: bool,
         progress: Progress,
     },
-    /// The request `call` was not applied here, and belongs to `shard`.
+    /// Redirects the request `call`, which was not applied here, to `shard`.
     Moved {
         call: u64,
         key: Key,
         shard: u32,
     },
-    /// All keys are in their places among `from` shards, and are to be divided among `to`.
+    /// Starts a move from `from` to `to` shards. All earlier moves have finished.
     Begin {
         from: u32,
         to: u32,
     },
     Parcel(Parcel),
-    /// The parcel is committed.
+    /// Acknowledges that a parcel is committed.
     Receipt {
         source: u32,
         target: u32,
@@ -42,12 +43,12 @@ pub enum Control {
     },
 }
 
-/// How far a shard is with its last move. Later states compare greater.
+/// A shard's progress in its last move. Later states compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Progress {
     /// The number of shards after the move.
     pub to: u32,
-    /// The number before it; the same as `to` if the shard has made none.
+    /// The number of shards before the move. Equal to `to` if the shard has never moved keys.
     pub from: u32,
     pub finished: bool,
 }
@@ -57,17 +58,17 @@ pub struct Progress {
 pub struct Parcel {
     pub source: u32,
     pub target: u32,
-    /// Counts the batches of the source, over all its moves.
+    /// The source shard's batch number, which keeps counting across moves.
     pub batch: u64,
     pub exported: Bytes,
 }
 
-/// The limits of a batch. They stand in the log, so that all members freeze the same keys.
+/// The limits of a batch. They are stored in the log, so that all members freeze the same keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSize {
-    /// The keys that are examined, whether they move or not.
+    /// The maximum number of keys to examine, whether or not they move.
     pub keys: usize,
-    /// The bytes of the keys that move. A single key may have more.
+    /// The maximum total size of the keys that move. A single key may exceed it.
     pub bytes: usize,
 }
 
@@ -108,7 +109,8 @@ encoded! { struct Parcel { source, target, batch, exported } }
 encoded! { struct BatchSize { keys, bytes } }
 
 impl Progress {
-    /// Whether a move from `from` to `to` shards is a new one for this shard.
+    /// Whether this shard may start a move from `from` to `to` shards, meaning that it is idle and the move
+    /// is new.
     pub(crate) fn may_begin(self, from: u32, to: u32) -> bool {
         self.finished && self.to <= from && from < to
     }
@@ -121,7 +123,7 @@ impl Parcel {
 }
 
 impl Control {
-    /// The message in `bytes`; `None` if they belong to the service.
+    /// Decodes a control message. Returns `None` if the bytes belong to the service.
     pub(crate) fn of_bytes(bytes: &[u8]) -> Option<Result<Self, WireError>> {
         unmarked(bytes)
     }
@@ -167,5 +169,6 @@ pub(super) fn unmarked<T: Encoded>(bytes: &[u8]) -> Option<Result<T, WireError>>
     bytes.strip_prefix(MARK).map(|rest| Reader::copying(rest).read_all())
 }
 
-/// No text begins like this. It is also the key of the shard's own row.
+/// The prefix of control messages and records. It is invalid UTF-8, so no text starts with it. It is also the
+/// key of the shard's own snapshot row.
 pub const MARK: &[u8] = b"\xffshard";

@@ -1,4 +1,4 @@
-//! Which keys a shard serves: a function of the records in its log.
+//! The keys that a shard owns, derived from the records in its log.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use super::{BatchSize, Divisible, MoveHistory, Parcel, Progress};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ownership {
-    /// The last move in which this shard gives keys away.
+    /// The current or most recent move in which this shard gives keys away.
     last: Option<Move>,
     /// The number of the last batch that was frozen.
     batches: u64,
     keys_moved: u64,
-    /// The last imported batch of each other shard.
+    /// The last batch imported from each other shard.
     imported: BTreeMap<u32, u64>,
 }
 
@@ -23,18 +23,18 @@ struct Move {
     from: u32,
     to: u32,
     size: BatchSize,
-    /// The first key of the frozen batch; `None` if the move has finished.
+    /// The first key of the frozen batch, or `None` if the move has finished.
     first: Option<String>,
-    /// The first key behind the batch; `None` if it is the last batch.
+    /// The first key after the batch, or `None` if this is the last batch.
     end: Option<String>,
 }
 
 encoded! { struct Ownership { last, batches, keys_moved, imported } }
 encoded! { struct Move { from, to, size, first, end } }
 
-/// Where requests for a key belong.
+/// Where requests for a key should go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Whereabouts {
+pub(super) enum KeyLocation {
     Here,
     Frozen,
     Shard(u32),
@@ -61,26 +61,26 @@ impl Ownership {
         self.keys_moved
     }
 
-    /// The number of the frozen batch, if there is one.
+    /// Returns the number of the frozen batch, if there is one.
     pub(super) fn batch(&self) -> Option<u64> {
         self.last.as_ref()?.first.as_ref().map(|_| self.batches)
     }
 
-    /// Where the shard `own` sends a request for `key`.
-    pub(super) fn find(&self, key: &str, own: u32, progress: Progress) -> Whereabouts {
+    /// Returns where shard `own` should send a request for `key`.
+    pub(super) fn find(&self, key: &str, own: u32, progress: Progress) -> KeyLocation {
         let before = Key::of(key).shard(progress.from);
         match &self.last {
-            // Only that shard knows whether it has passed the key on.
-            _ if before > own => Whereabouts::Shard(before),
+            // Only the key's previous owner knows whether it has handed the key over.
+            _ if before > own => KeyLocation::Shard(before),
             Some(last) if last.moves(key) && is_before(key, last.first.as_deref()) => {
-                Whereabouts::Shard(Key::of(key).shard(last.to))
+                KeyLocation::Shard(Key::of(key).shard(last.to))
             }
-            Some(last) if last.moves(key) && is_before(key, last.end.as_deref()) => Whereabouts::Frozen,
-            _ => Whereabouts::Here,
+            Some(last) if last.moves(key) && is_before(key, last.end.as_deref()) => KeyLocation::Frozen,
+            _ => KeyLocation::Here,
         }
     }
 
-    /// The stored keys that are frozen.
+    /// Returns the stored keys that are frozen.
     pub(super) fn frozen<'a>(&'a self, service: &'a impl Divisible) -> impl Iterator<Item = &'a str> {
         let current = self.last.iter().filter_map(|last| Some((last, last.first.as_deref()?)));
         current.flat_map(|(last, first)| {
@@ -94,7 +94,7 @@ impl Ownership {
         self.freeze_next(service);
     }
 
-    /// Removes the frozen keys from the service, and freezes the next ones.
+    /// Deletes the frozen keys from the service, and freezes the next batch.
     pub(super) fn advance(&mut self, service: &mut impl Divisible) {
         let keys: Vec<String> = self.frozen(service).map(str::to_owned).collect();
         for key in &keys {
@@ -110,11 +110,11 @@ impl Ownership {
         let Some(first) = &last.first else { return };
         self.batches += 1;
         let mut total = 0;
-        let behind = service.keys_from(first).enumerate().find(|(count, (key, bytes))| {
-            total += if last.moves(key) { key.len() + bytes + LENGTHS_BYTES } else { 0 };
+        let next_batch = service.keys_from(first).enumerate().find(|(count, (key, bytes))| {
+            total += if last.moves(key) { key.len() + bytes + KEY_OVERHEAD_BYTES } else { 0 };
             *count > 0 && (*count >= last.size.keys || total > last.size.bytes)
         });
-        last.end = behind.map(|(_, (key, _))| key.to_owned());
+        last.end = next_batch.map(|(_, (key, _))| key.to_owned());
     }
 
     pub(super) fn has_imported(&self, parcel: &Parcel) -> bool {
@@ -132,10 +132,10 @@ impl Move {
     }
 }
 
-/// `None` is the bound behind all keys.
+/// Whether `key` sorts before `bound`. `None` is an upper bound on all keys.
 fn is_before(key: &str, bound: Option<&str>) -> bool {
     bound.is_none_or(|bound| key < bound)
 }
 
-/// What a key costs in a parcel beside its text and its data.
-const LENGTHS_BYTES: usize = 8;
+/// The per-key overhead in a parcel, excluding the key and its data.
+const KEY_OVERHEAD_BYTES: usize = 8;

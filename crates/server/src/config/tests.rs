@@ -157,7 +157,7 @@ fn mistakes_about_a_replicated_log_are_reported_with_advice() {
         ),
         (
             r#"{"members": ["a", "b"], "heartbeat_ms": 400}"#,
-            "a.attrs.log: heartbeats every 400ms are too seldom for elections after 250ms: at least two have to fit",
+            "a.attrs.log: the heartbeat interval (400ms) must be at most half of the election timeout (250ms)",
         ),
     ];
     for (log, expected) in cases {

@@ -1,4 +1,4 @@
-//! The requests of JetStream's API, its answers, and what a consumer delivers.
+//! JetStream API requests and responses, and the messages that a push consumer delivers.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use thiserror::Error;
 
 use super::{NatsMessage, PAYLOAD_BYTES_MIN};
-use crate::jetstream::{Obstacle, Settings};
+use crate::jetstream::{Problem, Settings};
 
 pub(in crate::jetstream) struct Request {
     pub(in crate::jetstream) subject: String,
     pub(in crate::jetstream) body: String,
 }
 
-pub(in crate::jetstream) fn describe_stream(settings: &Settings) -> Request {
+pub(in crate::jetstream) fn stream_info(settings: &Settings) -> Request {
     Request { subject: format!("$JS.API.STREAM.INFO.{}", settings.stream), body: String::new() }
 }
 
-/// Creates a stream whose first message follows `after`. The answer describes it.
+/// Creates a stream whose first sequence number is `after + 1`. The response contains the stream info.
 pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> Request {
     let mut config = json!({
         "name": settings.stream, "subjects": [settings.log_subject()], "num_replicas": settings.replicas,
@@ -33,7 +33,7 @@ pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> 
     Request { subject: format!("$JS.API.STREAM.CREATE.{}", settings.stream), body: config.to_string() }
 }
 
-/// Creates a consumer that pushes all messages from `first` on to `inbox`, each once.
+/// Creates a push consumer that delivers each message once to `inbox`, starting at `first`.
 pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, first: Index) -> Request {
     let config = json!({
         "deliver_subject": inbox, "deliver_policy": "by_start_sequence", "opt_start_seq": first.0,
@@ -44,23 +44,23 @@ pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, fi
     Request { subject: format!("$JS.API.CONSUMER.CREATE.{}", settings.stream), body }
 }
 
-/// Why a request has no result. It may have had its effect all the same.
+/// The reason why a request failed. The request may still have taken effect.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(in crate::jetstream) enum ApiError {
     #[error("JetStream does not answer; is it enabled, and does a majority of its servers run?")]
     Unanswered,
     #[error("there is no such stream")]
     NoStream,
-    #[error("the server belongs to no cluster; for a single server write \"replicas\": 1 in \"jetstream\"")]
+    #[error("the server is not part of a cluster; for a single server, set \"replicas\": 1 in \"jetstream\"")]
     NoCluster,
     #[error("{0}")]
     Other(String),
 }
 
-pub(in crate::jetstream) fn answer(message: &NatsMessage) -> Result<Value, ApiError> {
-    // If nobody subscribes to the subject of a request, the server answers with a status and no payload.
-    let answer: Value = serde_json::from_slice(&message.payload).map_err(|_| ApiError::Unanswered)?;
-    let Some(error) = answer.get("error") else { return Ok(answer) };
+pub(in crate::jetstream) fn response(message: &NatsMessage) -> Result<Value, ApiError> {
+    // If the request's subject has no responders, the server replies with a status and no payload.
+    let response: Value = serde_json::from_slice(&message.payload).map_err(|_| ApiError::Unanswered)?;
+    let Some(error) = response.get("error") else { return Ok(response) };
     Err(match error["err_code"].as_u64() {
         Some(10_059) => ApiError::NoStream,
         Some(10_074) => ApiError::NoCluster,
@@ -68,28 +68,28 @@ pub(in crate::jetstream) fn answer(message: &NatsMessage) -> Result<Value, ApiEr
     })
 }
 
-/// The sequence number in the answer to a publication.
-pub(in crate::jetstream) fn stored_at(answer: &Value) -> Index {
-    Index(answer["seq"].as_u64().unwrap_or(0))
+/// Returns the sequence number from a publish acknowledgement.
+pub(in crate::jetstream) fn stored_at(response: &Value) -> Index {
+    Index(response["seq"].as_u64().unwrap_or(0))
 }
 
-/// A stream that is fit for a log.
+/// The state of a stream whose configuration is suitable for a log.
 #[derive(Debug)]
 pub(in crate::jetstream) struct StreamInfo {
-    /// The first message, or the next one if there is none.
+    /// The sequence number of the first message, or of the next message if the stream is empty.
     pub(in crate::jetstream) first: Index,
     pub(in crate::jetstream) last: Index,
     pub(in crate::jetstream) message_bytes_max: usize,
 }
 
 impl StreamInfo {
-    pub(in crate::jetstream) fn of(answer: &Value, settings: &Settings) -> Result<Self, Obstacle> {
-        let (config, stream) = (&answer["config"], &settings.stream);
+    pub(in crate::jetstream) fn of(response: &Value, settings: &Settings) -> Result<Self, Problem> {
+        let (config, stream) = (&response["config"], &settings.stream);
         let replicas = config["num_replicas"].as_u64().unwrap_or(1);
-        // No limit is written as -1.
+        // NATS reports "unlimited" as -1.
         let limit = config["max_msg_size"].as_u64().and_then(|bytes| usize::try_from(bytes).ok());
         let message_bytes_max = limit.unwrap_or(usize::MAX);
-        let demands = [
+        let requirements = [
             (
                 config["subjects"] == json!([settings.log_subject()]),
                 format!("{} as its only subject", settings.log_subject()),
@@ -106,43 +106,45 @@ impl StreamInfo {
                 format!("room for messages of {PAYLOAD_BYTES_MIN} bytes"),
             ),
         ];
-        if let Some((_, demand)) = demands.iter().find(|(is_met, _)| !is_met) {
-            return Err(Obstacle::Defect(format!(
-                "the stream {stream} needs {demand}: change it, or choose another \"stream\""
+        if let Some((_, requirement)) = requirements.iter().find(|(is_met, _)| !is_met) {
+            return Err(Problem::Permanent(format!(
+                "the stream {stream} needs {requirement}: change it, or choose another \"stream\""
             )));
         }
-        // Without a leader any replica answers, also one that is behind.
-        if replicas > 1 && answer["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
-            return Err(Obstacle::Outage(format!("no server of NATS leads the stream {stream}")));
+        // While the stream has no leader, any replica may respond, even a stale one.
+        if replicas > 1 && response["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
+            return Err(Problem::Transient(format!(
+                "the stream {stream} has no leader among the NATS servers"
+            )));
         }
-        let number = |name: &str| answer["state"][name].as_u64().unwrap_or(0);
+        let number = |name: &str| response["state"][name].as_u64().unwrap_or(0);
         let first =
             if number("messages") == 0 { number("last_seq").saturating_add(1) } else { number("first_seq") };
         Ok(Self { first: Index(first), last: Index(number("last_seq")), message_bytes_max })
     }
 }
 
-/// What a consumer sends. `count` is the number of messages that it has delivered.
+/// A message from a consumer. `count` is the consumer sequence: the number of messages delivered so far.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::jetstream) enum Delivery {
     Stored {
         count: u64,
         sequence: Index,
     },
-    /// A heartbeat. It repeats the subject of an unanswered [`Delivery::FlowControl`].
+    /// An idle heartbeat. It repeats the reply subject of an unanswered [`Delivery::FlowControl`].
     Idle {
         count: u64,
         flow_control: Option<String>,
     },
-    /// The consumer stops soon, unless a message is sent to this subject.
+    /// A flow control request. The consumer stalls unless the client replies to this subject.
     FlowControl(String),
 }
 
 impl Delivery {
-    /// `None` for anything else, such as the end of the consumer.
+    /// Parses a delivery. Returns `None` for any other message, such as a notice that the consumer has ended.
     pub(in crate::jetstream) fn of(message: &NatsMessage) -> Option<Self> {
         if let Some(subject) = message.reply.as_ref().and_then(|reply| reply.strip_prefix("$JS.ACK.")) {
-            // [domain, account,] stream, consumer, attempts, sequence, count, time, pending
+            // The tokens are: [domain, account,] stream, consumer, attempts, sequence, count, time, pending.
             let words: Vec<&str> = subject.split('.').collect();
             let ([_, _, _, sequence, count, _, _] | [_, _, _, _, _, sequence, count, _, _, ..]) = words[..]
             else {

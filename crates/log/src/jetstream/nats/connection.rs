@@ -1,5 +1,5 @@
-//! The connection to one of the servers. When it breaks or falls silent, the next server is dialled. Subscriptions and
-//! requests end with their connection.
+//! The connection to one NATS server. If it breaks or goes silent, the client dials the next server.
+//! Subscriptions and requests do not survive a reconnect.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,28 +12,30 @@ use serde_json::{Value, json};
 
 use super::protocol::{self, NatsMessage, Operation};
 use super::{Login, PAYLOAD_BYTES_MIN, can_sync};
-use crate::jetstream::{Obstacle, Server, Settings};
+use crate::jetstream::{Problem, Server, Settings};
 
 #[derive(Debug)]
 pub(in crate::jetstream) struct Connection {
     servers: Vec<Server>,
-    /// The place of the current server.
+    /// The index of the current server in `servers`.
     current: usize,
     name: String,
     login: Login,
     needs_sync: bool,
     stage: Stage,
-    /// When the stage ends without a sign of the server.
+    /// When the current stage times out unless the server sends something.
     until: Time,
     ping_at: Time,
-    /// The last token of a dial. It begins at random, since the service dials with tokens of its own.
+    /// The token of the latest dial. It starts at a random value to avoid colliding with the service's own
+    /// tokens.
     token: u64,
-    /// The dials and connections whose ends the host has not reported, those that were given up included.
+    /// The dials that the host has not reported as finished, including abandoned ones. `conns` tracks
+    /// connections in the same way.
     dials: BTreeSet<u64>,
     conns: BTreeSet<Conn>,
-    /// The beginning of the subjects that only this client subscribes to.
+    /// The prefix of this client's private inbox subjects.
     inbox: String,
-    /// The last number of a request or a subscription.
+    /// The last ID assigned to a request or subscription.
     number: u64,
     payload_bytes_max: usize,
     received: BytesMut,
@@ -52,9 +54,9 @@ enum Stage {
 #[derive(Debug)]
 pub(in crate::jetstream) enum ConnectionEvent {
     Opened,
-    /// The connection has ended, or could not be made.
-    Closed(Obstacle),
-    /// The answer to the request with this number.
+    /// The connection was closed or could not be established.
+    Closed(Problem),
+    /// The reply to the request with this ID.
     Reply(u64, NatsMessage),
     Message(NatsMessage),
 }
@@ -98,21 +100,21 @@ impl Connection {
         self.send([format!("PUB {subject} {}\r\n", payload.len()).as_bytes(), payload, b"\r\n"].concat());
     }
 
-    /// Publishes a message that is to be answered. Returns the number of the request; numbers ascend.
+    /// Publishes a request and returns its ID. IDs are increasing.
     pub(in crate::jetstream) fn request(&mut self, subject: &str, payload: &[u8]) -> u64 {
         self.number += 1;
         self.publish(&format!("{subject} {}.reply.{}", self.inbox, self.number), payload);
         self.number
     }
 
-    /// Returns the number of the subscription.
+    /// Subscribes to `subject` and returns the subscription ID.
     pub(in crate::jetstream) fn subscribe(&mut self, subject: &str) -> u64 {
         self.number += 1;
         self.send(format!("SUB {subject} {}\r\n", self.number));
         self.number
     }
 
-    /// Returns a subject that was never used, and the number of the subscription.
+    /// Subscribes to a fresh inbox subject. Returns the subject and the subscription ID.
     pub(in crate::jetstream) fn subscribe_to_new_inbox(&mut self) -> (String, u64) {
         let subject = format!("{}.{}", self.inbox, self.number);
         let subscription = self.subscribe(&subject);
@@ -123,35 +125,35 @@ impl Connection {
         self.send(format!("UNSUB {subscription}\r\n"));
     }
 
-    /// Ends the connection. A later tick dials the next server.
+    /// Closes the connection. A later tick dials the next server.
     pub(in crate::jetstream) fn close(&mut self, clock: Time) {
         if let Some(conn) = self.conn().filter(|conn| self.conns.contains(conn)) {
             self.requests.push_back(NetworkRequest::HangUp { conn });
         }
-        (self.stage, self.until, self.received) = (Stage::Closed, clock + DIAL_PAUSE, BytesMut::new());
+        (self.stage, self.until, self.received) = (Stage::Closed, clock + DIAL_BACKOFF, BytesMut::new());
     }
 
     pub(in crate::jetstream) fn tick(&mut self, clock: Time) -> Option<ConnectionEvent> {
         if self.is_open() && self.ping_at <= clock {
-            self.ping_at = clock + SILENCE_MAX / 4;
+            self.ping_at = clock + IDLE_TIMEOUT / 4;
             self.send("PING\r\n");
         }
         if clock < self.until {
             return None;
         }
         if self.stage != Stage::Closed {
-            return Some(self.give_up(self.outage("it does not answer"), clock));
+            return Some(self.give_up(self.transient_error("it does not answer"), clock));
         }
         (self.current, self.token) = ((self.current + 1) % self.servers.len(), self.token.wrapping_add(1));
         let Server { address, tls } = self.servers[self.current];
         let stream = Stream { framing: Framing::Raw, tls };
         self.requests.push_back(NetworkRequest::Connect { token: self.token, to: address, stream });
         self.dials.insert(self.token);
-        (self.stage, self.until) = (Stage::Dialling, clock + SILENCE_MAX);
+        (self.stage, self.until) = (Stage::Dialling, clock + IDLE_TIMEOUT);
         None
     }
 
-    /// `None` if the event belongs to the service.
+    /// Handles a network event. Returns `None` if the event belongs to the service.
     pub(in crate::jetstream) fn on_event(
         &mut self,
         event: &NetworkEvent<'_>,
@@ -173,16 +175,16 @@ impl Connection {
                 if dial == Some(self.dials.take(&token)?) {
                     let hint =
                         if why.contains("not TLS") { " It needs `handshake_first` in its `tls`" } else { "" };
-                    result = Err(self.outage(&format!("{why}{hint}")));
+                    result = Err(self.transient_error(&format!("{why}{hint}")));
                 }
             }
             NetworkEvent::Closed { conn, why } => {
                 if Some(self.conns.take(&conn)?) == self.conn() {
-                    result = Err(self.outage(&format!("the connection has ended ({why})")));
+                    result = Err(self.transient_error(&format!("the connection has ended ({why})")));
                 }
             }
             NetworkEvent::Bytes { conn, bytes } if self.conn() == Some(conn) => {
-                self.until = clock + SILENCE_MAX;
+                self.until = clock + IDLE_TIMEOUT;
                 self.received.extend_from_slice(bytes);
                 result = self.receive(&mut events);
             }
@@ -190,13 +192,13 @@ impl Connection {
                 if self.conns.contains(&conn) => {}
             _ => return None,
         }
-        events.extend(result.err().map(|obstacle| self.give_up(obstacle, clock)));
+        events.extend(result.err().map(|problem| self.give_up(problem, clock)));
         Some(events)
     }
 
-    fn receive(&mut self, events: &mut Vec<ConnectionEvent>) -> Result<(), Obstacle> {
+    fn receive(&mut self, events: &mut Vec<ConnectionEvent>) -> Result<(), Problem> {
         while let Some(operation) =
-            protocol::take(&mut self.received).map_err(|error| self.outage(&error.0))?
+            protocol::take(&mut self.received).map_err(|error| self.transient_error(&error.0))?
         {
             match (operation, self.stage) {
                 (Operation::Info(info), Stage::AwaitingInfo(conn)) => {
@@ -208,9 +210,11 @@ impl Connection {
                     events.push(ConnectionEvent::Opened);
                 }
                 (Operation::Ping, _) => self.send("PONG\r\n"),
-                // Violations of the authorization or of permissions.
-                (Operation::Error(text), _) if text.contains("Violation") => return Err(self.defect(&text)),
-                (Operation::Error(text), _) => return Err(self.outage(&text)),
+                // An authorization or permissions violation does not clear by itself.
+                (Operation::Error(text), _) if text.contains("Violation") => {
+                    return Err(self.permanent_error(&text));
+                }
+                (Operation::Error(text), _) => return Err(self.transient_error(&text)),
                 (Operation::Message(message), Stage::Open(_)) if message.subscription == REPLIES => {
                     let request = message.subject.rsplit('.').next().and_then(|number| number.parse().ok());
                     events.extend(request.map(|request| ConnectionEvent::Reply(request, message)));
@@ -224,21 +228,24 @@ impl Connection {
         Ok(())
     }
 
-    fn log_in(&mut self, info: &Value) -> Result<(), Obstacle> {
+    fn log_in(&mut self, info: &Value) -> Result<(), Problem> {
         let (tls, version) = (self.servers[self.current].tls, info["version"].as_str().unwrap_or_default());
         if info["tls_required"] == true && !tls {
-            return Err(self.defect("it requires TLS: write tls://, and set `handshake_first` in its `tls`"));
+            return Err(
+                self.permanent_error("it requires TLS: use tls://, and set `handshake_first` in its `tls`")
+            );
         }
         if self.needs_sync && !can_sync(version) {
-            return Err(self.defect(&format!(
-                "version {} acknowledges messages before they are on disk: take 2.10.23 or later, or accept that by \"sync\": false",
+            return Err(self.permanent_error(&format!(
+                "version {} acknowledges messages before they are on disk: use 2.10.23 or later, or accept the risk with \"sync\": false",
                 version.escape_debug()
             )));
         }
         let payload_bytes_max = info["max_payload"].as_u64().and_then(|bytes| usize::try_from(bytes).ok());
-        self.payload_bytes_max = payload_bytes_max
-            .filter(|bytes| *bytes >= PAYLOAD_BYTES_MIN)
-            .ok_or_else(|| self.defect(&format!("its `max_payload` is below {PAYLOAD_BYTES_MIN}")))?;
+        self.payload_bytes_max =
+            payload_bytes_max.filter(|bytes| *bytes >= PAYLOAD_BYTES_MIN).ok_or_else(|| {
+                self.permanent_error(&format!("its `max_payload` is below {PAYLOAD_BYTES_MIN}"))
+            })?;
         let mut options = json!({
             "name": self.name, "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
             "verbose": false, "pedantic": false, "tls_required": tls, "headers": true, "no_responders": true,
@@ -248,20 +255,20 @@ impl Connection {
         Ok(())
     }
 
-    fn give_up(&mut self, obstacle: Obstacle, clock: Time) -> ConnectionEvent {
+    fn give_up(&mut self, problem: Problem, clock: Time) -> ConnectionEvent {
         self.close(clock);
-        if matches!(obstacle, Obstacle::Defect(_)) {
-            self.until = clock + 5 * DIAL_PAUSE;
+        if matches!(problem, Problem::Permanent(_)) {
+            self.until = clock + 5 * DIAL_BACKOFF;
         }
-        ConnectionEvent::Closed(obstacle)
+        ConnectionEvent::Closed(problem)
     }
 
-    fn outage(&self, why: &str) -> Obstacle {
-        Obstacle::Outage(format!("cannot reach {}: {why}", self.servers[self.current]))
+    fn transient_error(&self, why: &str) -> Problem {
+        Problem::Transient(format!("cannot reach {}: {why}", self.servers[self.current]))
     }
 
-    fn defect(&self, why: &str) -> Obstacle {
-        Obstacle::Defect(format!("cannot use {}: {why}", self.servers[self.current]))
+    fn permanent_error(&self, why: &str) -> Problem {
+        Problem::Permanent(format!("cannot use {}: {why}", self.servers[self.current]))
     }
 
     fn conn(&self) -> Option<Conn> {
@@ -278,7 +285,7 @@ impl Connection {
     }
 }
 
-/// The subscription to the answers of all requests.
+/// The ID of the subscription that receives all replies.
 const REPLIES: u64 = 1;
-const DIAL_PAUSE: Duration = Duration::from_millis(200);
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const DIAL_BACKOFF: Duration = Duration::from_millis(200);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! How a client proves to a nats-server who it is.
+//! Client authentication with a NATS server.
 
 use bytes::Bytes;
 use data_encoding::{BASE32_NOPAD, BASE64URL_NOPAD};
@@ -6,18 +6,18 @@ use ovid_agent::Secret;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 
-/// The credentials for the servers of NATS.
+/// The credentials for the NATS servers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Login {
-    /// None, or the certificate of the box.
+    /// No credentials, apart from the box's TLS certificate if it has one.
     None,
     Password {
         user: String,
         password: Secret,
     },
     Token(Secret),
-    /// The 32 bytes of an Ed25519 seed, with the user's JWT if the servers have an operator.
+    /// A 32-byte Ed25519 seed, plus the user's JWT if the servers run in operator mode.
     Key {
         seed: Secret,
         jwt: Option<Secret>,
@@ -25,12 +25,12 @@ pub enum Login {
 }
 
 impl Login {
-    /// Reads the text of a `.creds` file, or the seed of a user's nkey alone. `None` if it has no valid seed.
+    /// Parses a `.creds` file or a bare user nkey seed. Returns `None` if the text contains no valid seed.
     pub fn of_creds(text: &str) -> Option<Self> {
         let secret = |bytes: &[u8]| Secret(Bytes::copy_from_slice(bytes));
         let word = |prefix: &str| text.split_whitespace().find(|word| word.starts_with(prefix));
         let seed = BASE32_NOPAD.decode(word("SU")?.as_bytes()).ok()?;
-        // Two bytes for the kind of the key, the seed, and a checksum.
+        // The layout is a 2-byte key type prefix, the 32-byte seed, and a 2-byte checksum.
         let is_valid = seed.len() == 36 && seed[34..] == crc16(&seed[..34]);
         is_valid.then(|| Self::Key {
             seed: secret(&seed[2..34]),
@@ -49,7 +49,7 @@ impl Login {
             }
             Self::Token(token) => options["auth_token"] = text(token),
             Self::Key { seed, jwt } => {
-                // Without a signature the server refuses the login.
+                // If the seed is invalid, no signature is sent and the server rejects the login.
                 let Ok(key) = Ed25519KeyPair::from_seed_unchecked(&seed.0) else { return };
                 options["sig"] = json!(BASE64URL_NOPAD.encode(key.sign(nonce.as_bytes()).as_ref()));
                 if let Some(jwt) = jwt {
@@ -64,11 +64,11 @@ impl Login {
     }
 }
 
-/// CRC-16/XMODEM, the low byte first.
+/// Computes CRC-16/XMODEM in little-endian byte order.
 fn crc16(bytes: &[u8]) -> [u8; 2] {
     let shift = |crc: u16, _| (crc << 1) ^ if crc & 0x8000 == 0 { 0 } else { 0x1021 };
     bytes.iter().fold(0, |crc, byte| (0..8).fold(crc ^ (u16::from(*byte) << 8), shift)).to_le_bytes()
 }
 
-/// The first byte of a user's public key, which base32 shows as `U`.
+/// The first byte of a user's public key. It encodes to `U` in base32.
 const USER_PREFIX: u8 = 20 << 3;

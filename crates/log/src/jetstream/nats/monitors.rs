@@ -1,5 +1,6 @@
-//! Finds out whether the servers sync before they acknowledge. The client protocol shows only their version. The setting is on
-//! the page `/varz` of their monitoring ports, which is read again and again, since a server may restart with another one.
+//! Checks that the servers fsync before they acknowledge. The client protocol reveals only the server
+//! version, so the setting is read from `/varz` on each monitoring port. The endpoint is polled, because a
+//! server may restart with a different setting.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Done, Fetch, Work};
 use serde_json::Value;
 
-use crate::jetstream::Obstacle;
+use crate::jetstream::Problem;
 use crate::replicated::HostRequest;
 
 #[derive(Debug)]
@@ -20,10 +21,10 @@ pub(in crate::jetstream) struct Monitors {
 #[derive(Debug)]
 struct Monitor {
     url: String,
-    /// Random, since the service has tokens of its own.
+    /// Chosen at random to avoid colliding with the service's own tokens.
     token: u64,
-    /// `None` while a request is open.
-    ask_at: Option<Time>,
+    /// The time of the next poll, or `None` while a request is in flight.
+    poll_at: Option<Time>,
     /// Whether the server syncs, or why that is unknown.
     syncs: Result<bool, String>,
 }
@@ -33,7 +34,7 @@ impl Monitors {
         let monitor = |url: &String| Monitor {
             url: format!("{}/varz", url.trim_end_matches('/')),
             token: rng.number(),
-            ask_at: Some(Time::ZERO),
+            poll_at: Some(Time::ZERO),
             syncs: Err("no answer yet".to_owned()),
         };
         Self { all: urls.iter().map(monitor).collect(), requests: Vec::new() }
@@ -41,7 +42,7 @@ impl Monitors {
 
     pub(in crate::jetstream) fn tick(&mut self, clock: Time) {
         for monitor in &mut self.all {
-            if monitor.ask_at.take_if(|at| *at <= clock).is_some() {
+            if monitor.poll_at.take_if(|at| *at <= clock).is_some() {
                 let fetch = Fetch { body_bytes_max: PAGE_BYTES_MAX, ..Fetch::new("GET", &monitor.url) };
                 self.requests
                     .push(HostRequest::Compute { token: monitor.token, work: Work::Fetch(fetch.into()) });
@@ -53,26 +54,26 @@ impl Monitors {
         self.requests.pop()
     }
 
-    /// `false` if the result belongs to the service.
-    pub(in crate::jetstream) fn on_answer(&mut self, token: u64, done: &Done, clock: Time) -> bool {
+    /// Handles the result of a poll. Returns `false` if the token belongs to the service.
+    pub(in crate::jetstream) fn on_response(&mut self, token: u64, done: &Done, clock: Time) -> bool {
         let Some(monitor) = self.all.iter_mut().find(|monitor| monitor.token == token) else { return false };
         let syncs = match done {
-            Done::Fetched(response) => syncs(&response.body).ok_or("it shows no settings of JetStream"),
+            Done::Fetched(response) => syncs(&response.body).ok_or("the response has no JetStream settings"),
             Done::Failed(why) => Err(why.as_str()),
             _ => Err("no response"),
         };
-        monitor.ask_at = Some(clock + if syncs == Ok(true) { INTERVAL } else { INTERVAL / 10 });
-        // A server that has synced is trusted while it is down.
+        monitor.poll_at = Some(clock + if syncs == Ok(true) { INTERVAL } else { INTERVAL / 10 });
+        // A server that is known to sync stays trusted while it is down.
         if syncs.is_ok() || monitor.syncs != Ok(true) {
             monitor.syncs = syncs.map_err(str::to_owned);
         }
         true
     }
 
-    /// The log is used if most servers are known to sync, and none is known not to.
-    pub(in crate::jetstream) fn verdict(&self) -> Result<(), Obstacle> {
+    /// Succeeds if a majority of the servers is known to sync, and no server is known not to sync.
+    pub(in crate::jetstream) fn verdict(&self) -> Result<(), Problem> {
         if let Some(Monitor { url, .. }) = self.all.iter().find(|monitor| monitor.syncs == Ok(false)) {
-            return Err(Obstacle::Defect(format!(
+            return Err(Problem::Permanent(format!(
                 "the server of {url} acknowledges messages before they are on disk: it needs `sync_interval: always` and version 2.10.23 or later"
             )));
         }
@@ -80,7 +81,7 @@ impl Monitors {
             || self.all.iter().filter_map(|monitor| Some((&monitor.url, monitor.syncs.as_ref().err()?)));
         match unknown().next() {
             Some((url, why)) if 2 * unknown().count() >= self.all.len() => {
-                Err(Obstacle::Outage(format!("cannot check at {url} whether the server syncs: {why}")))
+                Err(Problem::Transient(format!("cannot check at {url} whether the server syncs: {why}")))
             }
             _ => Ok(()),
         }
@@ -92,7 +93,8 @@ fn syncs(page: &[u8]) -> Option<bool> {
     Some(page["jetstream"].get("config")?["sync_always"] == true && can_sync(page["version"].as_str()?))
 }
 
-/// Whether `sync_interval: always` covers the Raft log of a stream in this version of nats-server, such as `2.11.0-RC.1`.
+/// Whether `sync_interval: always` covers the Raft log of a stream in this version of nats-server, such as
+/// `2.11.0-RC.1`.
 pub fn can_sync(version: &str) -> bool {
     version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([2, 10, 23])
 }

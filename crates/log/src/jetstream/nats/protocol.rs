@@ -1,4 +1,5 @@
-//! What a server sends in the client protocol of NATS: lines, some of which announce a payload.
+//! Parses the server's side of the NATS client protocol: control lines, some of which are followed by a
+//! payload.
 
 use bytes::{Buf, Bytes, BytesMut};
 use ovid_agent::WireError;
@@ -19,13 +20,13 @@ pub struct NatsMessage {
     pub(super) subject: String,
     pub(in crate::jetstream) subscription: u64,
     pub(super) reply: Option<String>,
-    /// The status line and the headers, or nothing.
+    /// The status line and headers. Empty if the message has none.
     head: String,
     pub payload: Bytes,
 }
 
 impl NatsMessage {
-    /// The status of a message that the server itself has made.
+    /// The status code, if the server itself generated this message.
     pub(super) fn status(&self) -> Option<u16> {
         self.head.lines().next()?.split_whitespace().nth(1)?.parse().ok()
     }
@@ -35,9 +36,9 @@ impl NatsMessage {
     }
 }
 
-/// Takes the first operation from `buffer`, if it is complete.
+/// Removes and returns the first operation in `buffer`, or returns `None` if it is incomplete.
 pub fn take(buffer: &mut BytesMut) -> Result<Option<Operation>, WireError> {
-    let invalid = || WireError::new("it does not speak the protocol of NATS");
+    let invalid = || WireError::new("it does not speak the NATS protocol");
     let Some(end) = memchr::memchr(b'\n', buffer) else {
         return if buffer.len() > LINE_BYTES_MAX { Err(invalid()) } else { Ok(None) };
     };
@@ -50,7 +51,8 @@ pub fn take(buffer: &mut BytesMut) -> Result<Option<Operation>, WireError> {
         "+OK" => Operation::Ok,
         "-ERR" => Operation::Error(rest.trim_matches('\'').to_owned()),
         "MSG" | "HMSG" => {
-            let (mut message, head_bytes, bytes) = announcement(rest, verb == "HMSG").ok_or_else(invalid)?;
+            let (mut message, head_bytes, bytes) =
+                parse_message_line(rest, verb == "HMSG").ok_or_else(invalid)?;
             match buffer.get(end + 1 + bytes..end + 3 + bytes) {
                 None => return Ok(None),
                 Some(b"\r\n") => buffer.advance(end + 1),
@@ -66,8 +68,8 @@ pub fn take(buffer: &mut BytesMut) -> Result<Option<Operation>, WireError> {
     Ok(Some(operation))
 }
 
-/// Parses `<subject> <sid> [reply] [bytes of the head] <all bytes>`.
-fn announcement(text: &str, has_head: bool) -> Option<(NatsMessage, usize, usize)> {
+/// Parses `<subject> <sid> [reply-to] [header bytes] <total bytes>`.
+fn parse_message_line(text: &str, has_head: bool) -> Option<(NatsMessage, usize, usize)> {
     let mut words = text.split_ascii_whitespace();
     let (subject, subscription) = (words.next()?.to_owned(), words.next()?.parse().ok()?);
     let bytes = words.next_back()?.parse().ok()?;
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_the_same_however_the_bytes_are_cut() {
+    fn parsing_does_not_depend_on_how_the_bytes_are_split() {
         let bytes = b"INFO {} \r\nMSG a 7 b 3\r\n\r\nx\r\nHMSG c 1  22 22\r\nNATS/1.0 100\r\nN: 5\r\n\r\n\r\n-ERR 'no'\r\n";
         for size in 1..=bytes.len() {
             let (mut buffer, mut all) = (BytesMut::new(), Vec::new());
@@ -117,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_lengths_are_taken_or_refused(text in "H?MSG a 1( [0-9]| [0-9]{20}){0,3}\r\n[a\r\n]{0,12}") {
+        fn input_is_consumed_only_when_an_operation_is_parsed(text in "H?MSG a 1( [0-9]| [0-9]{20}){0,3}\r\n[a\r\n]{0,12}") {
             let mut buffer = BytesMut::from(text.as_str());
             let is_taken = matches!(take(&mut buffer), Ok(Some(_)));
             prop_assert_eq!(is_taken, buffer.len() < text.len());

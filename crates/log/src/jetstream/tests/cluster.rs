@@ -1,4 +1,5 @@
-//! Three members and a server in the simulated world. Their service checks the guarantees of a log at each input.
+//! Three members and a NATS server in simulation. The test service checks the log's guarantees on every
+//! input.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -16,18 +17,18 @@ use super::server::{NatsServer, PORT, Store};
 use crate::jetstream::{JetStream, Server, Settings};
 use crate::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 
-/// What all services have seen together.
+/// The history shared by all service instances.
 #[derive(Default)]
 pub(super) struct History {
     pub(super) records: Vec<Bytes>,
-    /// How many records of each start of a service are applied.
+    /// The number of applied records proposed by each incarnation of a service.
     applied: BTreeMap<u64, u64>,
 }
 
-/// Proposes a record for the command `<length>`, and requests a barrier for `read`.
+/// A test service. The command `<length>` proposes a record of that length, and `read` requests a barrier.
 struct Service {
     history: Arc<Mutex<History>>,
-    life: u64,
+    incarnation: u64,
     proposed: u64,
     barriers: u64,
     applied: usize,
@@ -44,7 +45,7 @@ impl Agent for Service {
                 if let Ok(length) = String::from_utf8_lossy(commands.take().unwrap()).parse() {
                     self.proposed += 1;
                     out.propose(
-                        [&self.life.to_be_bytes()[..], &self.proposed.to_be_bytes(), &vec![7; length]]
+                        [&self.incarnation.to_be_bytes()[..], &self.proposed.to_be_bytes(), &vec![7; length]]
                             .concat(),
                     );
                 } else {
@@ -59,12 +60,12 @@ impl Agent for Service {
             }
             Input::Committed { index, record } => {
                 if self.applied == history.records.len() {
-                    let [life, number] =
+                    let [incarnation, number] =
                         [0, 8].map(|at| u64::from_be_bytes(*record[at..].first_chunk().unwrap()));
                     assert_eq!(
-                        history.applied.insert(life, number).unwrap_or(0) + 1,
+                        history.applied.insert(incarnation, number).unwrap_or(0) + 1,
                         number,
-                        "once and in order"
+                        "records must be applied exactly once and in order"
                     );
                     history.records.push(Bytes::copy_from_slice(record));
                 }
@@ -85,7 +86,9 @@ impl Agent for Service {
                 self.applied += rows.len();
                 assert!(last.is_none_or(|last| last.0 == self.applied as u64));
             }
-            Input::Outside(event) => panic!("an event of the log: {event:?}"),
+            Input::Outside(event) => {
+                panic!("the service received one of the log's network events: {event:?}")
+            }
             _ => {}
         }
     }
@@ -100,7 +103,8 @@ impl Agent for Service {
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let history = self.history.lock().unwrap();
-        let proposals = self.proposed.saturating_sub(history.applied.get(&self.life).copied().unwrap_or(0));
+        let proposals =
+            self.proposed.saturating_sub(history.applied.get(&self.incarnation).copied().unwrap_or(0));
         vec![("missing", proposals + self.barriers + (history.records.len() - self.applied) as u64)]
     }
 }
@@ -161,10 +165,10 @@ impl Cluster {
         log: impl ReplicatedLog<Msg: Send> + Send + 'static,
         peer: Peer,
     ) -> AnyAgent {
-        let (history, life, rows) =
+        let (history, incarnation, rows) =
             (Arc::clone(&self.history), self.rng.number(), self.keeps_rows.then(Vec::new));
-        let service = Service { history, life, proposed: 0, barriers: 0, applied: 0, rows };
-        erased(Replicated::new(log, service, Identity { name: name(peer), life, greets: None }))
+        let service = Service { history, incarnation, proposed: 0, barriers: 0, applied: 0, rows };
+        erased(Replicated::new(log, service, Identity { name: name(peer), life: incarnation, greets: None }))
     }
 
     pub(super) fn restart(&mut self, peer: Peer, damage: Option<Damage>) {
@@ -190,7 +194,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the answer, if one comes within three seconds.
+    /// Sends a command and returns the reply, or an empty string if none arrives within three seconds.
     pub(super) fn ask(&mut self, peer: Peer, line: &str) -> String {
         self.world.forget_happened();
         self.world.command(peer, Session(0), line);
@@ -206,7 +210,7 @@ impl Cluster {
         self.world.agent(peer).unwrap().counters().iter().find(|(known, _)| *known == name).unwrap().1
     }
 
-    /// Runs until one member leads, and all have every record and every answer.
+    /// Runs until there is one leader, all members have applied every record, and no request is pending.
     pub(super) fn settle(&mut self) {
         for _ in 0..100 {
             self.run_ms(300);

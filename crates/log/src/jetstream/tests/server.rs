@@ -1,4 +1,4 @@
-//! A nats-server for the simulated world, with one stream. It loses and delays publications, and loses deliveries.
+//! A simulated NATS server with one stream. It drops and delays published messages, and drops deliveries.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -16,10 +16,10 @@ use serde_json::{Value, json};
 pub(super) const PORT: u16 = 4222;
 const PAYLOAD_BYTES_MAX: usize = 1024;
 
-/// What survives a crash, and what tests change.
+/// The server's durable state. Tests modify it to inject faults.
 #[derive(Default)]
 pub(super) struct Store {
-    /// `None` if there is no stream.
+    /// The stream configuration, or `None` if the stream does not exist.
     pub(super) config: Option<Value>,
     pub(super) messages: BTreeMap<u64, Vec<u8>>,
     pub(super) last: u64,
@@ -47,7 +47,7 @@ pub(super) struct NatsServer {
     rng: Rng,
     received: BTreeMap<Conn, Vec<u8>>,
     subscriptions: BTreeMap<(Conn, String), String>,
-    /// By their subjects: the next message, and how many were delivered.
+    /// Maps each consumer's delivery subject to its next sequence number and its delivery count.
     consumers: BTreeMap<String, (u64, u64)>,
     heartbeat_at: Time,
 }
@@ -58,7 +58,7 @@ impl NatsServer {
         Self { store: Arc::clone(store), rng, received, subscriptions, consumers, heartbeat_at: Time::ZERO }
     }
 
-    /// Handles one operation of a client; `None` if there is none.
+    /// Handles one client operation. Returns `None` if no complete operation is buffered.
     fn take(&mut self, conn: Conn, store: &mut Store, out: &mut Outbox<NoMessage>) -> Option<()> {
         let buffer = self.received.get_mut(&conn)?;
         let end = memchr::memchr(b'\n', buffer)? + 1;

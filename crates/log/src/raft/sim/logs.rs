@@ -1,5 +1,5 @@
-//! The rules for all logs together (Raft, figure 3). They are checked on the simulated disks, since the
-//! servers' own reports might be wrong.
+//! Checkers for the properties that span all logs (Raft, figure 3). They inspect the simulated disks, because
+//! the servers' own reports could be wrong.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use super::Node;
 use super::watch::SharedViews;
 use crate::replicated::{MemberRole, Status};
 
-/// A leader only appends to its own log (leader append-only). If two logs have an entry with the same index
-/// and term, they are identical up to there (log matching).
+/// Checks that a leader only appends to its log (Leader Append-Only), and that two logs with an entry of the
+/// same index and term are identical up to that entry (Log Matching).
 pub(super) struct Matching {
     views: SharedViews,
-    /// Every entry that was ever written, by index and term, with the term of the entry before it and its
-    /// record.
+    /// Every entry that was ever written, keyed by index and term. The value is the previous entry's term and
+    /// the entry's record.
     entries: BTreeMap<(Index, Term), (Term, Bytes)>,
 }
 
@@ -36,7 +36,7 @@ impl Matching {
         }
         if known.1 != *record {
             return Err(format!(
-                "entry {index} of term {term} has another record on server {peer} than elsewhere"
+                "entry {index} of term {term} has a different record on server {peer} than elsewhere"
             ));
         }
         Ok(())
@@ -52,23 +52,24 @@ impl Checker<Node> for Matching {
         let views = std::rc::Rc::clone(&self.views);
         let views = views.borrow();
         let written = &world.happened().written;
-        for (place, (peer, write)) in written.iter().enumerate() {
+        for (position, (peer, write)) in written.iter().enumerate() {
             match write {
                 Write::Append { entry } => {
                     // The previous entry was written by the same event, or is in the log.
                     let previous = Index(entry.index.0 - 1);
-                    let before = written[..place].iter().rev().find_map(|(other, write)| match write {
+                    let before = written[..position].iter().rev().find_map(|(other, write)| match write {
                         Write::Append { entry } if other == peer && entry.index == previous => {
                             Some(entry.term)
                         }
                         _ => None,
                     });
-                    // It is no longer in the log if it was truncated since then.
+                    // The log no longer has that entry if a later write truncated it.
                     let is_cut = |(other, write): &(Peer, Write)| {
                         other == peer && matches!(write, Write::Truncate { from } if *from <= previous)
                     };
                     let on_disk = || {
-                        let contents = world.written(*peer).filter(|_| !written[place..].iter().any(is_cut));
+                        let contents =
+                            world.written(*peer).filter(|_| !written[position..].iter().any(is_cut));
                         contents?.term(previous)
                     };
                     if let Some(before) = before.or_else(on_disk) {
@@ -82,9 +83,9 @@ impl Checker<Node> for Matching {
                             .filter(|status| status.role == MemberRole::Leader)
                             .map(|status| status.term)
                     };
-                    let place = peer.index();
-                    if let Some(term) = leads(&views.before[place])
-                        && leads(&views.now[place]) == Some(term)
+                    let position = peer.index();
+                    if let Some(term) = leads(&views.before[position])
+                        && leads(&views.now[position]) == Some(term)
                     {
                         return Err(format!(
                             "server {peer} leads in term {term} and truncates its own log at {from}"
@@ -98,12 +99,12 @@ impl Checker<Node> for Matching {
     }
 }
 
-/// Committed entries are permanent: every later leader has them (leader completeness), and all servers commit
-/// the same entries (state machine safety).
+/// Checks that committed entries are permanent: every later leader has them (Leader Completeness), and all
+/// servers commit the same entries (State Machine Safety).
 pub(super) struct Completeness {
     views: SharedViews,
-    /// The terms of the committed entries, from the first on, and the terms in which they were committed. The
-    /// term is 0 if no server could report it any more.
+    /// For each committed entry, its term and the term in which it was committed. The entry's term is 0 if no
+    /// server could still report it.
     committed: Vec<(Term, Term)>,
     leading: BTreeMap<Term, Peer>,
 }
@@ -113,15 +114,15 @@ impl Completeness {
         Self { views, committed: Vec::new(), leading: BTreeMap::new() }
     }
 
-    /// A server reports entries as committed.
+    /// Checks the entries that a server newly reports as committed.
     fn commit(&mut self, peer: Peer, from: Index, now: &Status, contents: &Contents) -> Result<(), String> {
         for index in from.0 + 1..=now.committed.0 {
-            let place = usize::try_from(index).expect("a place") - 1;
+            let position = usize::try_from(index).expect("the index fits in usize") - 1;
             let term = contents.term(Index(index)).unwrap_or_default();
-            if self.committed.len() <= place {
-                self.committed.resize(place + 1, (Term(0), now.term));
+            if self.committed.len() <= position {
+                self.committed.resize(position + 1, (Term(0), now.term));
             }
-            let (known, _) = &mut self.committed[place];
+            let (known, _) = &mut self.committed[position];
             if *known == Term(0) {
                 *known = term;
             } else if term != Term(0) && *known != term {
@@ -133,18 +134,18 @@ impl Completeness {
         Ok(())
     }
 
-    /// A server has become leader.
+    /// Checks that a new leader has all committed entries.
     fn lead(&self, peer: Peer, now: &Status, contents: &Contents) -> Result<(), String> {
         for ((term, committed_in), index) in self.committed.iter().zip(1..) {
             let index = Index(index);
-            // Entries that are applied to the rows may be damaged.
+            // Entries that the snapshot covers may legitimately be damaged.
             if index <= contents.applied().index || *term == Term(0) || *committed_in > now.term {
                 continue;
             }
             let own = contents.entry(index).map(|entry| entry.term);
             if own != Some(*term) {
                 return Err(format!(
-                    "server {peer} leads without entry {index} of term {term}, which is committed; its own there is of term {own:?}"
+                    "server {peer} leads without entry {index} of term {term}, which is committed; its own entry at that index has term {own:?}"
                 ));
             }
         }
@@ -165,7 +166,7 @@ impl Checker<Node> for Completeness {
                 continue;
             };
             if world.has_failed(peer) {
-                // Its writes are not carried out, and it may not know that yet.
+                // Its writes are no longer executed, and it may not know that yet.
                 continue;
             }
             let before = views.before[peer.index()].as_ref().map_or(Index(0), |before| before.committed);
@@ -180,7 +181,7 @@ impl Checker<Node> for Completeness {
     }
 }
 
-/// Every committed entry is on the disks of a majority.
+/// Checks that every committed entry is on the disks of a majority.
 pub(super) struct Durable {
     views: SharedViews,
     committed: Index,
@@ -206,7 +207,8 @@ impl Checker<Node> for Durable {
                 continue;
             }
             self.committed = index;
-            // During a membership change two majorities count, which this check cannot tell apart.
+            // Skip membership changes: they need two majorities, and this check cannot tell the two voter
+            // sets apart.
             let changes = |status: &Option<Status>| status.as_ref().is_none_or(|status| status.changing);
             let Some(term) = world.written(peer).and_then(|contents| contents.term(index)) else { continue };
             let voters: Vec<Peer> = views.voters(status).collect();
@@ -217,7 +219,7 @@ impl Checker<Node> for Durable {
             let has =
                 |contents: &Contents| contents.term(index) == Some(term) || contents.applied().index >= index;
             let having = voters.iter().filter(|&&voter| {
-                // An entry that was on a disk before the damage did count.
+                // A damaged disk counts, because it may have held the entry before the damage.
                 views.broken.contains(&voter)
                     || world.durable(voter).is_some_and(|contents| !contents.is_whole() || has(contents))
             });

@@ -1,5 +1,5 @@
-//! Runs of the correct Raft, and of variants that leave out one rule each. These prove that the checkers can
-//! fail and that each rule is needed.
+//! Simulates the correct Raft, and variants that each omit one safety rule. The variants prove that the
+//! checkers can fail and that each rule is needed.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ fn plan(seed: u64) -> Plan {
     Plan { seed, carrier, faults, failure_model, wire: seed.is_multiple_of(5), ..RaftScenario.default_plan() }
 }
 
-/// Runs servers without the rules that `without` switches off, in worlds that `tune` makes hard for them,
-/// until a checker fails. Returns its name.
+/// Runs the simulation until a checker fails, and returns that checker's name. `without` disables safety
+/// rules, and `tune` adjusts the faults to expose the resulting bug.
 fn caught(
     without: fn(&mut RuleSwitches),
     tune: fn(&mut Plan, &mut Cluster),
@@ -27,20 +27,21 @@ fn caught(
     without(&mut rules);
     let found = (first_seed..first_seed + RUNS).find_map(|seed| {
         let violation = tuned(rules, tune, seed);
-        // A lack of progress violates none of these rules.
+        // Ignore liveness failures, because these are safety rules.
         violation
             .filter(|violation| !violation.what.contains("after healing"))
             .map(|violation| (seed, violation))
     });
     let (seed, Violation { checker, what, .. }) =
-        found.unwrap_or_else(|| panic!("nobody noticed in {RUNS} runs"));
+        found.unwrap_or_else(|| panic!("no checker failed in {RUNS} runs"));
     println!("seed {seed}: {checker}: {what}");
     checker
 }
 
 fn tuned(rules: RuleSwitches, tune: fn(&mut Plan, &mut Cluster), seed: u64) -> Option<Violation> {
     let mut plan = plan(seed);
-    // The settings are drawn with all faults; then the plan is reduced to those that the rule is about.
+    // Choose the parameters with all faults enabled, then narrow the plan to the faults that matter for the
+    // rule.
     let mut cluster = Cluster::new(&plan, rules);
     tune(&mut plan, &mut cluster);
     run_service(&mut cluster, &plan, None).violation
@@ -57,29 +58,29 @@ fn with_unnoticed_losses(_: &mut Plan, cluster: &mut Cluster) {
     cluster.checks_identity = false;
 }
 
-/// Servers crash often and briefly, and their disks are slow. So data that must be durable often is not.
+/// Frequent short crashes with slow disks, so that crashes often lose unsynced writes.
 fn with_short_crashes(plan: &mut Plan, cluster: &mut Cluster) {
     cluster.checks_identity = false;
     plan.faults = [Fault::Crash, Fault::OneWay].into();
     plan.steps = 400;
     cluster.severity = Some(often(100, 30));
-    let setting = &mut cluster.setting;
-    (setting.slow_disks, setting.changes, setting.options.reads) = (true, false, Reads::Index);
-    setting.options.election = Duration::from_millis(60);
-    setting.options.heartbeat = Duration::from_millis(12);
+    let parameters = &mut cluster.parameters;
+    (parameters.slow_disks, parameters.changes, parameters.options.reads) = (true, false, Reads::Index);
+    parameters.options.election = Duration::from_millis(60);
+    parameters.options.heartbeat = Duration::from_millis(12);
 }
 
-/// Leaders change often and have replicated little of their logs.
+/// Frequent leader changes with slow replication, so that leaders leave entries partly replicated.
 fn with_short_leaderships(plan: &mut Plan, cluster: &mut Cluster) {
     cluster.checks_identity = false;
     plan.faults = [Fault::Crash, Fault::OneWay, Fault::Partition, Fault::Break].into();
     plan.steps = 400;
     cluster.severity = Some(often(60, 150));
-    let setting = &mut cluster.setting;
-    (setting.changes, setting.appends, setting.counts) = (false, 100, 0);
-    setting.options.election = Duration::from_millis(60);
-    setting.options.heartbeat = Duration::from_millis(12);
-    (setting.options.batch_bytes_max, setting.options.inflight_max) = (40, 1);
+    let parameters = &mut cluster.parameters;
+    (parameters.changes, parameters.appends, parameters.counts) = (false, 100, 0);
+    parameters.options.election = Duration::from_millis(60);
+    parameters.options.heartbeat = Duration::from_millis(12);
+    (parameters.options.batch_bytes_max, parameters.options.inflight_max) = (40, 1);
 }
 
 fn with_changes(plan: &mut Plan, cluster: &mut Cluster) {
@@ -87,36 +88,38 @@ fn with_changes(plan: &mut Plan, cluster: &mut Cluster) {
     plan.faults = [Fault::Crash, Fault::OneWay, Fault::Partition, Fault::Break].into();
     plan.steps = 400;
     cluster.severity = Some(often(40, 300));
-    let setting = &mut cluster.setting;
-    (setting.changes, setting.changes_percent, setting.appends, setting.counts) = (true, 40, 40, 20);
-    setting.options.election = Duration::from_millis(100);
-    setting.options.heartbeat = Duration::from_millis(20);
+    let parameters = &mut cluster.parameters;
+    (parameters.changes, parameters.changes_percent, parameters.appends, parameters.counts) =
+        (true, 40, 40, 20);
+    parameters.options.election = Duration::from_millis(100);
+    parameters.options.heartbeat = Duration::from_millis(20);
 }
 
-/// Leaders read under their leases, and sometimes messages between two servers are delayed.
+/// Lease reads, with occasional stalls of the link between two servers.
 fn with_leases(plan: &mut Plan, cluster: &mut Cluster) {
     cluster.checks_identity = false;
-    (plan.carrier, cluster.setting.carrier) = (Carrier::Stream, Carrier::Stream);
+    (plan.carrier, cluster.parameters.carrier) = (Carrier::Stream, Carrier::Stream);
     plan.faults = [Fault::Stall].into();
     plan.steps = 400;
     cluster.severity = Some(often(100, 800));
-    let setting = &mut cluster.setting;
-    (setting.changes, setting.appends, setting.counts) = (false, 50, 50);
-    setting.options.reads = Reads::Lease;
+    let parameters = &mut cluster.parameters;
+    (parameters.changes, parameters.appends, parameters.counts) = (false, 50, 50);
+    parameters.options.reads = Reads::Lease;
 }
 
-/// The same with clocks that differ much and leases that allow for it. The leader changes, so that some
-/// leaders have slow clocks.
-fn with_wild_clocks(plan: &mut Plan, cluster: &mut Cluster) {
+/// Like `with_leases`, but with a large clock drift and leases that allow for it. Leadership moves around, so
+/// that some leaders have slow clocks.
+fn with_large_drift(plan: &mut Plan, cluster: &mut Cluster) {
     with_leases(plan, cluster);
     plan.faults = [Fault::OneWay, Fault::Partition].into();
     plan.steps = 800;
     cluster.severity = Some(often(30, 1_500));
-    let setting = &mut cluster.setting;
-    setting.options.election = Duration::from_millis(600);
-    (setting.changes, setting.changes_percent, setting.appends, setting.counts) = (true, 10, 40, 50);
-    setting.options.drift_permille = 400;
-    setting.drifts = (0..7).map(|server| if server % 2 == 0 { 180_000 } else { -180_000 }).collect();
+    let parameters = &mut cluster.parameters;
+    parameters.options.election = Duration::from_millis(600);
+    (parameters.changes, parameters.changes_percent, parameters.appends, parameters.counts) =
+        (true, 10, 40, 50);
+    parameters.options.drift_permille = 400;
+    parameters.drifts = (0..7).map(|server| if server % 2 == 0 { 180_000 } else { -180_000 }).collect();
 }
 
 #[test]
@@ -131,8 +134,8 @@ fn the_correct_raft_keeps_its_guarantees() {
 const SEEDS: u64 = 20;
 
 #[test]
-fn the_correct_raft_passes_the_runs_that_are_hard_for_variants() {
-    for tune in [with_short_crashes, with_short_leaderships, with_changes, with_leases, with_wild_clocks] {
+fn the_correct_raft_passes_the_runs_that_expose_the_variants() {
+    for tune in [with_short_crashes, with_short_leaderships, with_changes, with_leases, with_large_drift] {
         for seed in 1..=5 {
             let violation = tuned(RuleSwitches::ALL, tune, seed);
             assert!(
@@ -192,12 +195,12 @@ fn voting_during_a_lease_is_caught() {
 }
 
 #[test]
-fn leases_that_allow_for_no_drift_of_clocks_are_caught() {
-    assert_eq!(caught(|rules| rules.leases_allow_for_drift = false, with_wild_clocks, 60), "linearizable");
+fn leases_that_ignore_clock_drift_are_caught() {
+    assert_eq!(caught(|rules| rules.leases_allow_for_drift = false, with_large_drift, 60), "linearizable");
 }
 
 #[test]
-fn taking_part_with_an_empty_disk_is_caught() {
+fn participating_with_an_empty_disk_is_caught() {
     let checker = caught(|_| {}, with_unnoticed_losses, 100);
     assert!(
         ["leader completeness", "one leader a term", "durable", "same records"].contains(&checker),
@@ -206,7 +209,7 @@ fn taking_part_with_an_empty_disk_is_caught() {
 }
 
 #[test]
-fn taking_part_with_a_damaged_log_is_caught() {
+fn participating_with_a_damaged_log_is_caught() {
     let checker = caught(|rules| rules.damage_is_repaired = false, unchanged, 150);
     assert!(["leader completeness", "one leader a term", "durable"].contains(&checker), "{checker}");
 }
@@ -225,6 +228,6 @@ fn a_disk_that_loses_synced_data_is_caught() {
     );
 }
 
-/// The largest number of runs until a variant is caught. If that takes many, the test starts shortly before
-/// the first seed that succeeds.
+/// The maximum number of seeds to try for one variant. If a bug is rare, its test starts just before the
+/// first seed that exposes it.
 const RUNS: u64 = 1_000;

@@ -1,4 +1,5 @@
-//! The status of each server, read once after each event for all checkers, and the rules for a single server.
+//! Reads each server's status once per event on behalf of all checkers, and checks the single-server
+//! invariants.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,22 +10,22 @@ use ovid_sim::moving::Addresses;
 use ovid_sim::{Checker, Contents, World};
 
 use super::Node;
-use super::ledger::{Feed, LedgerEvent};
+use super::counter::{CounterEvent, Feed};
 use crate::replicated::{MemberId, MemberRole, ReplicatedLog, Status};
 
 /// The state that the checkers share.
 pub(super) struct Views {
-    /// Which server runs at which address.
+    /// The mapping between servers and addresses.
     addresses: Addresses,
     /// The status of each server; `None` while it is down.
     pub(super) now: Vec<Option<Status>>,
     /// The status before the last event, for the servers that it touched.
     pub(super) before: Vec<Option<Status>>,
-    /// The servers that the last event touched, each once.
+    /// The servers that the last event touched, without duplicates.
     pub(super) touched: Vec<Peer>,
-    /// The events of ledgers that it caused.
-    pub(super) events: Vec<LedgerEvent>,
-    /// The servers whose disk was damaged or has failed, and which are not repaired yet.
+    /// The counter events that the last event caused.
+    pub(super) events: Vec<CounterEvent>,
+    /// The servers whose disk was damaged or has failed, and that have not been repaired yet.
     pub(super) broken: BTreeSet<Peer>,
 }
 
@@ -42,33 +43,32 @@ impl Views {
         }))
     }
 
-    /// Two servers have exchanged their addresses and kept their disks.
+    /// Records that two servers have swapped addresses and kept their disks.
     pub(super) fn exchange(&mut self, pair: [Peer; 2]) {
         let broken = pair.map(|peer| self.broken.remove(&peer));
         self.broken
             .extend(pair.into_iter().rev().zip(broken).filter_map(|(peer, broken)| broken.then_some(peer)));
     }
 
-    /// The leader with the greatest term, if there is a leader.
+    /// Returns the leader with the highest term, if there is a leader.
     pub(super) fn leader(&self) -> Option<(Peer, &Status)> {
         let leaders =
             (0u32..).map(Peer).zip(&self.now).filter_map(|(peer, status)| Some((peer, status.as_ref()?)));
         leaders.filter(|(_, status)| status.role == MemberRole::Leader).max_by_key(|(_, status)| status.term)
     }
 
-    /// The server at an address.
     fn server_at(&self, address: Peer) -> Peer {
         self.addresses.server_at(address)
     }
 
-    /// The addresses of the voters.
+    /// Returns the addresses of the voters in `status`.
     pub(super) fn voters(&self, status: &Status) -> impl Iterator<Item = Peer> {
         let server = |name: &str| name.strip_prefix('s')?.parse().ok().map(Peer);
         status.voters.iter().filter_map(move |(_, name)| self.addresses.address_of(server(name)?))
     }
 }
 
-/// Reads the status of the servers. It must be the first checker.
+/// Reads the servers' status into `Views`. It must be the first checker.
 pub(super) struct Watch {
     views: SharedViews,
     feed: Feed,
@@ -102,11 +102,11 @@ impl Checker<Node> for Watch {
             }
         }
         for &peer in &happened.crashed {
-            // The status before the crash is no reference for the new incarnation.
+            // The new incarnation must not be compared with the status from before the crash.
             views.before[peer.index()] = None;
         }
-        for place in 0..views.touched.len() {
-            let peer = views.touched[place];
+        for position in 0..views.touched.len() {
+            let peer = views.touched[position];
             let whole = world.durable(peer).is_some_and(Contents::is_whole) && !world.has_failed(peer);
             let role = views.now[peer.index()].as_ref().map(|status| status.role);
             if !whole {
@@ -114,13 +114,13 @@ impl Checker<Node> for Watch {
             } else if role.is_some_and(|role| !matches!(role, MemberRole::Repairing | MemberRole::Waiting))
                 && world.is_synced(peer)
             {
-                // The repair is also durable, so a crash does not undo it.
+                // The repair is complete and durable, so a crash cannot undo it.
                 views.broken.remove(&peer);
             }
             let (Some(before), Some(now)) = (&views.before[peer.index()], &views.now[peer.index()]) else {
                 continue;
             };
-            sane(before, now)
+            check_invariants(before, now)
                 .map_err(|what| format!("server {peer}: {what}: {now:?}, before: {before:?}"))?;
         }
         for (peer, write) in &happened.written {
@@ -139,13 +139,13 @@ impl Checker<Node> for Watch {
     }
 }
 
-/// The rules for one server between two events without a crash.
-fn sane(before: &Status, now: &Status) -> Result<(), &'static str> {
+/// Checks the invariants of one server across an event in which it did not crash.
+fn check_invariants(before: &Status, now: &Status) -> Result<(), &'static str> {
     if now.term < before.term {
-        return Err("its term fell");
+        return Err("its term decreased");
     }
     if now.committed < before.committed {
-        return Err("its commit index fell");
+        return Err("its commit index decreased");
     }
     if now.applied < before.applied || now.records < before.records {
         return Err("it has fewer applied records than before");
@@ -159,7 +159,7 @@ fn sane(before: &Status, now: &Status) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// In each term at most one server leads (Raft, section 5.2, election safety).
+/// Checks that each term has at most one leader (Election Safety; Raft, section 5.2).
 pub(super) struct OneLeader {
     views: SharedViews,
     members: Rc<[MemberId]>,

@@ -1,4 +1,4 @@
-//! An in-memory disk: applies writes, and answers recovery and reads.
+//! An in-memory disk that supports writes, reads and recovery.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ impl Image {
             Write::State { state } => self.state = Some(state),
             Write::Append { entry } => {
                 let last = self.entries.keys().next_back().copied().unwrap_or(self.applied.index);
-                assert_eq!(entry.index.0, last.0 + 1, "entries follow one another");
+                assert_eq!(entry.index.0, last.0 + 1, "entries must be consecutive");
                 self.entries.insert(entry.index, entry);
             }
             Write::Truncate { from } => {
@@ -75,9 +75,9 @@ impl Image {
     pub(super) fn read(&self, from: Index, upto: Index, bytes_max: usize) -> Vec<Entry> {
         let mut bytes = 0;
         let mut found = Vec::new();
-        for (place, (index, entry)) in (from.0..).zip(self.entries.range(from..=upto)) {
+        for (position, (index, entry)) in (from.0..).zip(self.entries.range(from..=upto)) {
             bytes += entry.record.len();
-            if index.0 != place || self.damaged.contains(index) || !found.is_empty() && bytes > bytes_max {
+            if index.0 != position || self.damaged.contains(index) || !found.is_empty() && bytes > bytes_max {
                 break;
             }
             found.push(entry.clone());

@@ -1,4 +1,4 @@
-//! Raft, section 8; thesis, section 6.3: proposals from any member are applied once and in order.
+//! Proposals from any member are applied once and in order (Raft, section 8; thesis, section 6.3).
 
 use ovid_agent::{Index, Refusal};
 
@@ -45,7 +45,7 @@ fn section_8_proposals_wait_for_a_leader() {
 
 #[test]
 fn section_6_3_records_that_a_crashed_leader_may_have_committed_are_applied_once() {
-    // The leader crashes with the proposals on 1, 2 and 3 disks.
+    // The leader crashes when the proposals are on one, two or three disks.
     for synced in [vec![], vec!["b"], vec!["b", "c"]] {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         cluster.elect("a");
@@ -82,18 +82,18 @@ fn section_6_3_proposals_lost_on_the_way_to_the_leader_are_sent_again_in_order()
         cluster.propose("b", record);
         cluster.input(id("b"), LogInput::Timeout);
         if number % 3 == 0 {
-            cluster.flights.retain(|(_, _, message)| !matches!(message, Message::Forward { .. }));
+            cluster.in_flight.retain(|(_, _, message)| !matches!(message, Message::Forward { .. }));
         }
     }
     cluster.settle();
     assert!(cluster.records("a")[1..].iter().eq(&numbers("b", 9)), "the gap was noticed");
     cluster.propose("b", "b-last");
     cluster.input(id("b"), LogInput::Timeout);
-    cluster.flights.clear();
+    cluster.in_flight.clear();
     cluster.settle();
     assert_eq!(cluster.records("a").len(), 10);
     cluster.advance(ms(600));
-    assert_eq!(cluster.records("a").len(), 11, "sent again after some time");
+    assert_eq!(cluster.records("a").len(), 11, "the proposal is retransmitted after a timeout");
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn section_6_3_without_sessions_a_record_would_be_applied_twice() {
         cluster.settle();
         cluster.propose("b", "x");
         cluster.input(id("b"), LogInput::Timeout);
-        let forward = cluster.flights[0].clone();
-        cluster.flights.push_back(forward);
+        let forward = cluster.in_flight[0].clone();
+        cluster.in_flight.push_back(forward);
         cluster.settle();
         let records = cluster.node("c").records.len();
         assert_eq!(records, if sessions { 2 } else { 3 });
@@ -155,7 +155,7 @@ fn a_restarted_server_gets_a_new_session() {
 }
 
 #[test]
-fn too_many_and_too_long_proposals_are_refused_at_once() {
+fn too_many_and_too_long_proposals_are_refused_immediately() {
     let options = Options { pending_records_max: 2, ..Options::default() };
     let mut cluster = Cluster::with(&["a", "b", "c"], options);
     for _ in 0..3 {
@@ -198,6 +198,6 @@ fn internal_entries_leave_no_gap_in_the_record_numbers() {
     assert_eq!(
         (status.records, status.last),
         (Index(3), Index(9)),
-        "an election, a session and a record each"
+        "each leader appends a no-op, a session and a record"
     );
 }

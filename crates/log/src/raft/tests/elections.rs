@@ -1,4 +1,4 @@
-//! Raft, section 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2, 9.6.
+//! Leader election (Raft, sections 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2 and 9.6).
 
 use ovid_agent::{Index, Lsn, Term};
 
@@ -11,7 +11,7 @@ fn candidacy(term: u64, last: u64, last_term: u64) -> Candidacy {
 }
 
 fn votes_for(cluster: &Cluster, from: &str) -> Vec<(u64, bool)> {
-    let replies = cluster.flights.iter().filter_map(|(sender, _, message)| match message {
+    let replies = cluster.in_flight.iter().filter_map(|(sender, _, message)| match message {
         Message::VoteReply { term, granted } if *sender == id(from) => Some((term.0, *granted)),
         _ => None,
     });
@@ -19,7 +19,7 @@ fn votes_for(cluster: &Cluster, from: &str) -> Vec<(u64, bool)> {
 }
 
 fn ask_for_vote(cluster: &mut Cluster, from: &str, to: &str, candidacy: Candidacy) -> Vec<(u64, bool)> {
-    cluster.flights.clear();
+    cluster.in_flight.clear();
     cluster.input(id(to), LogInput::Message { from: id(from), message: Message::Vote(candidacy) });
     cluster.sync(to);
     votes_for(cluster, to)
@@ -35,7 +35,7 @@ fn section_5_2_without_a_leader_one_is_elected_soon() {
 }
 
 #[test]
-fn a_service_learns_of_leadership_once_its_first_entry_is_committed_and_of_its_end_at_once() {
+fn leadership_is_reported_after_the_no_op_commits_and_its_loss_immediately() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.node_mut("b").syncs = false;
     cluster.node_mut("c").syncs = false;
@@ -52,7 +52,7 @@ fn a_service_learns_of_leadership_once_its_first_entry_is_committed_and_of_its_e
     cluster.crash("b");
     cluster.crash("c");
     cluster.advance(ms(2000));
-    assert_eq!(cluster.node("a").leads, [true, false], "it reaches no majority");
+    assert_eq!(cluster.node("a").leads, [true, false], "the leader has lost its quorum");
     assert_eq!((&cluster.node("b").leads[..], &cluster.node("c").leads[..]), (&[][..], &[][..]));
 }
 
@@ -66,7 +66,7 @@ fn section_5_2_heartbeats_prevent_elections() {
 }
 
 #[test]
-fn section_5_2_time_outs_are_random_and_not_shorter_than_the_setting() {
+fn section_5_2_timeouts_are_random_and_not_shorter_than_the_setting() {
     let mut seen = std::collections::BTreeSet::new();
     for _ in 0..3 {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
@@ -84,7 +84,7 @@ fn section_5_2_time_outs_are_random_and_not_shorter_than_the_setting() {
 }
 
 #[test]
-fn section_5_2_at_most_one_vote_a_term_first_come_first_served() {
+fn section_5_2_at_most_one_vote_per_term_first_come_first_served() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     assert_eq!(ask_for_vote(&mut cluster, "b", "a", candidacy(5, 0, 0)), [(5, true)]);
     assert_eq!(ask_for_vote(&mut cluster, "c", "a", candidacy(5, 0, 0)), [(5, false)]);
@@ -119,23 +119,23 @@ fn section_5_2_a_vote_is_given_only_when_it_is_on_the_disk() {
 fn section_5_2_votes_are_requested_only_when_the_candidate_s_own_vote_is_on_the_disk() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.campaign("a");
-    assert!(cluster.flights.is_empty());
+    assert!(cluster.in_flight.is_empty());
     cluster.sync("a");
-    assert_eq!(cluster.flights.len(), 2);
+    assert_eq!(cluster.in_flight.len(), 2);
 }
 
 #[test]
 fn section_5_2_a_leader_needs_a_majority() {
     let mut cluster = Cluster::new(&["a", "b", "c", "d", "e"]);
     for other in ["c", "d", "e"] {
-        cluster.part("a", other);
+        cluster.partition("a", other);
     }
     cluster.campaign("a");
     cluster.settle();
     assert_eq!(cluster.status("a").role, MemberRole::Candidate, "two of five");
     cluster.heal();
-    cluster.part("a", "d");
-    cluster.part("a", "e");
+    cluster.partition("a", "d");
+    cluster.partition("a", "e");
     cluster.elect("a");
 }
 
@@ -157,7 +157,7 @@ fn section_5_1_messages_of_older_terms_are_refused() {
     cluster.heal();
     let old = cluster.status("a").term;
     cluster.advance(ms(60));
-    assert!(cluster.status("a").term > old, "the refusal tells the term");
+    assert!(cluster.status("a").term > old, "the rejection carries the newer term");
     assert_eq!((cluster.status("a").leader, cluster.leaders()), (Some(id("b")), vec!["b"]));
 }
 
@@ -199,7 +199,7 @@ fn section_9_6_a_partitioned_server_does_not_raise_the_term() {
 }
 
 #[test]
-fn section_9_6_a_server_that_would_lose_begins_no_election() {
+fn section_9_6_a_server_that_would_lose_starts_no_election() {
     let mut cluster = Cluster::unstarted(&["a", "b", "c"], crate::raft::Options::default());
     cluster.fill("b", &[1], 1);
     cluster.fill("c", &[1], 1);
@@ -210,7 +210,7 @@ fn section_9_6_a_server_that_would_lose_begins_no_election() {
         cluster.settle();
     }
     let status = cluster.status("a");
-    assert_eq!(status.term, Term(1), "it learned the term of the others, and began none");
+    assert_eq!(status.term, Term(1), "a adopts the others' term, but does not start a new one");
 }
 
 #[test]
@@ -247,7 +247,7 @@ fn section_6_2_a_majority_is_enough_for_a_leader_to_stay() {
 }
 
 #[test]
-fn a_leader_whose_links_break_is_replaced_without_waiting_for_the_time_out() {
+fn a_leader_whose_links_break_is_replaced_without_waiting_for_the_timeout() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         cluster.advance(ms(seed));
@@ -274,7 +274,7 @@ fn a_broken_link_does_not_shorten_a_lease() {
 }
 
 #[test]
-fn a_single_server_leads_at_once() {
+fn a_single_server_leads_immediately() {
     let mut cluster = Cluster::new(&["a"]);
     cluster.settle();
     cluster.propose("a", "x");
@@ -283,13 +283,13 @@ fn a_single_server_leads_at_once() {
 }
 
 #[test]
-fn section_5_6_a_leader_is_elected_although_disks_take_longer_than_the_time_out() {
+fn section_5_6_a_leader_is_elected_although_disks_take_longer_than_the_timeout() {
     for seconds_4 in [1, 2, 4, 8] {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         for name in ["a", "b", "c"] {
             cluster.node_mut(name).syncs = false;
         }
-        // A disk writes all requests that arrived while it was busy as one batch.
+        // Each disk syncs all the writes that arrived while it was busy in one batch.
         let mut waited = 0;
         while cluster.leaders().is_empty() || cluster.records("c").is_empty() {
             if waited == 0 {

@@ -1,4 +1,4 @@
-//! Raft, section 6; thesis, chapter 4.
+//! Membership changes (Raft, section 6; thesis, chapter 4).
 
 use ovid_agent::Index;
 
@@ -30,7 +30,7 @@ fn named(members: &[(crate::replicated::MemberId, String)]) -> Vec<&str> {
 }
 
 #[test]
-fn a_server_outside_the_membership_begins_no_election() {
+fn a_server_outside_the_membership_starts_no_election() {
     let mut cluster = with_spares(&["a", "b", "c"], &["d"]);
     cluster.isolate("d");
     cluster.advance(ms(3000));
@@ -48,7 +48,7 @@ fn section_4_2_1_a_learner_receives_the_log_and_does_not_count() {
     cluster.isolate("c");
     cluster.propose("a", "x");
     cluster.advance(ms(100));
-    assert_eq!(cluster.records("a").len(), 1, "the learner's disk is not a voter's");
+    assert_eq!(cluster.records("a").len(), 1, "a learner does not count towards the quorum");
 }
 
 #[test]
@@ -80,17 +80,18 @@ fn section_6_while_voters_change_both_majorities_are_needed() {
             cluster.change("a", 1, Change::AddLearner(spare.to_owned()));
             cluster.settle();
         }
-        // The new side has its majority of a, d and e; of the old side only a is reachable.
+        // The new voters a, d and e can reach each other. Of the old voters, only a is on their side of the
+        // partition.
         cluster.isolate("b");
         cluster.isolate("c");
-        cluster.part("b", "c");
+        cluster.partition("b", "c");
         cluster.cut.remove(&(id("b"), id("c")));
         cluster.cut.remove(&(id("c"), id("b")));
         cluster.change("a", 2, voters(&["a", "d", "e"]));
         cluster.advance(ms(300));
         let is_done = cluster.node("a").changed.contains(&(2, Ok(())));
         assert_eq!(is_done, !joint_consensus);
-        // Meanwhile the old side elects its own leader: this is the danger of changing in one step.
+        // Meanwhile the old voters elect their own leader. This is why a one-step change is unsafe.
         cluster.advance(ms(2000));
         let leaders = cluster.leaders().len();
         assert_eq!(leaders, if joint_consensus { 1 } else { 2 });
@@ -98,7 +99,7 @@ fn section_6_while_voters_change_both_majorities_are_needed() {
 }
 
 #[test]
-fn section_6_a_member_acts_by_the_newest_membership_in_its_log_committed_or_not() {
+fn section_6_a_member_uses_the_newest_membership_in_its_log_committed_or_not() {
     let mut cluster = with_spares(&["a", "b", "c"], &["d"]);
     cluster.isolate("b");
     cluster.isolate("c");
@@ -109,14 +110,14 @@ fn section_6_a_member_acts_by_the_newest_membership_in_its_log_committed_or_not(
     assert_eq!(
         named(&cluster.status("d").learners),
         ["d"],
-        "it gets the log, though that cannot be committed"
+        "the learner receives the uncommitted membership"
     );
     cluster.isolate("a");
     cluster.cut.retain(|(from, to)| *from == id("a") || *to == id("a"));
     cluster.elect("b");
     cluster.heal();
     cluster.advance(ms(300));
-    assert!(named(&cluster.status("a").learners).is_empty(), "with its entry it went again");
+    assert!(named(&cluster.status("a").learners).is_empty(), "the membership is truncated with its entry");
 }
 
 #[test]
@@ -136,7 +137,11 @@ fn section_4_2_1_a_new_voter_that_does_not_catch_up_is_not_added() {
     cluster.change("a", 1, voters(&["a", "b", "c", "ghost"]));
     cluster.advance(ms(4000));
     assert!(cluster.node("a").changed.is_empty());
-    assert_eq!(named(&cluster.status("a").voters), ["a", "b", "c"], "the old ones decide meanwhile");
+    assert_eq!(
+        named(&cluster.status("a").voters),
+        ["a", "b", "c"],
+        "the old voters stay in charge during catch-up"
+    );
     cluster.advance(ms(2000));
     assert!(matches!(cluster.node("a").changed[..], [(1, Err(ChangeError::TimedOut(_)))]));
     assert!(named(&cluster.status("a").learners).is_empty());
@@ -152,7 +157,7 @@ fn section_4_2_2_a_removed_leader_leads_until_its_removal_is_committed() {
     cluster.advance(ms(50));
     assert_eq!(cluster.node("a").changed, [(1, Ok(()))]);
     assert!(!cluster.leaders().contains(&"a"));
-    assert_eq!(cluster.leaders().len(), 1, "another one was asked to take over");
+    assert_eq!(cluster.leaders().len(), 1, "another member was asked to take over");
     cluster.propose("b", "x");
     cluster.settle();
     assert_eq!(cluster.records("c"), ["first", "x"]);
@@ -172,7 +177,7 @@ fn section_4_2_3_a_removed_member_does_not_disrupt_the_log() {
     cluster.heal();
     cluster.advance(ms(3000));
     assert_eq!((cluster.leaders(), cluster.status("a").term), (vec!["a"], term));
-    cluster.act("d", |raft| raft.following.last_contact = None);
+    cluster.act("d", |raft| raft.follower.last_contact = None);
     for _ in 0..10 {
         cluster.act("d", |raft| raft.election.deadline = Some(raft.now));
         cluster.advance(ms(20));
@@ -191,7 +196,10 @@ fn a_removed_member_learns_of_its_removal() {
     );
     cluster.take_delivered();
     cluster.advance(ms(300));
-    assert!(cluster.take_delivered().iter().all(|(_, to, _)| *to != id("c")), "then it is left alone");
+    assert!(
+        cluster.take_delivered().iter().all(|(_, to, _)| *to != id("c")),
+        "the removed member receives no more messages"
+    );
 }
 
 #[test]
@@ -224,7 +232,7 @@ fn without_a_leader_nothing_is_changed() {
 }
 
 #[test]
-fn the_next_leader_completes_a_change_of_the_last_one() {
+fn the_next_leader_completes_its_predecessor_s_change() {
     let mut cluster = with_spares(&["a", "b", "c"], &["d", "e"]);
     for (token, spare) in [(1, "d"), (2, "e")] {
         cluster.change("a", token, Change::AddLearner(spare.to_owned()));
@@ -276,8 +284,8 @@ fn a_lost_reply_is_requested_again_and_the_change_is_made_once() {
     let mut cluster = with_spares(&["a", "b", "c"], &["d"]);
     cluster.change("b", 1, Change::AddLearner("d".to_owned()));
     for _ in 0..200 {
-        cluster.flights.retain(|(_, _, message)| !matches!(message, Message::ChangeReply { .. }));
-        if cluster.flights.is_empty() && cluster.status("b").committed > Index(3) {
+        cluster.in_flight.retain(|(_, _, message)| !matches!(message, Message::ChangeReply { .. }));
+        if cluster.in_flight.is_empty() && cluster.status("b").committed > Index(3) {
             break;
         }
         let timeouts = ["a", "b", "c", "d"];

@@ -1,4 +1,4 @@
-//! Messages survive a round trip, decoding any bytes does not panic, and what is encoded stays the same.
+//! Messages round-trip, decoding arbitrary bytes does not panic, and the encoding is stable.
 
 use std::collections::BTreeSet;
 
@@ -98,7 +98,7 @@ fn replies() -> impl Strategy<Value = Message> {
     ]
 }
 
-fn orders() -> impl Strategy<Value = Message> {
+fn rpcs() -> impl Strategy<Value = Message> {
     prop_oneof![
         any::<(u64, u64, u64, bool, bool)>().prop_map(|(term, last, last_term, transfer, pre)| {
             let candidacy =
@@ -137,7 +137,7 @@ fn orders() -> impl Strategy<Value = Message> {
 
 proptest! {
     #[test]
-    fn messages_come_back_as_they_were_sent(message in prop_oneof![requests(), replies(), orders()]) {
+    fn messages_round_trip(message in prop_oneof![requests(), replies(), rpcs()]) {
         let mut bytes = Vec::new();
         message.encode(&mut bytes);
         prop_assert_eq!(Message::decode(Port(1), &bytes), Ok(message));
@@ -152,7 +152,7 @@ proptest! {
     }
 }
 
-/// Each kind of message, with its bytes. Servers of different versions exchange them.
+/// Returns each kind of message with its expected encoding, which servers of different versions rely on.
 fn messages_with_their_bytes() -> Vec<(&'static str, Message)> {
     let (term, index, id) = (Term(300), Index(2), 3);
     let (nonce, granted, repairing) = (0x0102, true, true);
@@ -223,7 +223,7 @@ fn messages_with_their_bytes() -> Vec<(&'static str, Message)> {
 }
 
 #[test]
-fn the_bytes_of_messages_stay_the_same() {
+fn the_wire_format_is_stable() {
     let mut tags = BTreeSet::new();
     for (hex, message) in messages_with_their_bytes() {
         let mut bytes = Vec::new();
@@ -237,13 +237,13 @@ fn the_bytes_of_messages_stay_the_same() {
 }
 
 #[test]
-fn the_bytes_on_the_disk_stay_the_same() {
+fn the_disk_format_is_stable() {
     let mut members = Membership::of_voters(["a", "b"]);
     members.outgoing = Membership::of_voters(["a"]).voters;
-    let learner = members.call("c");
+    let learner = members.register("c");
     members.learners.insert(learner);
     let payloads = [
-        ("00", Payload::Nothing),
+        ("00", Payload::NoOp),
         ("01ac02026162", Payload::Record { session: 300, number: 2, record: Bytes::from_static(b"ab") }),
         ("020000000000000102", Payload::Open { nonce: 0x0102 }),
         ("030201610162010161010163", Payload::Members(members.clone())),

@@ -1,4 +1,4 @@
-//! Thesis, section 6.4: reads without log entries are never stale.
+//! Reads that bypass the log are never stale (thesis, section 6.4).
 
 use crate::raft::message::Message;
 use crate::raft::testing::{Cluster, id, ms};
@@ -13,7 +13,7 @@ fn with_leases() -> Options {
 fn section_6_4_a_read_waits_until_a_majority_confirms_the_leader() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
-    cluster.ask("a", 7);
+    cluster.barrier("a", 7);
     cluster.input(id("a"), LogInput::Timeout);
     assert!(cluster.node("a").barriers.is_empty());
     cluster.settle();
@@ -31,7 +31,7 @@ fn section_6_4_a_replaced_leader_answers_no_read() {
         cluster.elect("b");
         cluster.propose("b", "x");
         cluster.settle();
-        cluster.ask("a", 7);
+        cluster.barrier("a", 7);
         cluster.settle();
         let is_stale = cluster.records("a").is_empty() && !cluster.node("a").barriers.is_empty();
         assert_eq!(is_stale, !reads_confirm);
@@ -54,7 +54,7 @@ fn section_6_4_a_new_leader_answers_only_when_something_of_its_term_is_committed
         while cluster.deliver_one() {}
     }
     assert_eq!(cluster.leaders(), ["b"]);
-    cluster.ask("b", 7);
+    cluster.barrier("b", 7);
     cluster.settle();
     assert!(cluster.node("b").barriers.is_empty());
     for name in ["a", "b", "c"] {
@@ -71,7 +71,7 @@ fn section_6_4_followers_answer_reads_once_they_have_applied_the_read_index() {
     cluster.cut.insert((id("a"), id("c")));
     cluster.propose("a", "x");
     cluster.settle();
-    cluster.ask("c", 7);
+    cluster.barrier("c", 7);
     cluster.settle();
     assert!(cluster.node("c").barriers.is_empty());
     cluster.heal();
@@ -80,18 +80,18 @@ fn section_6_4_followers_answer_reads_once_they_have_applied_the_read_index() {
 }
 
 #[test]
-fn section_6_4_reads_of_one_turn_share_one_round() {
+fn section_6_4_reads_of_one_batch_share_one_round() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.take_delivered();
     for token in 0..100 {
-        cluster.ask("a", token);
+        cluster.barrier("a", token);
     }
     cluster.settle();
     let delivered = cluster.take_delivered();
     let rounds =
         delivered.iter().filter(|(_, _, message)| matches!(message, Message::Heartbeat { .. })).count();
-    assert_eq!((rounds, cluster.node("a").barriers.len()), (2, 100), "one to each of the others");
+    assert_eq!((rounds, cluster.node("a").barriers.len()), (2, 100), "one heartbeat per follower");
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn section_6_4_reads_sent_to_a_lost_leader_are_answered_by_the_next_one() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.isolate("a");
-    cluster.ask("a", 1);
+    cluster.barrier("a", 1);
     cluster.cut.insert((id("c"), id("a")));
-    cluster.ask("c", 2);
+    cluster.barrier("c", 2);
     cluster.settle();
     cluster.elect("b");
     assert_eq!(cluster.node("c").barriers, [2]);
@@ -116,10 +116,10 @@ fn section_6_4_1_reads_under_a_lease_need_no_messages() {
     cluster.elect("a");
     cluster.advance(ms(100));
     cluster.take_delivered();
-    cluster.ask("a", 7);
+    cluster.barrier("a", 7);
     cluster.input(id("a"), LogInput::Timeout);
     assert_eq!(cluster.node("a").barriers, [7]);
-    assert!(cluster.flights.is_empty());
+    assert!(cluster.in_flight.is_empty());
 }
 
 #[test]
@@ -129,13 +129,13 @@ fn section_6_4_1_a_lease_is_shorter_than_the_shortest_timeout_by_the_clock_drift
     cluster.advance(ms(100));
     cluster.isolate("a");
     cluster.advance(ms(180));
-    cluster.ask("a", 1);
+    cluster.barrier("a", 1);
     cluster.settle();
     assert_eq!(cluster.node("a").barriers, [1]);
     cluster.advance(ms(60));
-    cluster.ask("a", 2);
+    cluster.barrier("a", 2);
     cluster.settle();
-    assert_eq!(cluster.node("a").barriers, [1], "250 ms, less a twentieth, after the last round");
+    assert_eq!(cluster.node("a").barriers, [1], "the lease expires 250 ms minus 5% after the last round");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn section_6_4_1_after_a_transfer_there_is_no_lease() {
     cluster.elect("a");
     cluster.advance(ms(100));
     cluster.change("a", 1, Change::Transfer("b".to_owned()));
-    cluster.ask("a", 2);
+    cluster.barrier("a", 2);
     cluster.input(id("a"), LogInput::Timeout);
     assert!(cluster.node("a").barriers.is_empty());
 }
@@ -160,7 +160,7 @@ fn section_6_4_1_a_restarted_server_respects_a_lease_that_it_may_have_promised()
     cluster.restart("b");
     for _ in 0..5 {
         cluster.act("c", |raft| {
-            raft.following.last_contact = None;
+            raft.follower.last_contact = None;
             raft.election.deadline = Some(raft.now);
         });
         cluster.settle();
@@ -172,7 +172,7 @@ fn section_6_4_1_a_restarted_server_respects_a_lease_that_it_may_have_promised()
 
 #[test]
 fn a_follower_that_returns_to_its_leader_continues_where_it_was() {
-    for begins_again in [false, true] {
+    for restarts in [false, true] {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         cluster.elect("a");
         cluster.cut.insert((id("a"), id("c")));
@@ -184,14 +184,14 @@ fn a_follower_that_returns_to_its_leader_continues_where_it_was() {
         cluster.cut.insert((id("a"), id("c")));
         cluster.node_mut("b").syncs = true;
         cluster.settle();
-        if begins_again {
+        if restarts {
             cluster.restart("c");
         } else {
             cluster.act("c", |raft| raft.election.deadline = Some(raft.now));
             cluster.settle();
         }
         cluster.heal();
-        cluster.ask("c", 7);
+        cluster.barrier("c", 7);
         cluster.advance(ms(600));
         assert_eq!((cluster.leaders(), cluster.records("c").len()), (vec!["a"], 1));
         assert_eq!(cluster.node("c").barriers, [7]);

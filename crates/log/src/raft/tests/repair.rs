@@ -7,7 +7,8 @@ use crate::raft::testing::{Cluster, id, ms};
 use crate::raft::{Options, RuleSwitches};
 use crate::replicated::{LogInput, MemberRole};
 
-/// All records are on the disks of a and b. The log of b is damaged in the middle, and c was offline.
+/// Returns a cluster in which a and b stored all records while c was offline. The log of b is then damaged in
+/// the middle.
 fn with_b_damaged(rules: RuleSwitches) -> Cluster {
     let mut cluster = Cluster::unstarted(&["a", "b", "c"], Options::default());
     cluster.with_rules(rules);
@@ -29,7 +30,7 @@ fn with_b_damaged(rules: RuleSwitches) -> Cluster {
 fn acknowledged_records_survive_a_damaged_log() {
     for damage_is_repaired in [true, false] {
         let mut cluster = with_b_damaged(RuleSwitches { damage_is_repaired, ..RuleSwitches::ALL });
-        // Of the two running members, c has few records and b has lost some.
+        // Of the two running members, c missed the records and b has lost some of them.
         cluster.restart("b");
         cluster.restart("c");
         cluster.advance(ms(3000));
@@ -57,7 +58,7 @@ fn a_damaged_member_neither_votes_nor_campaigns_and_reports_its_repair() {
         cluster.input(id("b"), LogInput::Message { from: id("c"), message });
         cluster.sync("b");
     }
-    for (_, _, message) in &cluster.flights {
+    for (_, _, message) in &cluster.in_flight {
         let granted = matches!(
             message,
             Message::VoteReply { granted: true, .. } | Message::PreVoteReply { granted: true, .. }
@@ -78,11 +79,8 @@ fn acknowledgements_under_repair_do_not_count() {
     cluster.restart("b");
     cluster.advance(ms(150));
     let committed = cluster.status("a").committed;
-    assert_eq!(cluster.status("b").last, cluster.status("a").last, "it gets everything");
-    assert!(
-        committed < cluster.status("a").last,
-        "its own acknowledgement does not commit the entry of its repair"
-    );
+    assert_eq!(cluster.status("b").last, cluster.status("a").last, "b receives the whole log");
+    assert!(committed < cluster.status("a").last, "b's own acknowledgement does not commit its repair no-op");
     assert_eq!(cluster.status("b").role, MemberRole::Repairing);
     cluster.restart("c");
     cluster.advance(ms(1000));
@@ -133,7 +131,7 @@ fn a_forgotten_vote_is_not_given_twice() {
     cluster.input(id("c"), LogInput::Message { from: id("b"), message: Message::Vote(candidacy) });
     cluster.sync("c");
     assert_eq!(cluster.raft_of("c").voted(), Some(id("b")));
-    cluster.flights.clear();
+    cluster.in_flight.clear();
     cluster.crash("c");
     cluster.node_mut("c").durable.state_lost = true;
     cluster.isolate("b");
@@ -142,7 +140,7 @@ fn a_forgotten_vote_is_not_given_twice() {
     assert_eq!(cluster.status("c").role, MemberRole::Repairing);
     cluster.advance(ms(1000));
     assert_eq!(cluster.status("c").role, MemberRole::Follower);
-    // Before c votes again, an entry is committed that no candidate with its forgotten vote can have.
+    // Before c may vote again, an entry commits that the candidate with c's forgotten vote cannot have.
     assert!(cluster.status("c").stored > before);
     let mut others = ["a", "d", "e"].map(|name| cluster.status(name).committed);
     others.sort_unstable();
@@ -153,7 +151,7 @@ fn a_forgotten_vote_is_not_given_twice() {
         cluster.sync(name);
     }
     let granted = |message: &Message| matches!(message, Message::VoteReply { granted: true, .. });
-    assert!(!cluster.flights.iter().any(|(_, to, message)| *to == id("b") && granted(message)));
+    assert!(!cluster.in_flight.iter().any(|(_, to, message)| *to == id("b") && granted(message)));
 }
 
 #[test]
@@ -181,7 +179,7 @@ fn damage_to_entries_that_the_rows_cover_needs_no_repair() {
     let options = Options { compact_bytes: 100_000, ..Options::default() };
     let mut cluster = Cluster::with(&["a", "b", "c"], options);
     for name in ["a", "b", "c"] {
-        cluster.node_mut(name).keeps = true;
+        cluster.node_mut(name).keeps_rows = true;
     }
     cluster.elect("a");
     for number in 0..10 {
@@ -213,5 +211,5 @@ fn an_unreadable_entry_stops_the_member_and_is_not_skipped() {
     cluster.advance(ms(2000));
     assert_eq!(cluster.status("a").role, MemberRole::Failed);
     assert!(cluster.status("a").trouble.unwrap().contains("entry 50"));
-    assert_eq!(cluster.records("c").len(), 100, "from the next leader");
+    assert_eq!(cluster.records("c").len(), 100, "c gets the records from the next leader");
 }

@@ -1,4 +1,4 @@
-//! Raft, sections 5.3, 5.4.2 and 8.
+//! Log replication and commitment (Raft, sections 5.3, 5.4.2 and 8).
 
 use ovid_agent::{Index, Lsn, Term};
 
@@ -22,7 +22,7 @@ fn section_5_3_all_members_apply_records_in_the_order_of_their_proposals() {
 }
 
 #[test]
-fn proposals_of_one_turn_are_sent_as_one_message_to_each_member() {
+fn proposals_of_one_batch_are_sent_as_one_message_to_each_member() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.propose("a", "first");
@@ -35,7 +35,7 @@ fn proposals_of_one_turn_are_sent_as_one_message_to_each_member() {
     let delivered = cluster.take_delivered();
     let appends = delivered.iter().filter(|(_, _, message)| matches!(message, Message::Append(_)));
     assert_eq!(appends.count(), 2);
-    assert!(delivered.len() <= 6, "appends, answers, and the news that all is committed: {delivered:?}");
+    assert!(delivered.len() <= 6, "appends, acknowledgements and commit notifications: {delivered:?}");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn an_entry_counts_for_a_member_only_when_stored_even_for_the_leader() {
     assert_eq!(cluster.records("a").len(), 1, "one disk of three");
     cluster.sync("c");
     cluster.settle();
-    assert_eq!(cluster.records("a").len(), 2, "two disks, of which none is the leader's");
+    assert_eq!(cluster.records("a").len(), 2, "two follower disks are enough");
 }
 
 #[test]
@@ -104,14 +104,16 @@ fn section_5_3_a_follower_refuses_entries_that_do_not_follow_its_log() {
     cluster.fill("a", &[1, 1, 2, 2], 3);
     cluster.start_all();
     for (prev, prev_term, first, last) in [(6, 3, 3, 4), (4, 3, 3, 3), (2, 2, 1, 1)] {
-        cluster.flights.clear();
+        cluster.in_flight.clear();
         cluster.input(id("a"), LogInput::Message { from: id("b"), message: append(3, prev, prev_term) });
-        let Some((_, _, Message::Rejected(rejection))) = cluster.flights.pop_front() else { panic!("taken") };
+        let Some((_, _, Message::Rejected(rejection))) = cluster.in_flight.pop_front() else {
+            panic!("not rejected")
+        };
         let Rejection { conflict_first, last: found, .. } = rejection;
         assert_eq!((conflict_first, found), (Index(first), Index(last)), "{prev} {prev_term}");
     }
     cluster.input(id("a"), LogInput::Message { from: id("b"), message: append(3, 4, 2) });
-    assert!(matches!(cluster.flights.pop_back(), Some((_, _, Message::Appended { stored: Index(4), .. }))));
+    assert!(matches!(cluster.in_flight.pop_back(), Some((_, _, Message::Appended { stored: Index(4), .. }))));
 }
 
 #[test]
@@ -142,7 +144,7 @@ fn section_5_4_2_entries_of_earlier_terms_are_committed_only_with_one_of_this_te
     cluster.node_mut("b").syncs = true;
     cluster.node_mut("c").syncs = false;
     cluster.settle();
-    // Entries 1 and 2 are on the disks of a and b, a majority. The entry of this term is only on b's.
+    // Entries 1 and 2 are durable on a majority, a and b. The entry of this term is durable only on b.
     assert_eq!(cluster.status("a").committed, Index(0));
     cluster.sync("a");
     cluster.settle();
@@ -201,7 +203,7 @@ fn section_5_3_messages_that_are_lost_are_sent_again() {
     for number in 0..5 {
         cluster.propose("a", &number.to_string());
         cluster.input(id("a"), LogInput::Timeout);
-        cluster.flights.clear();
+        cluster.in_flight.clear();
     }
     cluster.settle();
     assert_eq!(cluster.records("b").len(), 1);
@@ -217,10 +219,10 @@ fn section_5_3_lost_messages_are_sent_again_even_if_replies_take_longer_than_the
     cluster.settle();
     cluster.propose("a", "y");
     cluster.input(id("a"), LogInput::Timeout);
-    cluster.flights.clear();
+    cluster.in_flight.clear();
     for _ in 0..12 {
         // Each message arrives when the next heartbeat goes out.
-        let arriving = std::mem::take(&mut cluster.flights);
+        let arriving = std::mem::take(&mut cluster.in_flight);
         cluster.now = cluster.now + Options::default().heartbeat;
         cluster.input(id("a"), LogInput::Timeout);
         for (from, to, message) in arriving {
@@ -292,7 +294,7 @@ fn acknowledged_records_survive_a_crash_of_all_members() {
 }
 
 #[test]
-fn a_write_is_counted_when_its_own_number_is_stored() {
+fn a_write_counts_only_when_its_own_lsn_is_durable() {
     let mut cluster = Cluster::new(&["a"]);
     cluster.node_mut("a").syncs = false;
     cluster.settle();
@@ -304,5 +306,5 @@ fn a_write_is_counted_when_its_own_number_is_stored() {
     cluster.propose("a", "x");
     cluster.settle();
     cluster.input(id("a"), LogInput::Stored(Lsn(1)));
-    assert_eq!(cluster.status("a").stored, Index(1), "an old number says nothing new");
+    assert_eq!(cluster.status("a").stored, Index(1), "an old LSN does not advance the stored index");
 }

@@ -1,24 +1,24 @@
-//! Golden scripts: files in `tests/raft` with commands and their output. `OVID_REWRITE=1` rewrites them; review the
-//! difference.
+//! Golden tests. Each file in `scripts/` holds commands and their expected output. `OVID_REWRITE=1` rewrites
+//! the files; review the diff afterwards.
 //!
-//! | command | what it does |
-//! |---|---|
-//! | `servers a b c` | makes servers with empty disks |
-//! | `servers-1 a b c` | the same, with one entry a message |
-//! | `log a 1 1 4` | fills the disk of a server that is not started with entries of these terms |
-//! | `term a 4`, `term a 4 b` | sets the stored term and vote |
-//! | `start` | starts all stopped servers |
-//! | `elect a` | makes a server begin an election, and runs until the cluster settles |
-//! | `campaign a` | makes a server begin an election and store its vote, without delivering messages |
-//! | `propose a x` | proposes the record `x` at `a` |
-//! | `deliver` | delivers messages until the cluster settles, without time passing |
-//! | `deliver a b` | delivers the messages now in flight from `a` to `b` |
-//! | `drop` | drops all messages in flight |
-//! | `crash a`, `restart a` | crashes a server, starts it again |
-//! | `part a b`, `isolate a`, `heal` | cuts the link between two servers; all links of a server; restores all links |
-//! | `advance 300` | lets milliseconds pass |
-//! | `wait 50`, `timeout a` | moves the clock without running anything; passes a timeout to a server |
-//! | `show` | shows all servers: role, term, log, commit index, records |
+//! The commands are:
+//! - `servers a b c`: creates servers with empty disks.
+//! - `servers-1 a b c`: the same, but with only one entry per message.
+//! - `log a 1 1 4`: fills the disk of a stopped server with entries of these terms.
+//! - `term a 4`, `term a 4 b`: sets the stored term and vote.
+//! - `start`: starts all stopped servers.
+//! - `elect a`: starts an election at `a`, and runs until the cluster is idle.
+//! - `campaign a`: starts an election at `a` and syncs its vote, without delivering messages.
+//! - `propose a x`: proposes the record `x` at `a`.
+//! - `deliver`: delivers messages until the cluster is idle, without advancing the clock.
+//! - `deliver a b`: delivers the messages currently in flight from `a` to `b`.
+//! - `drop`: drops all messages in flight.
+//! - `crash a`, `restart a`: crashes or restarts a server.
+//! - `part a b`, `isolate a`, `heal`: cuts one link, cuts all links of a server, or restores all links.
+//! - `advance 300`: runs the cluster for that many milliseconds.
+//! - `wait 50`: advances the clock without running anything.
+//! - `timeout a`: passes a timeout to a server.
+//! - `show`: prints each server's role, term, log, commit index and records.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -36,13 +36,13 @@ fn run(script: &str) -> String {
         } else if let Some(command) = line.strip_prefix("> ") {
             writeln!(out, "{line}").unwrap();
             let words: Vec<&str> = command.split(' ').collect();
-            obey(&mut cluster, &words, &mut out);
+            execute(&mut cluster, &words, &mut out);
         }
     }
     out
 }
 
-fn obey(cluster: &mut Cluster, words: &[&str], out: &mut String) {
+fn execute(cluster: &mut Cluster, words: &[&str], out: &mut String) {
     let numbers = |words: &[&str]| words.iter().map(|word| word.parse().unwrap()).collect::<Vec<u64>>();
     match words {
         ["servers", names @ ..] => *cluster = Cluster::unstarted(names, Options::default()),
@@ -67,10 +67,10 @@ fn obey(cluster: &mut Cluster, words: &[&str], out: &mut String) {
         ["propose", name, record] => cluster.propose(name, record),
         ["deliver"] => cluster.settle(),
         ["deliver", from, to] => deliver(cluster, from, to, out),
-        ["drop"] => cluster.flights.clear(),
+        ["drop"] => cluster.in_flight.clear(),
         ["crash", name] => cluster.crash(name),
         ["restart", name] => cluster.restart(name),
-        ["part", one, other] => cluster.part(one, other),
+        ["part", one, other] => cluster.partition(one, other),
         ["isolate", name] => cluster.isolate(name),
         ["heal"] => cluster.heal(),
         ["advance", milliseconds] => cluster.advance(ms(milliseconds.parse().unwrap())),
@@ -83,10 +83,10 @@ fn obey(cluster: &mut Cluster, words: &[&str], out: &mut String) {
 
 /// Delivers the messages in flight from one server to another, which then syncs its disk.
 fn deliver(cluster: &mut Cluster, from: &str, to: &str, out: &mut String) {
-    let all = std::mem::take(&mut cluster.flights);
+    let all = std::mem::take(&mut cluster.in_flight);
     let (now, later) =
         all.into_iter().partition(|(sender, receiver, _)| (*sender, *receiver) == (id(from), id(to)));
-    cluster.flights = later;
+    cluster.in_flight = later;
     for (_, _, message) in now {
         writeln!(out, "  {from} to {to}: {message:?}").unwrap();
         cluster.input(id(to), LogInput::Message { from: id(from), message });
@@ -102,11 +102,11 @@ fn show(cluster: &Cluster, out: &mut String) {
     for name in names {
         let status = cluster.status(name);
         let terms = cluster.log(name).iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-        let lives = if cluster.node(name).lives { status.role.to_string() } else { "down".to_owned() };
+        let is_alive = if cluster.node(name).is_alive { status.role.to_string() } else { "down".to_owned() };
         let records = cluster.records(name).join(" ");
         writeln!(
             out,
-            "  {name}: {lives}, term {}, committed {}, log [{terms}], records [{records}]",
+            "  {name}: {is_alive}, term {}, committed {}, log [{terms}], records [{records}]",
             status.term, status.committed
         )
         .unwrap();

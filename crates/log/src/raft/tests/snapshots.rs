@@ -1,4 +1,4 @@
-//! Raft, section 7; thesis, chapter 5.
+//! Snapshots and log compaction (Raft, section 7; thesis, chapter 5).
 
 use bytes::Bytes;
 use ovid_agent::{Index, RangeScan, Read, Row};
@@ -12,11 +12,12 @@ fn small() -> Options {
     Options { compact_bytes: 1600, part_bytes_max: 300, cache_bytes_max: 2000, ..Options::default() }
 }
 
-/// Servers whose services keep rows. c is offline while the others compact entries that it needs.
+/// Returns a cluster with snapshots enabled, in which c was offline while the others compacted entries that
+/// it needs.
 fn with_c_behind() -> Cluster {
     let mut cluster = Cluster::with(&["a", "b", "c"], small());
     for name in ["a", "b", "c"] {
-        cluster.node_mut(name).keeps = true;
+        cluster.node_mut(name).keeps_rows = true;
     }
     cluster.elect("a");
     propose(&mut cluster, 0..20);
@@ -58,7 +59,7 @@ fn a_log_whose_service_keeps_no_rows_is_never_compacted() {
 #[test]
 fn rows_are_requested_after_many_bytes_or_some_time() {
     let mut cluster = Cluster::with(&["a"], Options::default());
-    cluster.node_mut("a").keeps = true;
+    cluster.node_mut("a").keeps_rows = true;
     cluster.elect("a");
     cluster.propose("a", "few");
     cluster.settle();
@@ -138,7 +139,7 @@ fn section_7_lost_parts_are_sent_again() {
         cluster.advance(ms(20));
         if round % 3 == 0 {
             cluster.input(id("a"), LogInput::Timeout);
-            cluster.flights.clear();
+            cluster.in_flight.clear();
         }
         let lossy = cluster.cut.is_empty();
         cluster.cut.clear();
@@ -181,7 +182,7 @@ fn section_7_after_a_restart_the_service_is_restored_from_rows_and_log() {
     cluster.restart("b");
     cluster.settle();
     assert_eq!(cluster.status("b").kept, kept);
-    assert!(cluster.records("b").len() >= 200, "without waiting for anybody");
+    assert!(cluster.records("b").len() >= 200, "restored without contacting the others");
     cluster.advance(ms(500));
     assert_eq!(cluster.records("b").len(), 201);
 }
@@ -196,7 +197,7 @@ fn section_7_an_old_snapshot_does_not_replace_acknowledged_entries() {
     cluster.elect("a");
     cluster.propose("a", "x");
     cluster.settle();
-    cluster.part("b", "a");
+    cluster.partition("b", "a");
     let status = cluster.status("b");
     let applied = Applied { index: Index(2), term: status.term, meta: Bytes::new() };
     let snapshot = Snapshot { term: status.term, token: 1, part: 0, applied, rows: Vec::new(), last: true };
@@ -221,18 +222,19 @@ fn proposals_that_a_snapshot_covers_are_not_applied_twice() {
     let mut cluster = with_c_behind();
     cluster.restart("c");
     cluster.advance(ms(1000));
-    // Its proposals reach the leader. The result reaches it only as a snapshot.
+    // The proposals of c reach the leader, but c learns the result only from a snapshot.
     cluster.cut.insert((id("b"), id("c")));
     for number in 0..5 {
         cluster.propose("c", &format!("c{number}"));
     }
     cluster.input(id("c"), LogInput::Timeout);
-    while !cluster.flights.is_empty() {
-        let is_forward = matches!(cluster.flights[0], (_, _, Message::Forward { .. } | Message::Open { .. }));
-        if is_forward || cluster.flights[0].1 != id("c") {
+    while !cluster.in_flight.is_empty() {
+        let is_forward =
+            matches!(cluster.in_flight[0], (_, _, Message::Forward { .. } | Message::Open { .. }));
+        if is_forward || cluster.in_flight[0].1 != id("c") {
             cluster.deliver_one();
         } else {
-            cluster.flights.pop_front();
+            cluster.in_flight.pop_front();
         }
     }
     cluster.cut.insert((id("a"), id("c")));

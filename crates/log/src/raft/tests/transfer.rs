@@ -1,4 +1,4 @@
-//! Thesis, section 3.10: another member takes over.
+//! Leadership transfer (thesis, section 3.10).
 
 use crate::raft::message::Message;
 use crate::raft::testing::{Cluster, id, ms};
@@ -9,7 +9,7 @@ fn transfer(name: &str) -> Change {
 }
 
 #[test]
-fn section_3_10_the_named_member_takes_over_at_once() {
+fn section_3_10_the_named_member_takes_over_immediately() {
     for asked in ["a", "b", "c"] {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         cluster.elect("a");
@@ -20,7 +20,7 @@ fn section_3_10_the_named_member_takes_over_at_once() {
 }
 
 #[test]
-fn section_3_10_it_catches_up_first_and_no_new_proposal_is_accepted_meanwhile() {
+fn section_3_10_the_target_catches_up_first_and_no_new_proposal_is_accepted_meanwhile() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.propose("a", "first");

@@ -1,6 +1,6 @@
-//! Random tests of the safety properties. A seed decides what happens: lost, delayed and reordered messages, crashes,
-//! slow disks, cut links, membership changes and damaged disks. The simulation does the same with whole servers and for
-//! longer.
+//! Randomized tests of the safety properties. A seed determines the faults: lost, delayed and reordered
+//! messages, crashes, slow disks, cut links, membership changes and damaged disks. The `raft` scenario does
+//! the same with whole servers and longer runs.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +18,14 @@ struct Run {
     cluster: Cluster,
     rng: Rng,
     leaders: BTreeMap<Term, MemberId>,
-    /// The records that any member has applied, by index.
+    /// The records that any member has applied, in log order.
     known: Vec<Bytes>,
     proposed: BTreeMap<&'static str, u64>,
     tokens: u64,
-    /// How many records were known when each barrier was requested.
+    /// For each barrier, the number of records that were known when it was requested.
     barriers: BTreeMap<(&'static str, u64), usize>,
-    /// Whether disks are damaged. Then the voters do not change: with two voters, one of them damaged, the log could
-    /// not go on.
+    /// Whether this run damages disks. If so, the voters do not change, because a log with two voters cannot
+    /// make progress when one of them is damaged.
     damages: bool,
     damaged: Option<&'static str>,
 }
@@ -47,9 +47,9 @@ impl Run {
         for spare in &NAMES[3..] {
             cluster.add_node(spare);
         }
-        let keeps = rng.chance(Probability::percent(70));
+        let keeps_rows = rng.chance(Probability::percent(70));
         for name in NAMES {
-            cluster.node_mut(name).keeps = keeps;
+            cluster.node_mut(name).keeps_rows = keeps_rows;
         }
         cluster.start_all();
         let damages = rng.chance(Probability::percent(50));
@@ -72,22 +72,22 @@ impl Run {
 
     fn step(&mut self) {
         let name = self.pick();
-        let lives = self.cluster.node(name).lives;
+        let is_alive = self.cluster.node(name).is_alive;
         match self.rng.below(100) {
             0..40 => self.deliver(),
-            40..55 if lives => self.cluster.sync(name),
-            55..62 if lives => self.cluster.serve(name),
-            62..75 if lives => self.cluster.input(id(name), LogInput::Timeout),
-            75..83 if lives => {
+            40..55 if is_alive => self.cluster.sync(name),
+            55..62 if is_alive => self.cluster.serve(name),
+            62..75 if is_alive => self.cluster.input(id(name), LogInput::Timeout),
+            75..83 if is_alive => {
                 let number = self.proposed.entry(name).or_insert(0);
                 *number += 1;
                 let record = format!("{name} {number}");
                 self.cluster.propose(name, &record);
             }
-            83..86 if lives => {
+            83..86 if is_alive => {
                 self.tokens += 1;
                 self.barriers.insert((name, self.tokens), self.known.len());
-                self.cluster.ask(name, self.tokens);
+                self.cluster.barrier(name, self.tokens);
             }
             86..94 => self.cluster.now = self.cluster.now + ms(self.rng.below(60)),
             94 => self.crash_or_restart(name),
@@ -96,27 +96,27 @@ impl Run {
                 self.cluster.cut.insert((id(name), id(other)));
             }
             96..98 => self.cluster.heal(),
-            98 if lives => self.change(name),
+            98 if is_alive => self.change(name),
             _ => {}
         }
         self.check_safety();
     }
 
-    /// Delivers a message: usually in order, sometimes out of order, twice or never.
+    /// Delivers a message, usually in order. Occasionally reorders, duplicates or drops one.
     fn deliver(&mut self) {
-        let flights = &mut self.cluster.flights;
+        let in_flight = &mut self.cluster.in_flight;
         match self.rng.below(20) {
-            0 if !flights.is_empty() => {
-                let place = self.rng.index(flights.len());
-                flights.swap(0, place);
+            0 if !in_flight.is_empty() => {
+                let position = self.rng.index(in_flight.len());
+                in_flight.swap(0, position);
             }
             1 => {
-                if let Some(flight) = flights.front().cloned() {
-                    flights.push_back(flight);
+                if let Some(flight) = in_flight.front().cloned() {
+                    in_flight.push_back(flight);
                 }
             }
             2 => {
-                flights.pop_front();
+                in_flight.pop_front();
             }
             _ => {}
         }
@@ -124,11 +124,11 @@ impl Run {
     }
 
     fn crash_or_restart(&mut self, name: &'static str) {
-        if !self.cluster.node(name).lives {
+        if !self.cluster.node(name).is_alive {
             return self.cluster.restart(name);
         }
         self.cluster.crash(name);
-        // At most one server has a damaged disk, so that a majority is intact.
+        // Damage at most one server's disk, so that a majority stays intact.
         let is_another = self
             .damaged
             .is_some_and(|one| one != name || self.cluster.status(one).role == MemberRole::Repairing);
@@ -166,12 +166,12 @@ impl Run {
         self.cluster.change(name, self.tokens, change);
     }
 
-    /// Checks election safety, state machine safety, the order and uniqueness of each proposer's records, and that no
-    /// read is stale.
+    /// Checks election safety, state machine safety, the order and uniqueness of each proposer's records, and
+    /// that no read is stale.
     fn check_safety(&mut self) {
         for name in NAMES {
             let node = self.cluster.node_mut(name);
-            if !node.lives {
+            if !node.is_alive {
                 continue;
             }
             let raft = &node.raft;
@@ -194,7 +194,7 @@ impl Run {
         }
     }
 
-    /// Checks that no member of the log waits for a proposal or a read.
+    /// Checks that no member has a pending proposal or read.
     fn check_no_pending_requests(&self, leader: &str) {
         let members = self.cluster.raft_of(leader).members.latest();
         for name in NAMES.into_iter().filter(|name| members.contains(id(name))) {
@@ -209,7 +209,7 @@ impl Run {
         // Heal everything, so that the log can make progress.
         self.cluster.heal();
         for name in NAMES {
-            if !self.cluster.node(name).lives {
+            if !self.cluster.node(name).is_alive {
                 self.cluster.restart(name);
             }
         }
@@ -255,7 +255,8 @@ fn random_runs_violate_no_safety_property() {
     }
 }
 
-/// The first of a thousand seeds whose run violates a property. Where that takes many, `first` is shortly before it.
+/// Returns the first of 1,000 seeds, starting at `first`, whose run violates a property. For rare bugs,
+/// `first` is chosen just before that seed.
 fn first_violation(first: u64, rules: RuleSwitches) -> Option<u64> {
     (first..first + 1_000).find(|seed| std::panic::catch_unwind(|| run(*seed, 3000, rules)).is_err())
 }

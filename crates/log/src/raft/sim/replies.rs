@@ -1,4 +1,4 @@
-//! The rules for applied records and for the answers to users.
+//! Checkers for the applied records and for the replies to clients.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,13 +8,13 @@ use bytes::Bytes;
 use ovid_agent::{Index, Peer, Request};
 use ovid_sim::{Checker, World};
 
-use super::ledger::{LedgerEvent, Origin, latest_of};
+use super::counter::{CounterEvent, Origin, latest_of};
 use super::watch::SharedViews;
 use super::{Node, USER_LAST};
 use crate::replicated::MemberRole;
 
-/// All services apply the same records in the same order without gaps (state machine safety). Each proposal
-/// is applied once, and those of one incarnation in their order.
+/// Checks that all services apply the same records in the same order, without gaps (State Machine Safety).
+/// Each proposal is applied once, and an incarnation's proposals are applied in the order it made them.
 pub(super) struct SameRecords {
     views: SharedViews,
     records: CommittedRecords,
@@ -24,7 +24,7 @@ pub(super) struct SameRecords {
     numbers: BTreeMap<(Peer, u64), u64>,
 }
 
-/// All records that any server has applied, in the order of the log.
+/// All records that any server has applied, in log order.
 pub(super) type CommittedRecords = Rc<RefCell<Vec<Bytes>>>;
 
 impl SameRecords {
@@ -38,16 +38,16 @@ impl SameRecords {
             return Err(format!("server {to} applies record {index} after record {last}"));
         }
         let mut records = self.records.borrow_mut();
-        let place = usize::try_from(last.0).expect("a place");
-        if let Some(known) = records.get(place) {
+        let position = usize::try_from(last.0).expect("the index fits in usize");
+        if let Some(known) = records.get(position) {
             if known != record {
-                return Err(format!("record {index} is {known:?}, and {record:?} on server {to}"));
+                return Err(format!("record {index} is {known:?}, but {record:?} on server {to}"));
             }
             return Ok(());
         }
-        if place > records.len() {
+        if position > records.len() {
             return Err(format!(
-                "server {to} applies record {index}, and no server has applied record {}",
+                "server {to} applies record {index}, but no server has applied record {}",
                 records.len() + 1
             ));
         }
@@ -92,9 +92,9 @@ impl Checker<Node> for SameRecords {
         let views = views.borrow();
         for events in &views.events {
             match events {
-                LedgerEvent::Started { to } => drop(self.last.remove(to)),
-                LedgerEvent::Record { to, index, record } => self.record(*to, *index, record)?,
-                LedgerEvent::State { to, last, counted, latest } => {
+                CounterEvent::Started { to } => drop(self.last.remove(to)),
+                CounterEvent::Record { to, index, record } => self.record(*to, *index, record)?,
+                CounterEvent::State { to, last, counted, latest } => {
                     self.state(*to, *last, *counted, latest)?;
                 }
             }
@@ -103,14 +103,14 @@ impl Checker<Node> for SameRecords {
     }
 }
 
-/// Answers to users are correct. An acknowledged record is in the log at the index of the answer, and stays
-/// there. An answer reflects everything that was answered before its command was sent (linearizability, with
-/// the log as the order that explains it).
+/// Checks that replies are linearizable, using the log as the linearization order. An acknowledged record is
+/// in the log at the reported index and stays there. A reply reflects every command that completed before its
+/// own command was sent.
 pub(super) struct Acknowledged {
     records: CommittedRecords,
-    /// The commands without an answer.
+    /// The commands that await a reply.
     open: BTreeMap<(Peer, Request), PendingCommand>,
-    /// The greatest index in any answer.
+    /// The highest index in any reply so far.
     seen: Index,
     views: SharedViews,
 }
@@ -134,7 +134,7 @@ impl Acknowledged {
             ("append", "ok") => {
                 let records = self.records.borrow();
                 let record =
-                    usize::try_from(number).ok().and_then(|place| records.get(place.checked_sub(1)?));
+                    usize::try_from(number).ok().and_then(|position| records.get(position.checked_sub(1)?));
                 if record.and_then(|record| Origin::of(record)).is_none_or(|origin| origin.peer != from) {
                     return Err(format!(
                         "record {number} was acknowledged to server {from}, but it is {record:?}"
@@ -146,12 +146,12 @@ impl Acknowledged {
             }
             ("count", "count") if number < seen.0 => {
                 return Err(format!(
-                    "server {from} counts {number} records, and {seen} had been seen when it was asked"
+                    "server {from} counts {number} records, but {seen} had been seen before the request"
                 ));
             }
             ("count", "count") => {}
-            // The service is reading its rows, which takes some milliseconds; or it received the leader's
-            // rows, which may include the proposal.
+            // Both are legitimate: the service may be restoring its snapshot, which takes a few milliseconds,
+            // or it may have received a snapshot from the leader that includes the proposal.
             _ if answer.starts_with("error restoring") || answer.contains("unknown") => return Ok(()),
             _ if *last => {
                 return Err(format!(
@@ -194,7 +194,7 @@ impl Checker<Node> for Acknowledged {
         let views = self.views.borrow();
         let Some((_, leader)) = views.leader() else { return Err("there is no leader".to_owned()) };
         let voters: Vec<Peer> = views.voters(leader).collect();
-        // A membership change may wait longer: its new members have to catch up, which may fail.
+        // A membership change may take longer, because its new members have to catch up, which may fail.
         let due = |command: &PendingCommand| !command.line.starts_with("log ");
         let open = self.open.iter().find(|((peer, _), command)| voters.contains(peer) && due(command));
         match open {
@@ -206,7 +206,7 @@ impl Checker<Node> for Acknowledged {
     }
 }
 
-/// After all faults have ended there is a leader, and all voters have all records.
+/// Checks liveness: after all faults have ended, there is a leader and all voters have all records.
 pub(super) struct Progress {
     views: SharedViews,
     records: CommittedRecords,

@@ -1,25 +1,26 @@
-//! Makes a new log of entries that were restored from a backup, or of those of a local log.
+//! Creates a new Raft log from a restored backup or from an unreplicated local log.
 
 use bytes::Bytes;
 use ovid_agent::{Applied, Entry, Index, Term, WireError, Write};
 
+use super::bootstrap::founder;
 use super::disk::HardState;
 use super::entry::Payload;
-use super::founding::founder;
 use super::membership::Membership;
 use super::message::Founding;
 use super::rows::Meta;
 use super::sessions::Sessions;
 
-/// The number of the log beside which this state is stored; 0 if it has none yet.
+/// Returns the log ID in an encoded hard state, or 0 if the log has no ID yet.
 pub fn log_number(state: &Bytes) -> Result<u64, WireError> {
     Ok(HardState::decode(state)?.founding.map_or(0, |founding| founding.log))
 }
 
-/// The writes by which a disk that ends with the entry `last` in `term` becomes that of a founder of the log `number`.
+/// Returns the writes that turn a restored disk into a founder of a new log with ID `number`. The disk's last
+/// entry has index `last` and term `term`.
 ///
-/// The disks of all `voters` get the same entries and the same number. No other log may have had that number, so that
-/// members which have survived with other entries are refused.
+/// The disks of all `voters` must get the same entries and the same ID. The ID must never have been used by
+/// another log, so that surviving members with different entries are rejected.
 pub fn found_restored(last: Index, term: Term, voters: &[&str], number: u64) -> [Write; 2] {
     let (index, term, members) = (Index(last.0 + 1), term.next(), Membership::of_voters(voters));
     let number = number.max(1);
@@ -30,36 +31,38 @@ pub fn found_restored(last: Index, term: Term, voters: &[&str], number: u64) -> 
     [Write::Append { entry: Entry { index, term, record } }, Write::State { state: state.to_bytes() }]
 }
 
-/// Turns a local log into a replicated one whose only voter is `member`. The service sees the same indexes of records.
+/// Converts a local log into a replicated log whose only voter is `member`. Record indexes stay the same for
+/// the service.
 #[derive(Debug)]
 pub struct FromLocal<'a> {
     pub member: &'a str,
-    /// The last record that the rows of the local log cover.
+    /// The last record that the local log's snapshot covers.
     pub covered: Index,
 }
 
 impl FromLocal<'_> {
-    /// The writes behind the rows, and before the later records. These belong to one session, which is opened here.
+    /// Returns the writes that go after the snapshot rows and before the remaining records. They open the
+    /// session to which all those records belong.
     pub fn begin(&self) -> Vec<Write> {
         let (index, members) = (self.covered, Membership::of_voters([self.member]));
         let meta = Meta { records: index, members_index: index, members, sessions: Sessions::default() };
         let applied = Applied { index, term: LOCAL_TERM, meta: meta.to_bytes() };
         let install = (index.0 > 0).then_some(Write::Install { applied });
-        install.into_iter().chain([Self::append_behind(index, &Payload::Open { nonce: 0 })]).collect()
+        install.into_iter().chain([Self::append_after(index, &Payload::Open { nonce: 0 })]).collect()
     }
 
-    /// The write for the next entry of the local log.
+    /// Returns the write for the next entry of the local log.
     pub fn record(&self, Entry { index, record, .. }: Entry) -> Write {
         let (session, number) = (self.covered.0 + 1, index.0 - self.covered.0);
-        Self::append_behind(index, &Payload::Record { session, number, record })
+        Self::append_after(index, &Payload::Record { session, number, record })
     }
 
-    /// The writes behind the `last` record. `number` identifies the new log.
+    /// Returns the writes that go after the `last` record. `number` is the ID of the new log.
     pub fn end(&self, last: Index, number: u64) -> [Write; 2] {
         found_restored(Index(last.0 + 1), LOCAL_TERM, &[self.member], number)
     }
 
-    fn append_behind(index: Index, payload: &Payload) -> Write {
+    fn append_after(index: Index, payload: &Payload) -> Write {
         Write::Append {
             entry: Entry { index: Index(index.0 + 1), term: LOCAL_TERM, record: payload.to_bytes() },
         }

@@ -1,4 +1,4 @@
-//! The service of the scenario: it counts records and keeps the latest ones in rows. It reports all its
+//! The scenario's service. It counts records, keeps the latest ones as snapshot rows, and reports all its
 //! inputs to the checkers.
 
 use std::cell::RefCell;
@@ -9,29 +9,29 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Commands, Index, Input, NoMessage, Outbox, Peer, Refusal, Request, Row};
 
-/// The events of all ledgers since the last check.
-pub(super) type Feed = Rc<RefCell<Vec<LedgerEvent>>>;
+/// The events of all counters since the last check.
+pub(super) type Feed = Rc<RefCell<Vec<CounterEvent>>>;
 
-/// An event of a ledger.
+/// An event that a counter reports to the checkers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum LedgerEvent {
-    /// The ledger of a server started empty.
+pub(super) enum CounterEvent {
+    /// A server's counter started with empty state.
     Started { to: Peer },
     /// A committed record was applied.
     Record { to: Peer, index: Index, record: Bytes },
-    /// The state was restored from rows: the last record that it covers, the last record according to the
-    /// rows, and the latest records.
+    /// The state was restored from a snapshot. `last` is the last record according to the log, `counted` is
+    /// the last record according to the rows, and `latest` holds the latest records.
     State { to: Peer, last: Index, counted: Index, latest: Vec<Bytes> },
 }
 
-/// The ledger of one server in one incarnation.
-pub(super) struct Ledger {
+/// The service of one incarnation of a server.
+pub(super) struct Counter {
     own: Peer,
     incarnation: u64,
     /// The number of the next command in this incarnation.
     next: u64,
     last: Index,
-    /// The latest records, by the number of their row.
+    /// The latest records, keyed by their slot in a ring of `KEPT` rows.
     latest: BTreeMap<u64, Bytes>,
     /// The rows that have changed since [`Agent::take_rows`] was last called.
     changed: BTreeMap<Bytes, Bytes>,
@@ -40,7 +40,7 @@ pub(super) struct Ledger {
     feed: Feed,
 }
 
-/// The proposal that a record stems from.
+/// Identifies the proposal that produced a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Origin {
     pub(super) peer: Peer,
@@ -48,10 +48,10 @@ pub(super) struct Origin {
     pub(super) number: u64,
 }
 
-/// The number of latest records that are kept in rows.
+/// The number of recent records that are kept as rows.
 const KEPT: u64 = 16;
 
-/// The indexes of the records that are kept in rows when `last` is the last one.
+/// Returns the indexes of the records that are kept as rows when `last` is the last record.
 pub(super) fn latest_of(last: Index) -> impl Iterator<Item = u64> {
     (last.0 + 1).saturating_sub(KEPT).max(1)..=last.0
 }
@@ -61,7 +61,7 @@ impl Origin {
         format!("{}.{}.{}", self.peer, self.incarnation, self.number).into_bytes()
     }
 
-    /// Parses a record; `None` if no ledger has proposed it.
+    /// Parses a record. Returns `None` if no counter could have proposed it.
     pub(super) fn of(record: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(record).ok()?;
         let mut parts = text.split('.');
@@ -74,9 +74,9 @@ impl Origin {
     }
 }
 
-impl Ledger {
+impl Counter {
     pub(super) fn new(own: Peer, incarnation: u64, feed: Feed) -> Self {
-        feed.borrow_mut().push(LedgerEvent::Started { to: own });
+        feed.borrow_mut().push(CounterEvent::Started { to: own });
         Self {
             own,
             incarnation,
@@ -90,8 +90,8 @@ impl Ledger {
         }
     }
 
-    /// `append` proposes a record, `count` queries the number of records.
-    fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
+    /// Executes a command: `append` proposes a record, and `count` reads the number of records.
+    fn execute(&mut self, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let Some(line) = commands.take() else { return };
         let request = commands.will_answer();
         let number = self.next;
@@ -107,12 +107,12 @@ impl Ledger {
 
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<NoMessage>) {
         self.last = index;
-        let place = index.0 % KEPT;
+        let position = index.0 % KEPT;
         let record = Bytes::copy_from_slice(record);
-        self.latest.insert(place, record.clone());
-        self.changed.insert(format!("latest-{place:02}").into(), record.clone());
+        self.latest.insert(position, record.clone());
+        self.changed.insert(format!("latest-{position:02}").into(), record.clone());
         self.changed.insert("last".into(), index.0.to_string().into());
-        self.feed.borrow_mut().push(LedgerEvent::Record { to: self.own, index, record: record.clone() });
+        self.feed.borrow_mut().push(CounterEvent::Record { to: self.own, index, record: record.clone() });
         let own = Origin::of(&record)
             .filter(|origin| (origin.peer, origin.incarnation) == (self.own, self.incarnation));
         if let Some(request) = own.and_then(|origin| self.appends.remove(&origin.number)) {
@@ -136,8 +136,8 @@ impl Ledger {
         for row in rows {
             let (key, value) = (&row.key[..], row.value.clone().unwrap_or_default());
             let text = String::from_utf8_lossy(key);
-            match text.strip_prefix("latest-").and_then(|place| place.parse().ok()) {
-                Some(place) => drop(self.latest.insert(place, value)),
+            match text.strip_prefix("latest-").and_then(|position| position.parse().ok()) {
+                Some(position) => drop(self.latest.insert(position, value)),
                 None => self.last = Index(String::from_utf8_lossy(&value).parse().unwrap_or(u64::MAX)),
             }
         }
@@ -145,8 +145,8 @@ impl Ledger {
             let kept =
                 latest_of(last).map(|index| self.latest.get(&(index % KEPT)).cloned().unwrap_or_default());
             let (to, counted, latest) = (self.own, self.last, kept.collect());
-            self.feed.borrow_mut().push(LedgerEvent::State { to, last, counted, latest });
-            // Its own proposals may be among the records that the rows cover.
+            self.feed.borrow_mut().push(CounterEvent::State { to, last, counted, latest });
+            // The snapshot may include this server's pending proposals, so their outcome is unknown.
             for (_, request) in std::mem::take(&mut self.appends) {
                 out.reply(request, "unknown");
             }
@@ -154,12 +154,12 @@ impl Ledger {
     }
 }
 
-impl Agent for Ledger {
+impl Agent for Counter {
     type Msg = NoMessage;
 
     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
         match input {
-            Input::Commands { commands } => self.obey(commands, out),
+            Input::Commands { commands } => self.execute(commands, out),
             Input::Committed { index, record } => self.committed(index, record, out),
             Input::NotCommitted { record, why } => self.refused(record, why, out),
             Input::Barrier { token } => {

@@ -1,4 +1,4 @@
-//! Reads the log of a member that has stopped.
+//! Offline reading of a stopped member's log.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +12,20 @@ use super::rows::Meta;
 use super::sessions::Sessions;
 use crate::replicated::MemberId;
 
-/// The records behind the rows of a stopped member.
+/// The records that follow the snapshot of a stopped member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LaterRecords {
-    /// The records that are certainly committed, in order.
+    /// The records that are known to be committed, in order.
     pub committed: Vec<Bytes>,
-    /// The number of records of which only the other members know whether they were committed.
+    /// The number of records that may or may not be committed. Only the other members can tell.
     pub unsure: usize,
 }
 
-/// Finds the records in `entries`, which follow the last one that the rows cover. `member` is the name of the member,
-/// and `state` the state beside its log.
+/// Extracts the records from `entries`, which follow the snapshot. `member` is the member's name, and `state`
+/// is its encoded hard state.
 ///
-/// What a member has in its log is committed once a majority has it. A member that is the only voter is that majority.
+/// An entry is committed once a majority has it, so the records are known to be committed only if this member
+/// is the sole voter.
 pub fn later_records(
     member: &str,
     state: Option<&Bytes>,
@@ -56,17 +57,17 @@ pub fn later_records(
     }
 }
 
-/// Finds the records that a service gets from consecutive entries.
+/// Extracts the records that a service would receive from a run of consecutive entries.
 #[derive(Debug, Default)]
 pub struct RecordReader(Sessions);
 
 impl RecordReader {
-    /// For the entries behind those that rows cover.
+    /// Creates a reader for the entries that follow the snapshot `applied`.
     pub fn behind(applied: &Applied) -> Result<Self, WireError> {
         Ok(if applied.index.0 > 0 { Self(Meta::decode(&applied.meta)?.sessions) } else { Self::default() })
     }
 
-    /// The record of the next entry, unless it has none or repeats one.
+    /// Returns the next entry's record, or `None` if the entry has no record or is a duplicate.
     pub fn read(&mut self, entry: &Entry) -> Option<Bytes> {
         // Members skip an entry that they cannot decode.
         match Payload::decode(&entry.record).ok()? {
@@ -78,7 +79,7 @@ impl RecordReader {
                 self.0.open(entry.index, usize::MAX);
                 None
             }
-            Payload::Nothing | Payload::Members(_) | Payload::Log(_) => None,
+            Payload::NoOp | Payload::Members(_) | Payload::Log(_) => None,
         }
     }
 }
@@ -98,7 +99,7 @@ mod tests {
         (8..).zip(payloads).map(entry).collect()
     }
 
-    /// Rows up to entry 7, with a session of which the second record is next.
+    /// Returns a snapshot up to entry 7, with one session that expects its second record.
     fn applied(voters: &[&str]) -> Applied {
         let mut sessions = Sessions::default();
         sessions.open(Index(2), 10);
@@ -117,7 +118,7 @@ mod tests {
         let log = entries(vec![
             record(2, 1, b"applied already"),
             record(2, 2, b"one"),
-            Payload::Nothing,
+            Payload::NoOp,
             Payload::Open { nonce: 5 },
             record(11, 1, b"two"),
             record(2, 2, b"one"),
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_several_voters_does_not() {
+    fn one_of_several_voters_cannot_know_what_is_committed() {
         let log = entries(vec![record(2, 2, b"one")]);
         let unsure = LaterRecords { committed: Vec::new(), unsure: 1 };
         assert_eq!(later_records("a", None, &applied(&["a", "b", "c"]), &log), Ok(unsure.clone()));
@@ -136,7 +137,7 @@ mod tests {
         assert_eq!(later_records("a", None, &applied(&["a"]), &log), Ok(unsure.clone()));
         let learner = later_records("b", None, &applied(&["a"]), &entries(vec![record(2, 2, b"one")]));
         assert_eq!(learner, Ok(unsure.clone()));
-        // Before there are rows, the state beside the log has the members.
+        // Without a snapshot, the membership comes from the hard state.
         let members = vec![(Index(0), Membership::of_voters(["a", "b", "c"]))];
         let state = HardState { members, ..HardState::default() }.to_bytes();
         let log = entries(vec![Payload::Open { nonce: 5 }, record(8, 1, b"one")]);

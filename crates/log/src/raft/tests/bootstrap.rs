@@ -1,23 +1,23 @@
-//! How a log begins, and what happens to members that come back with an empty disk or with that of another log.
+//! Bootstrap, and members that come back with an empty disk or with another log's disk.
 
 use super::super::Options;
 use super::super::testing::{Cluster, id, ms};
 use crate::replicated::{Change, ChangeError, MemberRole, ReplicatedLog};
 
-/// Stopped servers whose log has not begun.
-fn before_founding(names: &[&str]) -> Cluster {
+/// Returns stopped servers whose log has not been bootstrapped.
+fn before_bootstrap(names: &[&str]) -> Cluster {
     let mut cluster = Cluster::unstarted(names, Options::default());
     cluster.check_identity();
     cluster
 }
 
-/// Running servers whose log has begun.
-fn founded(names: &[&str]) -> Cluster {
-    founded_with_seed(names, 1)
+/// Returns running servers whose log has been bootstrapped.
+fn bootstrapped(names: &[&str]) -> Cluster {
+    bootstrapped_with_seed(names, 1)
 }
 
-fn founded_with_seed(names: &[&str], seed: u64) -> Cluster {
-    let mut cluster = before_founding(names);
+fn bootstrapped_with_seed(names: &[&str], seed: u64) -> Cluster {
+    let mut cluster = before_bootstrap(names);
     cluster.reseed(seed);
     cluster.start_all();
     cluster.advance(ms(1_000));
@@ -34,8 +34,8 @@ fn number(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_log_begins_at_once_when_all_its_first_voters_are_online() {
-    let mut cluster = before_founding(&["a", "b", "c"]);
+fn a_log_bootstraps_immediately_when_all_initial_voters_are_online() {
+    let mut cluster = before_bootstrap(&["a", "b", "c"]);
     cluster.restart("a");
     cluster.restart("b");
     cluster.propose("a", "one");
@@ -50,13 +50,13 @@ fn a_log_begins_at_once_when_all_its_first_voters_are_online() {
 }
 
 #[test]
-fn after_some_time_any_majority_can_begin_the_log() {
+fn after_a_timeout_any_majority_can_bootstrap_the_log() {
     for missing in ["a", "b", "c"] {
-        let mut cluster = before_founding(&["a", "b", "c"]);
+        let mut cluster = before_bootstrap(&["a", "b", "c"]);
         let present: Vec<&str> = ["a", "b", "c"].into_iter().filter(|name| *name != missing).collect();
         cluster.restart(present[0]);
         cluster.advance(ms(20_000));
-        assert_eq!(role(&cluster, present[0]), MemberRole::Waiting, "one of three is no majority");
+        assert_eq!(role(&cluster, present[0]), MemberRole::Waiting, "one of three is not a majority");
         let notes = &cluster.node(present[0]).notes;
         assert!(notes.iter().any(|note| note.starts_with("the log has not begun")), "{notes:?}");
         cluster.restart(present[1]);
@@ -74,18 +74,18 @@ fn after_some_time_any_majority_can_begin_the_log() {
 }
 
 #[test]
-fn a_single_server_begins_its_log_at_once() {
-    let mut cluster = before_founding(&["a"]);
+fn a_single_server_bootstraps_immediately() {
+    let mut cluster = before_bootstrap(&["a"]);
     cluster.start_all();
     cluster.settle();
     assert_eq!(role(&cluster, "a"), MemberRole::Leader);
 }
 
 #[test]
-fn a_crash_while_the_log_begins_excludes_no_member() {
+fn a_crash_during_bootstrap_excludes_no_member() {
     for crashed in ["a", "b", "c"] {
         for steps in 0..12 {
-            let mut cluster = before_founding(&["a", "b", "c"]);
+            let mut cluster = before_bootstrap(&["a", "b", "c"]);
             for name in ["a", "b", "c"] {
                 cluster.node_mut(name).syncs = name != crashed;
             }
@@ -110,8 +110,8 @@ fn a_crash_while_the_log_begins_excludes_no_member() {
 }
 
 #[test]
-fn a_member_with_an_emptied_disk_cannot_vote_away_an_acknowledged_record() {
-    let mut cluster = founded(&["a", "b", "c"]);
+fn a_member_with_a_wiped_disk_cannot_elect_a_leader_that_lacks_a_committed_record() {
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     cluster.crash("c");
     cluster.advance(ms(2_000));
     cluster.propose("a", "one");
@@ -134,7 +134,7 @@ fn a_member_with_an_emptied_disk_cannot_vote_away_an_acknowledged_record() {
 
 #[test]
 fn a_server_that_lost_its_disk_recovers_without_an_election() {
-    let mut cluster = founded(&["a", "b", "c"]);
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     let leader = cluster.leaders()[0].to_owned();
     let lost = ["a", "b"].into_iter().find(|name| *name != leader).expect("one of them follows");
     for record in ["one", "two"] {
@@ -154,10 +154,10 @@ fn a_server_that_lost_its_disk_recovers_without_an_election() {
 }
 
 #[test]
-fn a_founder_that_learns_late_that_the_log_has_begun_needs_no_repair() {
-    let mut cluster = before_founding(&["a", "b", "c"]);
+fn a_founder_that_learns_late_of_the_bootstrap_needs_no_repair() {
+    let mut cluster = before_bootstrap(&["a", "b", "c"]);
     cluster.start_all();
-    // All members have exchanged greetings, but c does not learn that the log has begun.
+    // All members have exchanged greetings, but c does not learn that the log was bootstrapped.
     while !cluster.raft_of("a").identity.own.begun {
         for name in ["a", "b", "c"] {
             cluster.sync(name);
@@ -169,7 +169,7 @@ fn a_founder_that_learns_late_that_the_log_has_begun_needs_no_repair() {
     cluster.crash("a");
     cluster.node_mut("a").durable.state_lost = true;
     cluster.heal();
-    cluster.part("b", "c");
+    cluster.partition("b", "c");
     cluster.restart("a");
     cluster.advance(ms(300));
     assert_eq!(role(&cluster, "c"), MemberRole::Waiting, "a has lost the list of founders");
@@ -181,14 +181,14 @@ fn a_founder_that_learns_late_that_the_log_has_begun_needs_no_repair() {
 }
 
 #[test]
-fn a_leader_that_had_lost_its_state_keeps_the_number_of_the_log() {
-    let mut cluster = founded(&["a", "b", "c"]);
+fn a_leader_that_had_lost_its_state_keeps_the_log_id() {
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     let log = number(&cluster, "b");
     cluster.crash("a");
     cluster.node_mut("a").durable.state_lost = true;
     cluster.restart("a");
     cluster.advance(ms(1_000));
-    // As if the greetings with the number had been lost.
+    // Pretend that the greetings with the log ID were lost.
     cluster.act("a", |raft| raft.identity.own.log = 0);
     cluster.campaign("a");
     cluster.advance(ms(1_000));
@@ -197,7 +197,7 @@ fn a_leader_that_had_lost_its_state_keeps_the_number_of_the_log() {
 
 #[test]
 fn with_most_disks_lost_no_leader_is_elected() {
-    let mut cluster = founded(&["a", "b", "c"]);
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     cluster.propose("a", "one");
     cluster.advance(ms(500));
     for name in ["a", "b"] {
@@ -216,7 +216,7 @@ fn with_most_disks_lost_no_leader_is_elected() {
 
 #[test]
 fn the_last_server_can_continue_alone_and_add_the_others() {
-    let mut cluster = founded(&["a", "b", "c"]);
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     cluster.propose("a", "one");
     cluster.advance(ms(500));
     cluster.change("c", 1, Change::ContinueAlone("c".to_owned()));
@@ -253,10 +253,10 @@ fn the_last_server_can_continue_alone_and_add_the_others() {
 
 #[test]
 fn members_of_different_logs_exchange_nothing_and_warn() {
-    let mut other = founded_with_seed(&["a", "b", "c"], 1_000);
+    let mut other = bootstrapped_with_seed(&["a", "b", "c"], 1_000);
     other.propose("a", "theirs");
     other.advance(ms(500));
-    let mut cluster = founded(&["a", "b", "c"]);
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     cluster.propose("a", "ours");
     cluster.advance(ms(500));
     cluster.crash("c");
@@ -273,7 +273,7 @@ fn members_of_different_logs_exchange_nothing_and_warn() {
         let notes = &cluster.node(name).notes;
         assert!(notes.iter().any(|note| note.contains("belongs to another log")), "{name}: {notes:?}");
     }
-    // The solution that the warning suggests.
+    // Apply the remedy that the warning suggests.
     cluster.lose_disk("c");
     cluster.restart("c");
     cluster.advance(ms(3_000));
@@ -281,7 +281,7 @@ fn members_of_different_logs_exchange_nothing_and_warn() {
 }
 
 #[test]
-fn a_log_of_an_earlier_version_gets_a_number() {
+fn a_log_of_an_earlier_version_gets_an_id() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.propose("a", "one");
@@ -308,7 +308,7 @@ fn a_log_of_an_earlier_version_gets_a_number() {
 
 #[test]
 fn a_new_server_receives_the_log_once_it_is_added() {
-    let mut cluster = founded(&["a", "b", "c"]);
+    let mut cluster = bootstrapped(&["a", "b", "c"]);
     cluster.propose("a", "one");
     cluster.advance(ms(500));
     cluster.add_node("d");

@@ -1,8 +1,10 @@
-//! Reading the stream: a member examines it, creates a consumer, and applies what that delivers.
+//! Reading the stream: a member requests the stream info, creates a consumer, and applies the delivered
+//! messages.
 //!
-//! The consumer lives in the memory of one server and gets no acknowledgements. After a gap, a silence or a new connection, the
-//! member begins again with another one. Each consumer starts with the last message that was applied already. If that differs,
-//! the stream was replaced, or has lost its end and grown again.
+//! The consumer is ephemeral: it lives in one server's memory and uses no acknowledgements. After a gap, a
+//! timeout or a reconnect, the member creates a new consumer. Each consumer starts at the last message that
+//! the member has already applied. If that message has changed, the stream was replaced, or it lost its tail
+//! and grew again.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -13,31 +15,31 @@ use ovid_agent::time::Time;
 use super::nats::api::{self, ApiError, Delivery, StreamInfo};
 use super::nats::{ConnectionEvent, NatsMessage};
 use super::state::{self, MESSAGE_BYTES_MAX, Publication};
-use super::{JetStream, Obstacle, Phase};
+use super::{JetStream, Phase, Problem};
 
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     stage: Stage,
-    /// When the stage ends without progress.
+    /// When the current stage times out unless there is progress.
     until: Time,
-    /// The attempts that have failed since the member was last up to date.
+    /// The number of failed attempts since the member was last up to date.
     failures: u32,
     /// The subscription to the leader's heartbeats.
     heartbeats: u64,
-    /// The last message that the stream is known to have.
+    /// The highest sequence number that the stream is known to contain.
     pub(super) last_known: Index,
     pub(super) message_bytes_max: usize,
     pub(super) is_stream_missing: bool,
-    /// Whether an operator has asked to make a lost stream again.
+    /// Whether an operator has asked to recreate a lost stream.
     pub(super) may_recreate: bool,
 }
 
 #[derive(Debug, Default)]
 enum Stage {
     #[default]
-    Pausing,
-    /// The description of the stream is requested. The stream has to reach to `needed`.
-    Examining {
+    Backoff,
+    /// Waiting for the stream info. The stream's last sequence number must be at least `needed`.
+    AwaitingInfo {
         request: u64,
         needed: Index,
     },
@@ -46,21 +48,21 @@ enum Stage {
 
 #[derive(Debug)]
 struct Consumer {
-    /// The request that creates it, and the subscription to which it delivers.
+    /// The ID of the request that creates the consumer.
     request: u64,
     subscription: u64,
     delivered: u64,
-    /// Whether the last applied message has still to be compared with the stream's.
+    /// Whether the last applied message still has to be compared with the stream's copy.
     must_compare: bool,
-    /// The end of the stream when it was examined, and whether everything up to there is applied.
+    /// The last sequence number in the stream info. `is_current` is set once that message is applied.
     end: Index,
     is_current: bool,
-    /// The subject at which the server waits for the permission to deliver more.
+    /// The reply subject of an unanswered flow control request.
     flow_control: Option<String>,
 }
 
 impl JetStream {
-    /// Whether this member follows the right stream, and has caught up with it.
+    /// Whether this member is consuming the right stream and has caught up with it.
     pub(super) fn is_current(&self) -> bool {
         let is_current = matches!(self.reading.stage, Stage::Consuming(Consumer { is_current: true, .. }));
         is_current && self.phase == Phase::Running
@@ -72,7 +74,7 @@ impl JetStream {
                 self.reading.heartbeats = self.connection.subscribe(&self.settings.heartbeat_subject());
                 self.reading.until = self.clock;
             }
-            ConnectionEvent::Closed(obstacle) => self.pause(obstacle),
+            ConnectionEvent::Closed(problem) => self.pause(problem),
             _ if self.phase != Phase::Running => {}
             ConnectionEvent::Reply(request, message) => self.on_reply(request, &message),
             ConnectionEvent::Message(message) if message.subscription == self.reading.heartbeats => {
@@ -86,94 +88,96 @@ impl JetStream {
         if !self.connection.is_open() {
             return;
         }
-        if let Err(obstacle) = self.monitors.verdict() {
-            return self.pause(obstacle);
+        if let Err(problem) = self.monitors.verdict() {
+            return self.pause(problem);
         }
         if self.disk.is_busy() {
-            self.reading.until = self.clock + SILENCE_MAX;
+            self.reading.until = self.clock + IDLE_TIMEOUT;
         }
         match self.reading.stage {
             _ if self.clock < self.reading.until || self.peers.is_fetching() => {}
-            Stage::Pausing => self.examine(&api::describe_stream(&self.settings)),
+            Stage::Backoff => self.request_info(&api::stream_info(&self.settings)),
             _ => self.retry(&ApiError::Unanswered),
         }
     }
 
-    /// A server that answers may still be cut off from the others.
+    /// Reconnects to the next server. Even a responsive server may be partitioned from the rest of its
+    /// cluster.
     pub(super) fn try_another_server(&mut self) {
         self.stop_consumer();
         self.connection.close(self.clock);
     }
 
-    /// The stream does not have what was applied from it.
-    pub(super) fn loss(&self, what: &str) -> Obstacle {
-        Obstacle::Defect(format!(
+    /// Builds the error for a stream that no longer contains messages that were applied.
+    pub(super) fn data_loss(&self, what: &str) -> Problem {
+        Problem::Permanent(format!(
             "the stream {} {what}: check \"servers\" and start all members; if the stream is lost, delete what is left of it \
-             and type `log alone <id>` at the member that has applied most",
+             and run `log alone <id>` on the member with the highest `applied`",
             self.settings.stream
         ))
     }
 
     fn stop_consumer(&mut self) {
         if let Stage::Consuming(consumer) = std::mem::take(&mut self.reading.stage) {
-            // The servers delete a consumer without a subscriber.
+            // The servers delete a consumer that has no subscriber.
             self.connection.unsubscribe(consumer.subscription);
         }
         self.reading.until = self.clock;
         self.proposals.rewind();
     }
 
-    fn pause(&mut self, obstacle: Obstacle) {
+    fn pause(&mut self, problem: Problem) {
         self.stop_consumer();
-        self.reading.until =
-            self.clock + if matches!(obstacle, Obstacle::Defect(_)) { 5 * PAUSE } else { PAUSE };
-        self.report(obstacle);
+        self.reading.until = self.clock
+            + if matches!(problem, Problem::Permanent(_)) { 5 * RETRY_BACKOFF } else { RETRY_BACKOFF };
+        self.report(problem);
     }
 
     fn retry(&mut self, error: &ApiError) {
-        self.pause(Obstacle::Outage(format!("cannot use the stream {}: {error}", self.settings.stream)));
+        self.pause(Problem::Transient(format!("cannot use the stream {}: {error}", self.settings.stream)));
         self.reading.failures = self.reading.failures.wrapping_add(1);
-        if self.reading.failures.is_multiple_of(FAILURES_AT_ONE_SERVER) {
+        if self.reading.failures.is_multiple_of(ATTEMPTS_PER_SERVER) {
             self.try_another_server();
         }
     }
 
-    /// Most requests have a short time limit, since those to a dead server get no answer. Some have a long one, for slow servers.
+    /// Sends an API request. The timeout is normally short, because a dead server never responds. The last
+    /// attempt on each server gets a longer timeout, in case the server is only slow.
     fn request(&mut self, request: &api::Request) -> u64 {
-        let is_last = self.reading.failures % FAILURES_AT_ONE_SERVER == FAILURES_AT_ONE_SERVER - 1;
-        self.reading.until = self.clock + if is_last { 4 * ANSWER_LIMIT } else { ANSWER_LIMIT };
+        let is_last = self.reading.failures % ATTEMPTS_PER_SERVER == ATTEMPTS_PER_SERVER - 1;
+        self.reading.until = self.clock + if is_last { 4 * REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
         self.connection.request(&request.subject, request.body.as_bytes())
     }
 
-    fn examine(&mut self, request: &api::Request) {
+    fn request_info(&mut self, request: &api::Request) {
         self.reading.stage =
-            Stage::Examining { request: self.request(request), needed: self.furthest_position() };
+            Stage::AwaitingInfo { request: self.request(request), needed: self.furthest_position() };
     }
 
     fn on_reply(&mut self, to: u64, message: &NatsMessage) {
-        match (&self.reading.stage, api::answer(message)) {
-            (&Stage::Examining { request, needed }, answer) if request == to => {
-                self.reading.is_stream_missing = answer == Err(ApiError::NoStream);
-                match answer.map(|answer| StreamInfo::of(&answer, &self.settings)) {
+        match (&self.reading.stage, api::response(message)) {
+            (&Stage::AwaitingInfo { request, needed }, response) if request == to => {
+                self.reading.is_stream_missing = response == Err(ApiError::NoStream);
+                match response.map(|response| StreamInfo::of(&response, &self.settings)) {
                     Ok(Ok(info)) => self.on_stream(&info, needed),
-                    Ok(Err(obstacle)) => self.pause(obstacle),
+                    Ok(Err(problem)) => self.pause(problem),
                     Err(ApiError::NoStream) => self.on_no_stream(),
                     Err(error) => self.retry(&error),
                 }
             }
-            (Stage::Consuming(consumer), answer) if consumer.request == to => match answer {
+            (Stage::Consuming(consumer), response) if consumer.request == to => match response {
                 Ok(_) => self.on_progress(),
                 Err(error) => self.retry(&error),
             },
-            // All later requests are publications.
-            (Stage::Consuming(consumer), answer) if consumer.request < to => match answer {
-                Ok(answer) => {
-                    self.reading.last_known = self.reading.last_known.max(api::stored_at(&answer));
-                    self.obstacle = None;
+            // Every request after the consumer's creation is a publish.
+            (Stage::Consuming(consumer), response) if consumer.request < to => match response {
+                Ok(response) => {
+                    self.reading.last_known = self.reading.last_known.max(api::stored_at(&response));
+                    self.problem = None;
                 }
                 Err(error) => {
                     self.proposals.resend_soon(self.clock);
-                    self.report(Obstacle::Outage(format!(
+                    self.report(Problem::Transient(format!(
                         "cannot write to the stream {}: {error}",
                         self.settings.stream
                     )));
@@ -187,11 +191,11 @@ impl JetStream {
         let allowed = match self.furthest_position() {
             _ if self.reading.may_recreate => Ok(()),
             Index(0) => self.check_log_with_peers(),
-            _ => Err(self.loss("was deleted")),
+            _ => Err(self.data_loss("was deleted")),
         };
         match allowed {
-            Ok(()) => self.examine(&api::create_stream(&self.settings, self.state.position)),
-            Err(obstacle) => self.pause(obstacle),
+            Ok(()) => self.request_info(&api::create_stream(&self.settings, self.state.position)),
+            Err(problem) => self.pause(problem),
         }
     }
 
@@ -199,7 +203,8 @@ impl JetStream {
         let (position, end) = (self.state.position, info.last);
         (self.reading.last_known, self.reading.message_bytes_max) = (end, info.message_bytes_max);
         if end < needed {
-            return self.pause(self.loss(&format!("ends with message {end}, but {needed} were applied")));
+            return self
+                .pause(self.data_loss(&format!("ends with message {end}, but {needed} were applied")));
         }
         if info.first.0 > position.0 + 1 {
             return self.on_gap(info.first);
@@ -219,16 +224,14 @@ impl JetStream {
         });
     }
 
-    /// The stream lacks the messages between the last applied one and `next`.
+    /// Handles a gap in the stream between the last applied message and `next`.
     fn on_gap(&mut self, next: Index) {
         let (from, upto) = (self.state.position.0 + 1, Index(next.0 - 1));
         self.stop_consumer();
         if !self.fetch(upto) {
-            self.pause(
-                self.loss(&format!(
-                    "was purged of the messages {from} to {upto}, which no running member has"
-                )),
-            );
+            self.pause(self.data_loss(&format!(
+                "was purged of the messages {from} to {upto}, which no running member has"
+            )));
         }
     }
 
@@ -245,7 +248,7 @@ impl JetStream {
             }
             Some(Delivery::Idle { count, flow_control }) if count == consumer.delivered => {
                 consumer.flow_control = flow_control;
-                // A consumer on a server that has fallen behind is idle, too.
+                // A consumer on a lagging server is idle too, so an idle heartbeat alone is not progress.
                 if !consumer.must_compare && self.state.position >= self.reading.last_known {
                     self.on_progress();
                 }
@@ -260,15 +263,15 @@ impl JetStream {
         let payload = &message.payload;
         if state::is_newer(payload) {
             return self.fail(format!(
-                "a later version of ovid has written message {sequence} of the stream: update this one"
+                "a later version of ovid wrote message {sequence} of the stream: upgrade this server"
             ));
         }
-        // The messages of other programs keep only their places.
+        // A message from another program uses up its sequence number, but its payload is discarded.
         let is_own = payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
         let payload: &[u8] = if is_own { payload } else { &[] };
         match sequence.cmp(&self.state.position) {
             Ordering::Equal if crc32fast::hash(payload) != self.state.checksum => {
-                return self.pause(self.loss(&format!(
+                return self.pause(self.data_loss(&format!(
                     "was replaced, since its message {sequence} is not the one that was applied"
                 )));
             }
@@ -276,7 +279,7 @@ impl JetStream {
             Ordering::Greater if sequence.0 > self.state.position.0 + 1 => return self.on_gap(sequence),
             Ordering::Greater => {
                 self.counters.foreign += u64::from(!is_own);
-                self.obstacle = None;
+                self.problem = None;
                 self.append(payload);
             }
         }
@@ -285,13 +288,13 @@ impl JetStream {
 
     fn on_progress(&mut self) {
         let Stage::Consuming(consumer) = &mut self.reading.stage else { return };
-        self.reading.until = self.clock + SILENCE_MAX;
+        self.reading.until = self.clock + IDLE_TIMEOUT;
         if !consumer.is_current && !consumer.must_compare && self.state.position >= consumer.end {
-            (consumer.is_current, self.reading.failures, self.obstacle) = (true, 0, None);
+            (consumer.is_current, self.reading.failures, self.problem) = (true, 0, None);
         }
     }
 
-    /// Lets the server deliver more, if it waits for that and the disk keeps up.
+    /// Answers a pending flow control request, unless the disk is falling behind.
     pub(super) fn allow_deliveries(&mut self) {
         if let Stage::Consuming(consumer) = &mut self.reading.stage
             && let Some(subject) = consumer.flow_control.take_if(|_| !self.disk.is_busy())
@@ -301,7 +304,7 @@ impl JetStream {
     }
 }
 
-const PAUSE: Duration = Duration::from_millis(200);
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
-const SILENCE_MAX: Duration = api::IDLE_HEARTBEAT.saturating_mul(4);
-const FAILURES_AT_ONE_SERVER: u32 = 5;
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = api::IDLE_HEARTBEAT.saturating_mul(4);
+const ATTEMPTS_PER_SERVER: u32 = 5;

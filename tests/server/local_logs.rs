@@ -65,7 +65,10 @@ fn an_undamaged_log_in_the_old_format_is_migrated() {
         [("append four", "error unknown "), ("count", "error failed "), ("read 1", "error failed ")]
     {
         let answer = boxes.attach(0, "l").ask(command);
-        assert!(answer.starts_with(expected) && answer.contains("l.log is a log of one file"), "{answer}");
+        assert!(
+            answer.starts_with(expected) && answer.contains("l.log is a log in the old single-file format"),
+            "{answer}"
+        );
     }
     boxes.kill(0);
     fs::write(folder.join("l.log"), bytes).expect("written");

@@ -1,49 +1,49 @@
-//! Errors of a log on disk.
+//! The errors of an on-disk log.
 
 use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
 
-/// Why a log could not be opened or written.
+/// The reason why a log could not be opened or written.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The system refused an operation. If this happens while opening, nothing has changed except that folders may
-    /// have been created. If it happens while appending, the records may or may not be on the disk, and the log
-    /// accepts no more: see [`StoreError::Failed`].
+    /// An I/O operation failed. If this happens while opening, nothing has changed except that folders may
+    /// have been created. If it happens while appending, the records may or may not be on disk, and the log
+    /// accepts no more writes: see [`StoreError::Failed`].
     #[error("cannot {doing} {path}: {source}")]
     Io {
         /// The operation, as a verb.
         doing: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// The error of the system.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another process has the log open. Nothing has changed; stop the other process, or give this box another data
-    /// folder.
-    #[error("{0} is in use by another process: stop that one, or choose another folder for the data")]
+    /// Another process has the log open. Nothing has changed. Stop the other process, or give this box a
+    /// different data folder.
+    #[error("{0} is in use by another process: stop that process, or choose another data folder")]
     InUse(PathBuf),
-    /// A log in the older one-file format cannot be imported. No record has changed.
-    #[error("{path} is a log of one file, from before logs had folders, and cannot be taken over: {what}")]
+    /// A log in the legacy single-file format cannot be imported. No record has changed.
+    #[error("{path} is a log in the old single-file format and cannot be imported: {what}")]
     OldLog {
         /// The file.
         path: PathBuf,
-        /// The obstacle, and what to do about it.
+        /// The problem and its remedy.
         what: String,
     },
-    /// An agent that is a log itself requested a write that contradicts the contents of the log. Nothing was written;
-    /// the agent is at fault.
-    #[error("{path} cannot do what was asked for: {what}")]
+    /// An agent that manages its own log requested a write that is inconsistent with the log's contents.
+    /// Nothing was written. This is a bug in the agent.
+    #[error("invalid write to {path}: {what}")]
     InvalidWrite {
         /// The log.
         path: PathBuf,
-        /// The contradiction.
+        /// A description of the inconsistency.
         what: String,
     },
-    /// An earlier write or sync failed. A failed sync is not tried again: the system may have dropped what it could
-    /// not write, and report success the next time. Opening the log again shows what is on the disk.
-    #[error("{path} takes no more records since {reason}")]
+    /// An earlier write or sync failed. A failed sync is never retried, because the kernel may have dropped
+    /// the dirty pages and would then report success. Reopen the log to find out what is on disk.
+    #[error("{path} accepts no more records after an earlier error: {reason}")]
     Failed {
         /// The log.
         path: PathBuf,

@@ -1,5 +1,5 @@
-//! The files of one folder: every system call that a store makes. Tests replace them by files that fail, tear and
-//! lose writes.
+//! The file system interface: every system call that a store makes. Tests substitute files that fail, tear
+//! and lose writes.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -12,34 +12,35 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 
 use super::error::StoreError;
 
-/// The files of one folder. Contents are durable after [`Files::sync`], names after [`Files::sync_folder`].
+/// The files in one folder. File contents are durable after [`Files::sync`], and file names after
+/// [`Files::sync_folder`].
 pub trait Files: Clone + Debug + Send + Sync + 'static {
     /// An open file.
     type File: Debug + Send + Sync + 'static;
 
-    /// The names of all files, in any order.
+    /// Returns the names of all files, in any order.
     fn list(&self) -> io::Result<Vec<String>>;
-    /// Creates an empty file, or empties the existing one.
+    /// Creates an empty file, or truncates an existing one.
     fn create(&self, name: &str) -> io::Result<Self::File>;
     /// Opens a file for reading and writing.
     fn open(&self, name: &str) -> io::Result<Self::File>;
-    /// The length in bytes.
+    /// Returns the file's length in bytes.
     fn len(&self, file: &Self::File) -> io::Result<u64>;
-    /// Reads from the offset `at`. Returns fewer bytes than there is room for only at the end of the file.
+    /// Reads at offset `at`. A short read happens only at the end of the file.
     fn read_at(&self, file: &Self::File, into: &mut [u8], at: u64) -> io::Result<usize>;
     /// Writes all of `bytes` at the offset `at`.
     fn write_at(&self, file: &Self::File, bytes: &[u8], at: u64) -> io::Result<()>;
-    /// Extends the file with zeros, or shortens it.
+    /// Extends the file with zeros, or truncates it.
     fn set_len(&self, file: &Self::File, len: u64) -> io::Result<()>;
-    /// Extends the file with zeros to this length, and reserves the disk space for all of it.
+    /// Extends the file with zeros to `len`, and allocates disk space for all of it.
     fn preallocate(&self, file: &Self::File, len: u64) -> io::Result<()>;
-    /// Returns once all written bytes and the length of the file are on the disk.
+    /// Makes the file's contents and length durable.
     fn sync(&self, file: &Self::File) -> io::Result<()>;
-    /// Renames a file, and replaces any other one of that name.
+    /// Renames a file, replacing any existing file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Returns once all names are on the disk.
+    /// Makes the folder's directory entries durable.
     fn sync_folder(&self) -> io::Result<()>;
 }
 
@@ -47,7 +48,8 @@ pub trait Files: Clone + Debug + Send + Sync + 'static {
 #[derive(Clone, Debug)]
 pub struct Folder {
     path: PathBuf,
-    /// Held while the folder is in use; `None` for one that is only inspected and has no lock file.
+    /// The lock file, held while the folder is in use. `None` if the folder is only being inspected and has
+    /// no lock file.
     _lock: Option<Arc<File>>,
 }
 
@@ -69,8 +71,8 @@ impl Folder {
         }
     }
 
-    /// Opens the folder for inspection only. Returns also whether a process uses it now. No process can open it for
-    /// writing while the result is kept.
+    /// Opens the folder for inspection only, and reports whether another process is using it. If none is, a
+    /// shared lock keeps writers out until the result is dropped.
     pub(super) fn open_to_inspect(path: &Path) -> io::Result<(Self, bool)> {
         fs::read_dir(path)?;
         let lock = match File::open(path.join(LOCK)) {
@@ -99,7 +101,7 @@ impl Files for Folder {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let names = fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name().into_string()));
-        // A name that is not UTF-8 is not one of the store's files.
+        // A name that is not UTF-8 cannot be one of the store's files.
         Ok(names.collect::<io::Result<Vec<_>>>()?.into_iter().filter_map(Result::ok).collect())
     }
 
@@ -139,7 +141,7 @@ impl Files for Folder {
     fn preallocate(&self, file: &File, len: u64) -> io::Result<()> {
         match fallocate(file, FallocateFlags::empty(), 0, len) {
             Ok(()) => Ok(()),
-            // Not every file system supports this; then only the length is set.
+            // Some file systems do not support `fallocate`, so fall back to setting the length.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 file.set_len(len.max(self.len(file)?))
             }
@@ -164,27 +166,27 @@ impl Files for Folder {
     }
 }
 
-/// Creates `folder` and its parents, each so that it survives a crash of the machine.
+/// Durably creates `folder` and its missing parents.
 pub fn make_folder(folder: &Path) -> Result<(), StoreError> {
     if folder.is_dir() {
         return Ok(());
     }
-    if let Some(above) = folder.parent().filter(|above| !above.as_os_str().is_empty()) {
-        make_folder(above)?;
+    if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        make_folder(parent)?;
     }
     match fs::create_dir(folder) {
         Ok(()) => {}
-        // Another box of the same grid may have created it at the same time.
+        // Another box of the same grid may have created it concurrently.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && folder.is_dir() => {}
         Err(source) => {
-            return Err(StoreError::Io { doing: "make the folder", path: folder.to_owned(), source });
+            return Err(StoreError::Io { doing: "create the folder", path: folder.to_owned(), source });
         }
     }
-    let above = folder.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    sync_folder(above)
+    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    sync_folder(parent)
 }
 
-/// Makes sure that the entries of `folder` are on the disk.
+/// Makes the directory entries of `folder` durable.
 pub(super) fn sync_folder(folder: &Path) -> Result<(), StoreError> {
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(|source| StoreError::Io {
         doing: "sync the folder",
@@ -193,7 +195,7 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), StoreError> {
     })
 }
 
-/// The file whose lock shows that the folder is in use.
+/// The name of the lock file that marks the folder as in use.
 const LOCK: &str = "lock";
 
 #[cfg(test)]
@@ -205,7 +207,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a scratch folder");
         let file = folder.path().join("file");
         fs::write(&file, "").expect("a file");
-        let error = Folder::open(&file.join("a.store")).expect_err("a file is no folder");
-        assert!(error.to_string().contains("make the folder"), "{error}");
+        let error = Folder::open(&file.join("a.store")).expect_err("a file is not a folder");
+        assert!(error.to_string().contains("create the folder"), "{error}");
     }
 }

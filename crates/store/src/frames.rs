@@ -1,29 +1,29 @@
-//! Reads the stuffed items of a file one after the other, with only a piece of the file in memory.
+//! Reads a file's byte-stuffed items sequentially, keeping only part of the file in memory.
 
 use std::io;
 
 use super::files::Files;
 use super::item::DELIMITER;
 
-/// An iterator over the frames of a part of a file: the bytes between two delimiters.
+/// An iterator over the frames in a range of a file. A frame is the bytes between two delimiters.
 pub(super) struct Frames {
-    /// Bytes of the file, beginning at the offset `from`.
+    /// The buffered file contents, starting at offset `from`.
     bytes: Vec<u8>,
     from: u64,
-    /// How many of them have been processed.
+    /// The number of buffered bytes that have been consumed.
     done: usize,
-    /// The offset where the part ends.
+    /// The end offset of the range.
     end: u64,
     step: usize,
 }
 
 impl Frames {
-    /// Reads a file from the offset `from` to before `end`, `step` bytes at a time.
+    /// Creates a reader for the offsets `from..end` that reads `step` bytes at a time.
     pub(super) fn new(from: u64, end: u64, step: usize) -> Self {
         Self { bytes: Vec::new(), from, done: 0, end, step }
     }
 
-    /// The next frame and its offset. The last one may lack its delimiter.
+    /// Returns the next frame and its offset. The last frame may lack its closing delimiter.
     pub(super) fn next<F: Files>(&mut self, files: &F, file: &F::File) -> io::Result<Option<(u64, &[u8])>> {
         loop {
             self.skip_delimiters();
@@ -34,7 +34,7 @@ impl Frames {
                 None if ended && rest.is_empty() => return Ok(None),
                 None if ended => rest.len(),
                 None => {
-                    self.read_on(files, file)?;
+                    self.fill_buffer(files, file)?;
                     continue;
                 }
             };
@@ -44,7 +44,7 @@ impl Frames {
         }
     }
 
-    /// Most of a preallocated file consists of delimiters, so many are skipped at a time.
+    /// Skips delimiters in large blocks, because they make up most of a preallocated file.
     fn skip_delimiters(&mut self) {
         const DELIMITERS: [u8; 1024] = [DELIMITER; 1024];
         while self.bytes[self.done..].starts_with(&DELIMITERS) {
@@ -55,7 +55,7 @@ impl Frames {
         }
     }
 
-    fn read_on<F: Files>(&mut self, files: &F, file: &F::File) -> io::Result<()> {
+    fn fill_buffer<F: Files>(&mut self, files: &F, file: &F::File) -> io::Result<()> {
         self.bytes.drain(..self.done);
         self.from += self.done as u64;
         self.done = 0;

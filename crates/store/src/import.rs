@@ -1,4 +1,4 @@
-//! Imports logs of the older format, one file each, into the folder that the agent's store has now.
+//! Imports a log in the legacy single-file format into an agent's store folder.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
@@ -13,23 +13,25 @@ use super::log_store::{LogStore, Opened};
 use super::record::{Scan, scan};
 
 impl LogStore {
-    /// Opens the store in this folder as [`LogStore::open`] does. If there is a log of the older format at `former`,
-    /// its records become the first ones of the store, and the file is renamed to end in `.taken`. A crash in between
-    /// loses nothing: the next call continues. It is an error if the file is damaged, or if the store holds other
-    /// records, since nothing shows which of the two is right.
+    /// Opens the store like [`LogStore::open`], first importing the legacy log at `former` if there is one.
+    /// Its records become the store's first entries, and `.taken` is appended to the file's name. The import
+    /// is crash-safe: the next call resumes it.
+    ///
+    /// Fails if the file is damaged, or if the store already holds different records, because there is no way
+    /// to tell which of the two is right.
     pub fn open_importing_old_log(path: &Path, former: &Path) -> Result<Opened, StoreError> {
         let Some(former) = OldLog::open(former)? else { return Self::open(path) };
         let Opened { mut store, recovered, .. } = Self::open(path)?;
         former.check(&mut store, recovered.last)?;
         former.copy_into(&mut store, recovered.last)?;
-        // Closed first, so that the result comes from an ordinary opening.
+        // Close and reopen the store, so that the result comes from normal recovery.
         drop(store);
-        former.put_aside()?;
+        former.mark_imported()?;
         Self::open(path)
     }
 }
 
-/// A log of the older format, locked against other processes.
+/// A legacy log, locked against other processes.
 struct OldLog {
     path: PathBuf,
     _lock: File,
@@ -37,7 +39,7 @@ struct OldLog {
 }
 
 impl OldLog {
-    /// Reads the file, if it is there.
+    /// Reads the file, or returns `None` if it does not exist.
     fn open(path: &Path) -> Result<Option<Self>, StoreError> {
         let failed = |doing| move |source| StoreError::Io { doing, path: path.to_owned(), source };
         let mut file = match File::open(path) {
@@ -51,15 +53,15 @@ impl OldLog {
         })?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(failed("read"))?;
-        // An unfinished write at its end was never acknowledged.
+        // A torn write at the end can be ignored, because it was never acknowledged.
         Ok(Some(Self { path: path.to_owned(), _lock: file, scan: scan(&bytes) }))
     }
 
-    /// Makes sure that the store can take these records: it is empty, or holds the first of them.
+    /// Checks that the store is empty or holds a prefix of this log's records.
     fn check(&self, store: &mut LogStore, last: Index) -> Result<(), StoreError> {
         if let Some(damage) = self.scan.damaged.first() {
             return Err(self.refused(format!(
-                "{damage}. Restore it from a copy; or move it to another place, and the agent begins without all that is in it"
+                "{damage}. Restore it from a copy, or move it away to start the agent without its records"
             )));
         }
         let mut records = self.scan.records.iter();
@@ -75,15 +77,14 @@ impl OldLog {
             let known = known.count();
             if known == 0 || known < entries.len() {
                 let store = store.path().display();
-                return Err(self
-                    .refused(format!("{store} holds other records. Move one of the two to another place")));
+                return Err(self.refused(format!("{store} holds other records. Move one of the two away")));
             }
             next = Index(next.0 + known as u64);
         }
         Ok(())
     }
 
-    /// Appends the records behind `last`, the last one that the store has; durable when this returns.
+    /// Durably appends the records after `last`, the store's last entry.
     fn copy_into(&self, store: &mut LogStore, last: Index) -> Result<(), StoreError> {
         for (index, record) in self.scan.records.iter().filter(|(index, _)| *index > last) {
             let entry = Entry { index: *index, term: Term(0), record: record.clone().into() };
@@ -92,15 +93,13 @@ impl OldLog {
         store.sync().map(drop)
     }
 
-    /// Renames the file.
-    fn put_aside(&self) -> Result<(), StoreError> {
+    /// Renames the file to mark it as imported.
+    fn mark_imported(&self) -> Result<(), StoreError> {
         let mut name = self.path.clone().into_os_string();
         name.push(".taken");
         let taken = PathBuf::from(name);
         if taken.exists() {
-            return Err(
-                self.refused(format!("{} is in the way. Move that to another place", taken.display()))
-            );
+            return Err(self.refused(format!("{} is in the way. Move it away", taken.display())));
         }
         let failed = |source: io::Error| StoreError::Io { doing: "rename", path: self.path.clone(), source };
         fs::rename(&self.path, &taken).map_err(failed)?;
@@ -112,7 +111,7 @@ impl OldLog {
     }
 }
 
-/// How much of the store is read at a time.
+/// The number of bytes to read from the store at a time.
 const READ_BYTES: usize = 1024 * 1024;
 
 #[cfg(test)]
@@ -122,7 +121,8 @@ mod tests {
     use super::*;
     use crate::record::encode;
 
-    /// A folder with a log of these records in the older format; the paths of the log and of the store.
+    /// Creates a folder with a legacy log of these records. Returns the folder, the log's path and the
+    /// store's path.
     fn former(records: &[&str]) -> (TempDir, PathBuf, PathBuf) {
         let folder = tempfile::tempdir().expect("a scratch folder");
         let (file, store) = (folder.path().join("a.log"), folder.path().join("a.store"));
@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn error(store: &Path, file: &Path) -> String {
-        LogStore::open_importing_old_log(store, file).expect_err("they do not go together").to_string()
+        LogStore::open_importing_old_log(store, file).expect_err("the import fails").to_string()
     }
 
     #[test]
@@ -204,8 +204,8 @@ mod tests {
         let message = error(&store, &file);
         assert!(message.contains("a.log.taken is in the way. Move"), "{message}");
         let mut bytes = fs::read(&file).expect("there");
-        let place = bytes.windows(3).position(|window| window == b"two").expect("written as it is");
-        bytes[place] ^= 1;
+        let position = bytes.windows(3).position(|window| window == b"two").expect("stored verbatim");
+        bytes[position] ^= 1;
         fs::write(&file, bytes).expect("written");
         let message = error(&store, &file);
         assert!(

@@ -1,12 +1,12 @@
-//! Inspects a store without changing anything: its contents, and what is wrong with it.
+//! Read-only inspection of a store's contents and damage.
 
 use std::io;
 use std::path::Path;
 
 use serde::Serialize;
 
+use super::copy_on_write::CopyOnWriteFile;
 use super::files::{Files, Folder};
-use super::overlay::Overlay;
 use super::replay::{Fault, Replay, Tail};
 use super::segments::{NO_STATE, name_of, numbers, replay_segment};
 use super::{rows, slots};
@@ -14,29 +14,30 @@ use super::{rows, slots};
 /// The contents of a store's folder.
 #[derive(Clone, Debug, Serialize)]
 pub struct Inspection {
-    /// Whether a server uses it now. Then the log may end in the middle of a write, and the rows are not read.
+    /// Whether a server is using the store. If so, the log may end in the middle of a write, and the rows are
+    /// not read.
     pub in_use: bool,
     /// The first entry of the log.
     pub first: u64,
-    /// The last entry; one less than the first if there is none.
+    /// The last entry, or `first - 1` if the log is empty.
     pub last: u64,
     /// The terms of the entries.
     pub terms: Vec<TermRun>,
     /// The segments, from the oldest to the newest.
     pub segments: Vec<SegmentView>,
-    /// How many snapshots of other servers have been installed.
+    /// The number of snapshots installed from other servers.
     pub installs: u64,
-    /// The state beside the log.
+    /// The hard state.
     pub state: StateView,
-    /// The rows; `None` if there are none, if they are damaged, or if they are in use.
+    /// The snapshot rows, or `None` if they are absent, damaged or in use.
     pub rows: Option<RowsView>,
-    /// Bytes of an unfinished write at the end of the log. They are no damage, and are cut off at the next start.
+    /// The size of a torn write at the end of the log. This is not damage, and the next start truncates it.
     pub torn_bytes: u64,
-    /// Lost entries: first and last of each range.
+    /// The inclusive index ranges of lost entries.
     pub damaged: Vec<(u64, u64)>,
-    /// Whether entries may be lost without it being known which.
+    /// Whether unidentified entries may have been lost.
     pub suspect: bool,
-    /// Everything that is wrong, with its place.
+    /// A description of each fault, with its location.
     pub faults: Vec<String>,
 }
 
@@ -54,22 +55,22 @@ pub struct TermRun {
 pub struct SegmentView {
     /// The name of its file.
     pub file: String,
-    /// The first of its current entries; `None` if it has none.
+    /// The segment's first live entry, or `None` if it has none.
     pub first: Option<u64>,
-    /// The last of them.
+    /// The segment's last live entry.
     pub last: Option<u64>,
-    /// How many bytes are written.
+    /// The number of bytes written.
     pub used_bytes: u64,
     /// The length of the file.
     pub allocated_bytes: u64,
 }
 
-/// The state beside a log, and its copies.
+/// The hard state in the log, and its backup copies.
 #[derive(Clone, Debug, Serialize)]
 pub struct StateView {
-    /// Its version, counted from 1, which is an empty state.
+    /// The version. Version 1 is the initial, empty state.
     pub version: u64,
-    /// Its length in bytes.
+    /// The state's length in bytes.
     pub bytes: u64,
     /// How the two slots compare with the log.
     pub slots: [SlotView; 2],
@@ -89,21 +90,21 @@ pub enum SlotView {
     Unreadable,
 }
 
-/// The rows of a store.
+/// A summary of a store's snapshot rows.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct RowsView {
-    /// The last entry that is applied to them.
+    /// The last entry that the rows cover.
     pub applied: u64,
-    /// Its term.
+    /// The term of that entry.
     pub term: u64,
     /// The number of rows.
     pub count: u64,
-    /// The size of their keys and values.
+    /// The total size of their keys and values.
     pub bytes: u64,
 }
 
 impl Inspection {
-    /// Inspects the folder of a store. All of it is read.
+    /// Inspects a store's folder. This reads all of its contents.
     pub fn of(path: &Path) -> io::Result<Self> {
         let (folder, in_use) = Folder::open_to_inspect(path)?;
         let names = folder.list()?;
@@ -148,25 +149,26 @@ impl Inspection {
         Ok(inspection)
     }
 
-    /// Whether anything is lost or damaged now. Damage that has been repaired since is in [`Self::faults`] only.
+    /// Whether anything is currently lost or damaged. Damage that has been repaired appears only in
+    /// [`Self::faults`].
     pub fn is_damaged(&self) -> bool {
         !self.damaged.is_empty() || self.suspect || self.state_is_unsure() || self.rows_are_unsure()
     }
 
-    /// Whether a copy of the state is unreadable or contradicts the log.
+    /// Whether a copy of the hard state is unreadable or contradicts the log.
     pub fn state_is_unsure(&self) -> bool {
         !self.in_use
             && self.state.slots.iter().any(|slot| matches!(slot, SlotView::Unreadable | SlotView::Newer))
     }
 
-    /// Whether rows are missing that the log needs, or are unreadable.
+    /// Whether the rows are unreadable, or do not cover all entries that the log has compacted.
     pub fn rows_are_unsure(&self) -> bool {
         let applied = self.rows.map_or(0, |rows| rows.applied);
         !self.in_use
             && (self.first > applied + 1 || self.faults.iter().any(|fault| fault.starts_with(ROWS_FAULT)))
     }
 
-    /// Compares the log, the rows and the slots with each other.
+    /// Cross-checks the log, the rows and the slots.
     fn compare(&mut self, empty: bool, installed: bool) {
         let applied = self.rows.map_or(0, |rows| rows.applied);
         let Self { first, last, in_use, .. } = *self;
@@ -179,21 +181,20 @@ impl Inspection {
             );
             self.suspect = true;
         } else if !installed && first > applied + 1 {
-            self.faults.push(format!(
-                "the log begins with entry {first}, and the rows reach to entry {applied} only"
-            ));
+            self.faults
+                .push(format!("the log begins with entry {first}, but the rows end at entry {applied}"));
         } else if !installed && last < applied {
             self.faults
-                .push(format!("the log ends with entry {last}, and the rows reach to entry {applied}"));
+                .push(format!("the log ends with entry {last}, but the rows extend to entry {applied}"));
             self.suspect = true;
         }
-        for (place, slot) in self.state.slots.iter().enumerate() {
+        for (position, slot) in self.state.slots.iter().enumerate() {
             let what = match slot {
                 SlotView::Unreadable => "is unreadable",
                 SlotView::Newer => "is newer than the log",
                 SlotView::Same | SlotView::Older => continue,
             };
-            self.faults.push(format!("slot {place} of the file {} {what}", slots::NAME));
+            self.faults.push(format!("slot {position} of the file {} {what}", slots::NAME));
         }
     }
 }
@@ -201,8 +202,8 @@ impl Inspection {
 fn segment_views(replay: &Replay, seen: &[(u64, u64, u64)]) -> Vec<SegmentView> {
     let view = |&(number, used_bytes, allocated_bytes): &(u64, u64, u64)| {
         let first = replay.map.first_from(number).max(replay.map.first()).0;
-        let behind = replay.map.first_from(number + 1).0;
-        let entries = (first < behind).then_some((first, behind - 1));
+        let after = replay.map.first_from(number + 1).0;
+        let entries = (first < after).then_some((first, after - 1));
         SegmentView {
             file: name_of(number),
             first: entries.map(|(first, _)| first),
@@ -231,7 +232,7 @@ fn state_of(folder: &Folder, names: &[String], replay: &Replay) -> io::Result<St
 }
 
 fn inspect_rows(folder: &Folder, faults: &mut Vec<String>) -> io::Result<Option<rows::Summary>> {
-    match rows::summarize(Overlay::open(folder, rows::NAME)?) {
+    match rows::summarize(CopyOnWriteFile::open(folder, rows::NAME)?) {
         Ok(summary) => Ok(Some(summary)),
         Err(error) => {
             faults.push(format!("{ROWS_FAULT}: {error}"));
@@ -240,7 +241,7 @@ fn inspect_rows(folder: &Folder, faults: &mut Vec<String>) -> io::Result<Option<
     }
 }
 
-/// The beginning of a fault that concerns the rows.
+/// The prefix of a fault that concerns the rows.
 const ROWS_FAULT: &str = "the rows cannot be read";
 
 #[cfg(test)]
@@ -269,7 +270,7 @@ mod tests {
         folder
     }
 
-    /// All files with their contents.
+    /// Returns the name and contents of every file in the folder.
     fn contents(folder: &Path) -> Vec<(String, Vec<u8>)> {
         let folder = Folder::open_to_inspect(folder).expect("a folder").0;
         let mut names = folder.list().expect("a list");
@@ -284,10 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_seen_and_nothing_is_changed() {
+    fn inspection_reports_everything_and_changes_nothing() {
         let folder = folder();
         let before = contents(folder.path());
-        let seen = Inspection::of(folder.path()).expect("a look");
+        let seen = Inspection::of(folder.path()).expect("inspected");
         assert!(!seen.is_damaged() && seen.faults.is_empty() && !seen.in_use, "{seen:?}");
         assert_eq!((seen.first, seen.last, seen.terms.len(), seen.segments.len()), (1, 10, 2, 1));
         assert_eq!(seen.state.slots, [SlotView::Same, SlotView::Older]);
@@ -300,10 +301,10 @@ mod tests {
     fn a_store_in_use_is_inspected_without_its_rows() {
         let folder = folder();
         let store = LogStore::open(folder.path()).expect("opened").store;
-        let seen = Inspection::of(folder.path()).expect("a look");
+        let seen = Inspection::of(folder.path()).expect("inspected");
         assert!(seen.in_use && seen.rows.is_none() && !seen.is_damaged(), "{seen:?}");
         drop(store);
-        assert!(!Inspection::of(folder.path()).expect("a look").in_use);
+        assert!(!Inspection::of(folder.path()).expect("inspected").in_use);
     }
 
     #[test]
@@ -314,12 +315,12 @@ mod tests {
             let mut bytes = fs::read(&path).expect("a file");
             change(&mut bytes);
             fs::write(&path, bytes).expect("written");
-            Inspection::of(folder.path()).expect("a look")
+            Inspection::of(folder.path()).expect("inspected")
         };
         let flip = |what: &'static [u8]| {
             move |bytes: &mut Vec<u8>| {
-                let place = bytes.windows(what.len()).position(|part| part == what).expect("it is there");
-                bytes[place] ^= 1;
+                let position = bytes.windows(what.len()).position(|part| part == what).expect("it is there");
+                bytes[position] ^= 1;
             }
         };
         let seen = change("0000000001.segment", &flip(b"record 3"));
@@ -334,7 +335,7 @@ mod tests {
     fn a_missing_folder_is_an_error_and_an_empty_one_holds_no_log() {
         let folder = tempfile::tempdir().expect("a scratch folder");
         assert!(Inspection::of(&folder.path().join("nowhere")).is_err());
-        let seen = Inspection::of(folder.path()).expect("a look");
+        let seen = Inspection::of(folder.path()).expect("inspected");
         assert!(
             seen.is_damaged() && seen.faults.iter().any(|fault| fault.contains("no segment")),
             "{seen:?}"

@@ -1,14 +1,17 @@
-//! Encodes and decodes the items of a segment. Pure.
+//! Encodes and decodes the items of a segment. This module does no I/O.
 //!
-//! **Format.** A zero byte, the stuffed body, the two bytes of the trailer, a zero byte. The body is a checksum
-//! (CRC-32 of all that follows, 4 bytes, little-endian), the kind (1 byte), four numbers (7 bits a byte, the low ones
-//! first) and the payload. The numbers are: the sequence number of the item in the whole life of the log, the index
-//! of the next entry at the time of the item, a number whose meaning depends on the kind, and the length of the
-//! payload.
+//! **Format.** An item is a zero byte, the byte-stuffed body, a two-byte trailer, and another zero byte. The
+//! body consists of:
+//! - a little-endian CRC-32 of the rest of the body (4 bytes);
+//! - the kind (1 byte);
+//! - four LEB128 varints: the item's sequence number, the log's next index when the item was written, a
+//!   number whose meaning depends on the kind, and the payload length;
+//! - the payload.
 //!
-//! A stuffed body contains no zeros. So the next item is found whatever has happened to this one, and the zeros of a
-//! preallocated file are only delimiters. Sequence numbers are consecutive, so a gap shows how many items are lost.
-//! The trailer distinguishes a damaged item from one that was not written to its end.
+//! A stuffed body contains no zeros. So a reader can find the next item however badly this one is damaged,
+//! and the zeros in a preallocated file are just delimiters. Sequence numbers are consecutive over the life
+//! of the log, so a gap shows how many items were lost. The trailer distinguishes a damaged item from a torn
+//! write.
 
 use ovid_agent::wire::{NUMBER_BYTES_MAX, NumberError, put_number, take_number};
 use ovid_agent::{Index, Term};
@@ -16,15 +19,15 @@ use ovid_agent::{Index, Term};
 use super::record::RECORD_BYTES_MAX;
 use super::stuffing::{Stuffer, unstuff_into};
 
-/// The most bytes of state that can be kept beside a log.
+/// The maximum size of the hard state that is stored with a log.
 pub const STATE_BYTES_MAX: usize = 2048;
 
 /// One item of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Item<'a> {
-    /// Its sequence number: one more than that of the item before, across segments.
+    /// The sequence number, which increases by one per item, across segments.
     pub(super) seq: u64,
-    /// The index of the next entry that is appended.
+    /// The log's next index when this item was written.
     pub(super) next: Index,
     /// The kind and its fields.
     pub(super) kind: ItemKind<'a>,
@@ -35,41 +38,42 @@ pub(super) struct Item<'a> {
 pub(super) enum ItemKind<'a> {
     /// The header of a segment.
     Segment(Header<'a>),
-    /// An entry, with the index in [`Item::next`].
+    /// A log entry. Its index is [`Item::next`].
     Entry { term: Term, record: &'a [u8] },
-    /// This entry and those behind it are removed.
+    /// Removes the entry `from` and all later entries.
     Truncate { from: Index },
-    /// The state beside the log.
+    /// A new hard state.
     State { version: u64, state: &'a [u8] },
 }
 
-/// The header of a segment: all that is needed to continue from there without the segments before.
+/// The header of a segment. It holds everything needed to replay from this segment without the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header<'a> {
-    /// The segment's number, counted from 1.
+    /// The segment's number, starting at 1.
     pub(super) number: u64,
-    /// Whether everything before it is obsolete: a snapshot was installed, and the log continues behind it.
+    /// Whether all earlier segments are obsolete, because a snapshot was installed and the log restarts after
+    /// it.
     pub(super) restart: bool,
-    /// Whether entries may be lost before it without it being known which.
+    /// Whether unidentified entries may have been lost before this segment.
     pub(super) suspect: bool,
-    /// Whether a newer state than this one may have been lost.
+    /// Whether a newer hard state may have been lost.
     pub(super) unsure: bool,
-    /// How many snapshots have been installed.
+    /// The number of snapshots installed so far.
     pub(super) installs: u64,
-    /// The version of the state beside the log, counted up with each change.
+    /// The version of the hard state, which increases with each change.
     pub(super) version: u64,
-    /// The state beside the log.
+    /// The hard state.
     pub(super) state: &'a [u8],
 }
 
-/// What was found between two delimiters.
+/// The result of decoding a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decoded<'a> {
     /// An intact item.
     Item(Item<'a>),
-    /// The beginning of an item that was not written to its end.
+    /// A torn write: an intact prefix of an item.
     Torn,
-    /// Bytes that have changed since they were written.
+    /// A corrupted frame.
     Unreadable,
 }
 
@@ -114,7 +118,7 @@ pub(super) fn encode(item: &Item<'_>, bytes: &mut Vec<u8>) {
     bytes.push(DELIMITER);
 }
 
-/// Decodes `stuffed`, the bytes between two delimiters, into the buffer `plain`.
+/// Decodes the frame `stuffed`, using `plain` as the buffer for its unstuffed bytes.
 pub(super) fn decode<'a>(stuffed: &[u8], plain: &'a mut Vec<u8>) -> Decoded<'a> {
     plain.clear();
     let body = stuffed.strip_suffix(&TRAILER);
@@ -124,19 +128,21 @@ pub(super) fn decode<'a>(stuffed: &[u8], plain: &'a mut Vec<u8>) -> Decoded<'a> 
     };
     let payload = &plain[head.bytes..];
     if body.is_none() {
-        let goes_on = head.length <= RECORD_BYTES_MAX + HEADER_FIELDS_BYTES && payload.len() < head.length;
-        // A payload that ends with a group of the longest kind is complete before the last code is there.
+        let is_truncated =
+            head.length <= RECORD_BYTES_MAX + HEADER_FIELDS_BYTES && payload.len() < head.length;
+        // If the payload ends with a maximum-length group, it is complete even before the final code byte is
+        // written.
         let at_trailer = payload.len() == head.length && (whole || head.matches(plain));
-        // The trailer's first byte alone looks like the code of a group whose bytes are all missing. A damaged code
-        // would have bytes behind it.
+        // If only the trailer's first byte was written, it looks like a code byte with no data after it. A
+        // corrupted code byte would be followed by data.
         let begun = payload.len().checked_sub(1) == Some(head.length) && stuffed.last() == Some(&TRAILER[0]);
-        return if goes_on || at_trailer || begun { Decoded::Torn } else { Decoded::Unreadable };
+        return if is_truncated || at_trailer || begun { Decoded::Torn } else { Decoded::Unreadable };
     }
-    let sound = whole
+    let intact = whole
         && payload.len() == head.length
         && head.matches(plain)
         && [head.seq, head.next, head.number].iter().all(|number| *number <= NUMBER_MAX);
-    if !sound {
+    if !intact {
         return Decoded::Unreadable;
     }
     let kind = match head.kind {
@@ -169,7 +175,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// The fields before a payload.
+/// The fields that precede an item's payload.
 struct Head {
     checksum: u32,
     kind: u8,
@@ -177,7 +183,7 @@ struct Head {
     next: u64,
     number: u64,
     length: usize,
-    /// The length of all these fields.
+    /// The encoded size of these fields.
     bytes: usize,
 }
 
@@ -195,14 +201,14 @@ impl Head {
         Some(Self { checksum: u32::from_le_bytes(*checksum), kind, seq, next, number, length, bytes })
     }
 
-    /// Whether `body`, which begins with these fields, is as it was when its checksum was computed.
+    /// Whether the checksum matches `body`, which starts with these fields.
     fn matches(&self, body: &[u8]) -> bool {
         self.checksum == crc32fast::hash(&body[CHECKSUM_BYTES..])
     }
 }
 
-/// Reads a number, if all of it is there. One of more than 64 bits becomes the greatest possible one, which is never
-/// valid.
+/// Reads a varint, or returns `None` if it is incomplete. A varint that overflows 64 bits is returned as
+/// `u64::MAX`, which is never valid.
 fn number_of(rest: &mut &[u8]) -> Option<u64> {
     match take_number(rest) {
         Ok(number) => Some(number),
@@ -211,15 +217,15 @@ fn number_of(rest: &mut &[u8]) -> Option<u64> {
     }
 }
 
-/// The delimiter on both sides of an item; it occurs nowhere else.
+/// The delimiter before and after each item. It never occurs inside an item.
 pub(super) const DELIMITER: u8 = 0;
-/// Ends an item.
+/// Marks the end of an item.
 const TRAILER: [u8; 2] = [0xA7, 0x5C];
 const CHECKSUM_BYTES: usize = 4;
 const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 4 * NUMBER_BYTES_MAX;
-/// Flags, installs and version of a segment's header.
+/// The size of the flags, install count and version in a segment header.
 const HEADER_FIELDS_BYTES: usize = 1 + 8 + 8;
-/// The greatest number that counts as valid. No log ever comes near it, and sums of valid numbers cannot overflow.
+/// The largest valid number. No log comes near it, and sums of valid numbers cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX / 4;
 
 const SEGMENT: u8 = 1;
@@ -248,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_comes_back() {
+    fn every_kind_round_trips() {
         let header = Header {
             number: 3,
             restart: true,
@@ -275,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_is_noticed_and_is_not_taken_for_an_unfinished_write() {
+    fn any_changed_byte_is_detected_and_not_mistaken_for_a_torn_write() {
         let bytes = encoded(&entry(b"a record\0of some length"));
         for at in 1..bytes.len() - 1 {
             for value in 1..=255 {
@@ -291,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_write_is_recognised_wherever_the_groups_of_its_bytes_end() {
+    fn a_torn_write_is_recognised_at_any_group_boundary() {
         for length in 200..800 {
             let bytes = encoded(&entry(&vec![7; length]));
             let whole = inner(&bytes);
@@ -305,7 +311,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn items_come_back(record: Vec<u8>, seq in 0..NUMBER_MAX, next in 0..NUMBER_MAX, term in 0..NUMBER_MAX) {
+        fn items_round_trip(record: Vec<u8>, seq in 0..NUMBER_MAX, next in 0..NUMBER_MAX, term in 0..NUMBER_MAX) {
             let item = Item { seq, next: Index(next), kind: ItemKind::Entry { term: Term(term), record: &record } };
             let bytes = encoded(&item);
             prop_assert!(!inner(&bytes).contains(&DELIMITER));
@@ -314,11 +320,12 @@ mod tests {
         }
 
         #[test]
-        fn an_unfinished_write_is_recognised(record in prop::collection::vec(any::<u8>(), 0..600), cut: prop::sample::Index) {
+        fn a_torn_write_is_recognised(record in prop::collection::vec(any::<u8>(), 0..600), cut: prop::sample::Index) {
             let bytes = encoded(&entry(&record));
             let whole = inner(&bytes);
             let part = &whole[..cut.index(whole.len())];
-            // A record may contain the trailer's two bytes by chance; then the conservative answer is right.
+            // A torn record may happen to end with the trailer's two bytes. Reporting it as unreadable is
+            // then the safe answer.
             let mut plain = Vec::new();
             let found = decode(part, &mut plain);
             prop_assert!(found == Decoded::Torn || part.ends_with(&TRAILER) && found == Decoded::Unreadable);

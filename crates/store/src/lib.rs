@@ -1,29 +1,31 @@
-//! Durable logs: records with checksums, and the rows that result from applying them.
+//! Durable logs: checksummed records, and the snapshot that results from applying them.
 //!
-//! A [`LogStore`] is the disk of one log, either an agent's own log or one member's copy of a replicated log. It has
-//! three parts: the entries, in segments that can be truncated at the end and compacted at the front; the *state*, a
-//! few bytes beside the log, in which a Raft member keeps its term and vote; and the *rows*, a key-value database of
-//! what the applied entries have produced.
+//! A [`LogStore`] is the on-disk storage of one log: either an agent's own log, or one member's copy of a
+//! replicated log. It has three parts:
+//! - The *entries* are stored in segments. They can be truncated at the end and compacted at the front.
+//! - The *hard state*, or just *state*, is a few bytes in which a Raft member keeps its term and vote.
+//! - The *rows* are a key-value database that holds the snapshot of the applied entries.
 //!
-//! In an older format the log of an agent was one file of records ([`encode`], [`scan`]).
-//! [`LogStore::open_importing_old_log`] imports such a file. The simulated world keeps its logs in that format in memory,
-//! where it tears and damages them.
+//! In the legacy format, an agent's log was a single file of records ([`encode`], [`scan`]).
+//! [`LogStore::open_importing_old_log`] imports such a file. The simulator keeps its logs in memory in that
+//! format, and injects torn writes and corruption there.
 //!
-//! This module knows bytes and files. It knows no agent, no protocol and no thread; a server calls it from its disk
-//! thread.
+//! This crate deals only with bytes and files. It knows nothing about agents, protocols or threads. A server
+//! calls it from its disk thread.
 //!
 //! **Invariants.**
-//! - An appended record is found again unchanged for as long as its own bytes are intact.
-//! - The tail of a write that a crash interrupted is recognised and cut off. It was never acknowledged as durable.
-//! - A record whose bytes have changed is never returned. It is reported with its place and stays in the file for
-//!   inspection. The records before and behind it are found.
-//! - Truncated entries never come back. A truncation is an item of the log itself, and items are numbered, so a lost
-//!   one is noticed.
-//! - Any bytes can be read without a panic.
+//! - An appended record can be read back unchanged as long as its own bytes are intact.
+//! - A torn write at the end of the log is detected and truncated. It was never acknowledged as durable.
+//! - A corrupted record is never returned. It is reported with its location and left in the file for
+//!   inspection. The records before and after it remain readable.
+//! - Truncated entries never reappear. A truncation is itself an item in the log, and items have sequence
+//!   numbers, so a lost truncation is detected.
+//! - Reading arbitrary bytes never panics.
 //!
-//! One loss cannot be detected: whole records that are missing at the end, or whose bytes have all become zeros
-//! there, since no later item reveals them.
+//! One kind of loss is undetectable: whole records at the end of the log that are missing or zeroed, because
+//! no later item reveals the gap.
 
+mod copy_on_write;
 mod deprecated;
 mod error;
 mod files;
@@ -32,13 +34,12 @@ mod import;
 mod inspect;
 mod item;
 mod log_store;
-mod map;
-mod overlay;
 mod record;
 mod replay;
 mod rows;
 mod segments;
 mod slots;
+mod sparse_index;
 mod stopped;
 mod stuffing;
 #[cfg(test)]

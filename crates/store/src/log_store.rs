@@ -1,12 +1,13 @@
-//! The disk of an agent that is a log itself: the segments of the log, the state beside it, and the rows.
+//! The storage of an agent that manages its own log: the log segments, the hard state, and the snapshot rows.
 //!
-//! **Consistency.** Entries are durable before the rows that result from them. An installed snapshot is durable
-//! before the log restarts behind it. Both parts count the installed snapshots, so the next start notices a crash
-//! between the two steps, and restarts the log then. The state is durable in the log before it is written to its
-//! slots.
+//! **Crash consistency.** Entries are durable before the rows that result from them. An installed snapshot is
+//! durable before the log restarts after it. The rows and the log each count the installed snapshots, so
+//! recovery detects a crash between those two steps and restarts the log then. The hard state is durable in
+//! the log before it is copied to its slots.
 //!
-//! **Losses** are described at the end of `Opened::faults`, with the way to recover: from the other servers, or from a
-//! copy. Unreadable rows cost nothing while the log still has all entries that they resulted from.
+//! **Data loss** is summarized in the last element of `Opened::faults`, together with the remedy: recovery
+//! from other servers or from a backup. Unreadable rows lose nothing as long as the log still has all the
+//! entries that produced them.
 
 mod backup;
 
@@ -22,7 +23,7 @@ use super::rows::{self, Rows};
 use super::segments::{FileError, NO_STATE, Segments, Sizes};
 use super::slots::{Pair, Slots};
 
-/// The disk of one agent that is a log itself, open for writing.
+/// The storage of one log, open for writing.
 #[derive(Debug)]
 pub struct LogStore<F: Files = Folder> {
     path: PathBuf,
@@ -30,13 +31,13 @@ pub struct LogStore<F: Files = Folder> {
     log: Segments<F>,
     slots: Option<Slots<F>>,
     rows: Rows<F>,
-    /// The number of the last write.
+    /// The LSN of the last write.
     last: Lsn,
-    /// Whether the state in the log is newer than the one in the slots.
+    /// Whether the hard state in the log is newer than the copy in the slots.
     slots_due: bool,
-    /// The first error. After it the contents of the disk are unknown.
+    /// The first error. After an error, the contents of the disk are unknown.
     failed: Option<String>,
-    /// The first entry that a backup still needs, and how many bytes may be kept for it.
+    /// The first entry that a backup still needs, and the maximum number of bytes to retain for it.
     held: Option<(Index, u64)>,
 }
 
@@ -44,17 +45,17 @@ pub struct LogStore<F: Files = Folder> {
 #[derive(Debug)]
 pub struct Opened<F: Files = Folder> {
     pub store: LogStore<F>,
-    /// Its contents.
+    /// The recovered contents.
     pub recovered: Recovered,
-    /// How many bytes of an interrupted write were cut off.
+    /// The number of bytes of a torn write that were truncated.
     pub torn_bytes: u64,
-    /// Everything that is wrong with it, as text for people.
+    /// A human-readable description of each fault.
     pub faults: Vec<String>,
 }
 
 impl LogStore {
-    /// Opens the store in this folder, creating it and its parents if needed. Only one process at a time can have it
-    /// open. Damage is reported and left as it is.
+    /// Opens the store in this folder, creating it and its parents if needed. Only one process at a time can
+    /// have it open. Damage is reported and left as it is.
     pub fn open(path: &Path) -> Result<Opened, StoreError> {
         Self::open_in(Folder::open(path)?, path, SIZES)
     }
@@ -70,7 +71,7 @@ impl<F: Files> LogStore<F> {
         let mut faults: Vec<String> = report.faults.iter().map(ToString::to_string).collect();
         let slots = Slots::open(files.clone())?;
         let rows = match Rows::open(files.clone())? {
-            rows::OpenedRows::Sound(rows) => rows,
+            rows::OpenedRows::Intact(rows) => rows,
             rows::OpenedRows::Damaged(rows, why) => {
                 faults.push(format!(
                     "the rows cannot be read ({why}); the file was renamed to {}",
@@ -90,31 +91,32 @@ impl<F: Files> LogStore<F> {
         Ok(Opened { store, recovered, torn_bytes: report.torn_bytes, faults })
     }
 
-    /// Finds the newest copy of the state, and writes it wherever it is missing. Returns whether a newer one may be
-    /// lost.
+    /// Finds the newest copy of the hard state, and rewrites any copy that is stale or missing. Returns
+    /// whether a newer state may have been lost.
     fn recover_state(&mut self, new: bool, torn: bool, faults: &mut Vec<String>) -> Result<bool, FileError> {
         let unreadable: Pair = [None, None];
         let slots = self.slots.as_ref().map_or(&unreadable, Slots::pair);
-        let all_sound = slots.iter().all(Option::is_some);
+        let all_intact = slots.iter().all(Option::is_some);
         let newest = slots.iter().flatten().max_by_key(|(version, _)| *version).cloned();
         let (version, state) = self.log.state();
         let (version, state) = (version, state.to_vec());
-        let behind = newest.as_ref().is_some_and(|(slot, _)| *slot > version);
+        let log_is_behind = newest.as_ref().is_some_and(|(slot, _)| *slot > version);
         let missed = self.log.is_unsure();
-        // The log gets each state first. So a log that is behind, without any known gap, has lost its end.
-        let end_lost = behind && !missed || new && newest.is_some();
+        // Each state is written to the log first. So if the log is behind the slots without a known gap, it
+        // has lost its tail.
+        let end_lost = log_is_behind && !missed || new && newest.is_some();
         if end_lost {
-            faults.push("the end of the log is missing: the state beside it is newer".to_owned());
+            faults.push("the end of the log is missing: the state file is newer than the log".to_owned());
         }
         let unsure = missed || torn || end_lost;
-        let lost = unsure && !all_sound;
-        // The lost item is not in the slots. Either it was a state that had not reached them yet, like everything
-        // behind it, or it was another item.
-        if end_lost || missed && !behind {
+        let lost = unsure && !all_intact;
+        // The lost item is not in the slots. Either it was a state that had not been copied to them yet, nor
+        // had anything after it, or it was another kind of item.
+        if end_lost || missed && !log_is_behind {
             self.log.mark_suspect()?;
         }
         if lost {
-            faults.push("the state beside the log may be lost: not all copies of it can be read".to_owned());
+            faults.push("the log's term and vote may be lost: not all copies of them can be read".to_owned());
             self.log.mark_state_unsure()?;
             return Ok(true);
         }
@@ -122,20 +124,20 @@ impl<F: Files> LogStore<F> {
             Some(newest) if newest.0 > version || unsure && newest.0 == version => newest,
             _ => (version, state),
         };
-        if missed || behind {
+        if missed || log_is_behind {
             self.log.write_state(version, &state)?;
             self.log.sync()?;
         }
         match &mut self.slots {
             None => self.slots = Some(Slots::create(self.files.clone(), version, &state)?),
-            Some(slots) if !all_sound || !slots.hold(version, &state) => slots.write(version, &state)?,
+            Some(slots) if !all_intact || !slots.hold(version, &state) => slots.write(version, &state)?,
             Some(_) => {}
         }
         Ok(false)
     }
 
-    /// Uses rows that were unreadable before, if they can be read now and the log no longer has all entries that they
-    /// resulted from.
+    /// Retries rows that were previously set aside as unreadable, if the log no longer has all the entries
+    /// needed to rebuild them.
     fn reopen_damaged_rows(&mut self, faults: &mut Vec<String>) -> Result<(), FileError> {
         let (map, installs) = (self.log.map(), self.log.installs());
         let (first, next) = (map.first(), map.next());
@@ -143,13 +145,13 @@ impl<F: Files> LogStore<F> {
             return Ok(());
         }
         let fits = |progress: &rows::Progress| {
-            let behind = Index(progress.applied.index.0 + 1);
-            progress.installs == installs && first <= behind && behind <= next
+            let after = Index(progress.applied.index.0 + 1);
+            progress.installs == installs && first <= after && after <= next
         };
         if self.rows.reopen_damaged(fits)? {
             let reached = self.rows.progress().applied.index;
             faults.push(format!(
-                "the rows in {} can be read after all: they reach to entry {reached}, and are {} again",
+                "the rows in {} can be read after all: they extend to entry {reached} and were renamed back to {}",
                 rows::DAMAGED,
                 rows::NAME
             ));
@@ -157,29 +159,28 @@ impl<F: Files> LogStore<F> {
         Ok(())
     }
 
-    /// Makes sure that the log continues where the rows end.
+    /// Ensures that the log continues where the rows end.
     fn align_log_with_rows(&mut self, log_damaged: bool, faults: &mut Vec<String>) -> Result<(), FileError> {
         let progress = self.rows.progress().clone();
         let rows_end = progress.applied.index;
         if progress.installs > self.log.installs() {
-            // A crash came after the rows were installed and before the log restarted; or the log has lost even more.
+            // The process crashed between installing a snapshot and restarting the log, or the log has lost
+            // even more.
             let suspect = log_damaged || self.log.is_suspect();
             self.log.restart(Index(rows_end.0 + 1), progress.installs, suspect)?;
         } else if self.log.map().next() <= rows_end {
             let last = self.log.map().next().0 - 1;
-            faults.push(format!("the log ends with entry {last}, and the rows reach to entry {rows_end}"));
+            faults.push(format!("the log ends with entry {last}, but the rows extend to entry {rows_end}"));
             self.log.restart(Index(rows_end.0 + 1), self.log.installs(), true)?;
         }
         let covered = self.log.map().damaged().iter().take_while(|(first, _)| *first <= rows_end).last();
         if let Some(&(_, last)) = covered {
-            // Entries that the rows cover are not needed any more.
+            // The damaged entries are not needed, because the rows cover them.
             self.log.forget_before(Index(last.0.min(rows_end.0) + 1));
         }
         let first = self.log.map().first();
         if first.0 > rows_end.0 + 1 {
-            faults.push(format!(
-                "the log begins with entry {first}, and the rows reach to entry {rows_end} only"
-            ));
+            faults.push(format!("the log begins with entry {first}, but the rows end at entry {rows_end}"));
             self.log.mark_suspect()?;
         }
         Ok(())
@@ -200,41 +201,41 @@ impl<F: Files> LogStore<F> {
         }
     }
 
-    /// Describes what is lost, and how to recover it; `None` if nothing is.
+    /// Describes the lost data and how to recover it. Returns `None` if nothing is lost.
     fn describe_losses(&self, recovered: &Recovered, log_damaged: bool) -> Option<String> {
         let Recovered { applied, first, damaged, suspect, state_lost, .. } = recovered;
-        let stretch = |first: u64, last: u64| match last - first {
+        let range = |first: u64, last: u64| match last - first {
             0 => format!("entry {first}"),
             _ => format!("entries {first} to {last}"),
         };
-        // Only a log with elections has a state.
-        let is_shared = *state_lost || self.log.state().0 > NO_STATE;
+        // Only a replicated log has a hard state.
+        let is_replicated = *state_lost || self.log.state().0 > NO_STATE;
         let rows_lost = applied.index.0 + 1 < first.0;
         let mut lost = Vec::new();
         if rows_lost {
-            lost.push(format!("what has come of {}", stretch(applied.index.0 + 1, first.0 - 1)));
+            lost.push(format!("the rows produced by {}", range(applied.index.0 + 1, first.0 - 1)));
         }
-        lost.extend(damaged.iter().map(|(first, last)| stretch(first.0, last.0)));
-        // The log of a single agent stays suspect for good, since nothing can restore its losses.
-        if lost.is_empty() && (*state_lost || *suspect && (is_shared || log_damaged)) {
-            lost.push("perhaps more than can be seen".to_owned());
+        lost.extend(damaged.iter().map(|(first, last)| range(first.0, last.0)));
+        // An unreplicated log stays suspect forever, because nothing can restore its lost entries.
+        if lost.is_empty() && (*state_lost || *suspect && (is_replicated || log_damaged)) {
+            lost.push("possibly data that cannot be identified".to_owned());
         }
-        let way = match (is_shared, rows_lost) {
+        let remedy = match (is_replicated, rows_lost) {
             (true, _) => {
                 "this server fetches it from the others by itself, and neither votes nor leads until then"
             }
             (false, true) => {
-                "nobody else has it, so the agent does not start: replace this folder by a copy of it, or move it away to start anew"
+                "nobody else has it, so the agent does not start: restore this folder from a backup, or move it away to start with an empty log"
             }
             (false, false) => {
-                "nobody else has it, and the agent continues without it: an earlier copy of this folder would have it"
+                "nobody else has it, and the agent continues without it: restore this folder from a backup to recover it"
             }
         };
-        (!lost.is_empty()).then(|| format!("lost: {}; {way}", lost.join(", ")))
+        (!lost.is_empty()).then(|| format!("lost: {}; {remedy}", lost.join(", ")))
     }
 
-    /// Carries out a write. It is durable after the next [`LogStore::sync`] at the latest. After an error the store
-    /// accepts no more writes.
+    /// Executes a write. It is durable by the time the next [`LogStore::sync`] returns. After an error, the
+    /// store accepts no more writes.
     pub fn write(&mut self, write: &Write) -> Result<(), StoreError> {
         self.check_not_failed()?;
         let done = match self.why_invalid(write) {
@@ -245,7 +246,7 @@ impl<F: Files> LogStore<F> {
         self.remember_failure(done)
     }
 
-    /// Returns once every write is durable, with the number of the last one.
+    /// Makes all writes durable, and returns the LSN of the last one.
     pub fn sync(&mut self) -> Result<Lsn, StoreError> {
         self.check_not_failed()?;
         let done = self.sync_all().map_err(|error| error.at(&self.path));
@@ -253,15 +254,15 @@ impl<F: Files> LogStore<F> {
         Ok(self.last)
     }
 
-    /// Reads something, with all earlier writes included. Returns `None` if the request has no answer, or if it names
-    /// a part of the rows that is not the next one.
+    /// Executes a read, which sees all earlier writes. Returns `None` if the request has no result, or if it
+    /// asks for a snapshot chunk out of order.
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
         let found = read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path));
         self.remember_failure(found)
     }
 
-    /// The folder of the store.
+    /// Returns the store's folder.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -283,7 +284,7 @@ impl<F: Files> LogStore<F> {
     fn perform(&mut self, write: &Write) -> Result<(), FileError> {
         match write {
             Write::State { state } => {
-                // All changes since the last write to the slots share one version.
+                // All changes since the slots were last written share one version.
                 let version = self.log.state().0 + u64::from(!self.slots_due);
                 self.log.write_state(version, state)?;
                 self.slots_due = true;
@@ -319,12 +320,12 @@ impl<F: Files> LogStore<F> {
         Ok(())
     }
 
-    /// Why a write contradicts the contents of the store; `None` if it is valid.
+    /// Returns the reason why a write is inconsistent with the store's contents, or `None` if it is valid.
     fn why_invalid(&self, write: &Write) -> Option<String> {
         let next = self.log.map().next();
         let Applied { index: reached, .. } = self.rows.progress().applied;
         let long = |bytes: usize, bytes_max: usize| {
-            (bytes > bytes_max).then(|| format!("{bytes} bytes, where at most {bytes_max} are allowed"))
+            (bytes > bytes_max).then(|| format!("{bytes} bytes exceed the limit of {bytes_max}"))
         };
         match write {
             Write::State { state } => long(state.len(), STATE_BYTES_MAX),
@@ -334,24 +335,24 @@ impl<F: Files> LogStore<F> {
             Write::Append { entry } => long(entry.record.len(), RECORD_BYTES_MAX),
             Write::Truncate { from } => (*from <= reached || *from > next).then(|| {
                 format!(
-                    "truncation at entry {from}, but the rows reach to {reached} and entry {next} is next"
+                    "truncation at entry {from}, but the rows end at entry {reached} and entry {next} is next"
                 )
             }),
             Write::Apply { applied: Applied { index, .. }, .. } => {
                 (*index < reached || *index >= next).then(|| {
-                    format!("rows up to entry {index}, but they reach to {reached} and entry {next} is next")
+                    format!("rows up to entry {index}, but the stored rows end at entry {reached} and entry {next} is next")
                 })
             }
             Write::Install { applied: Applied { index, .. } } => (*index < reached)
-                .then(|| format!("a snapshot up to entry {index}, but the rows reach to {reached}")),
+                .then(|| format!("a snapshot up to entry {index}, but the rows end at entry {reached}")),
             Write::Compact { upto } => (*upto > reached)
-                .then(|| format!("compaction up to entry {upto}, but the rows reach to {reached}")),
+                .then(|| format!("compaction up to entry {upto}, but the rows end at entry {reached}")),
             Write::Receive { .. } => None,
         }
     }
 }
 
-/// Reads from the two parts of a store.
+/// Executes a read against a store's log and rows.
 pub(super) fn read_from<F: Files>(
     log: &mut Segments<F>,
     rows: &mut Rows<F>,
@@ -371,14 +372,14 @@ pub(super) fn read_from<F: Files>(
 }
 
 impl FileError {
-    /// Converts it into an error of the store at `path`.
+    /// Converts this error into a [`StoreError`] for the store at `path`.
     pub(super) fn at(self, path: &Path) -> StoreError {
         StoreError::Io { doing: self.doing, path: path.join(self.name), source: self.source }
     }
 }
 
-/// The lengths of segments.
-const SIZES: Sizes = Sizes { first: 1024 * 1024, most: 64 * 1024 * 1024 };
+/// The initial and maximum segment sizes.
+const SIZES: Sizes = Sizes { first: 1024 * 1024, max: 64 * 1024 * 1024 };
 
 #[cfg(test)]
 mod tests;

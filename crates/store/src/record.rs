@@ -1,9 +1,11 @@
-//! Encodes and decodes records of the older one-file format. Pure.
+//! Encodes and decodes records in the legacy single-file format. This module does no I/O.
 //!
-//! **Format.** A zero byte, the stuffed body, a zero byte. The body is a checksum (CRC-32 of all that follows), the
-//! length of the record (both 4 bytes), the record's index (8 bytes; little-endian all three) and the record. A
-//! stuffed body contains no zeros, so the next record is found whatever has happened to this one. Each record has its
-//! own delimiter on both sides, so one damaged delimiter costs one record.
+//! **Format.** A record is a zero byte, the byte-stuffed body, and another zero byte. The body consists of a
+//! CRC-32 of the rest of the body (4 bytes), the record's length (4 bytes), its index (8 bytes), and the
+//! record itself. All integers are little-endian.
+//!
+//! A stuffed body contains no zeros, so a reader can find the next record however badly this one is damaged.
+//! Each record has its own delimiter on both sides, so a damaged delimiter loses only one record.
 
 use std::fmt;
 
@@ -18,22 +20,22 @@ use super::stuffing::{stuff, unstuff};
 pub struct Scan {
     /// All intact records, by ascending index.
     pub records: Vec<(Index, Vec<u8>)>,
-    /// How many bytes at the front are kept; new records are appended behind them.
+    /// The length of the prefix to keep. New records are appended after it.
     pub kept_bytes: usize,
-    /// How many bytes behind those belong to an unfinished write.
+    /// The number of bytes after that prefix that belong to a torn write.
     pub torn_bytes: usize,
-    /// The damage within the kept bytes, from front to back.
+    /// The damage within the kept prefix, in file order.
     pub damaged: Vec<Damage>,
-    /// The index of the next record. It is greater than any index that a damaged record may have had.
+    /// The index of the next record. It is higher than any index that a damaged record may have had.
     pub next: Index,
 }
 
-/// A damaged place in a log.
+/// A damaged region of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// Its offset in bytes.
+    /// The region's byte offset.
     pub at_byte: usize,
-    /// Its length in bytes; zero if records are missing there.
+    /// The region's length in bytes, or zero if records are missing at this offset.
     pub bytes: usize,
     /// The kind of damage.
     pub fault: Fault,
@@ -42,18 +44,18 @@ pub struct Damage {
 /// The kinds of damage in the middle of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// These bytes are not a record: they, or the delimiters around them, have changed.
+    /// These bytes are not a valid record, because they or their delimiters are corrupted.
     Unreadable,
-    /// An intact record whose index is not greater than all those before it.
+    /// An intact record whose index is not higher than all earlier indexes.
     OutOfOrder {
-        /// Its index.
+        /// The record's index.
         index: Index,
     },
-    /// The records with these indexes are missing before this place.
+    /// A range of records is missing before this offset.
     Missing {
-        /// The first of them.
+        /// The first missing index.
         first: Index,
-        /// The last of them.
+        /// The last missing index.
         last: Index,
     },
 }
@@ -62,7 +64,7 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at_byte, bytes, fault } = self;
         match fault {
-            Fault::Unreadable => write!(f, "{bytes} bytes from byte {at_byte} on are no record"),
+            Fault::Unreadable => write!(f, "{bytes} bytes from byte {at_byte} on are not a valid record"),
             Fault::OutOfOrder { index } => write!(f, "record {index} at byte {at_byte} is out of order"),
             Fault::Missing { first, last } if first == last => {
                 write!(f, "record {first} is missing before byte {at_byte}")
@@ -74,7 +76,8 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Appends `record` with this `index` to `bytes`. It can have at most [`RECORD_BYTES_MAX`] bytes.
+/// Appends `record` with the given `index` to `bytes`. Panics if the record is longer than
+/// [`RECORD_BYTES_MAX`].
 pub fn encode(index: Index, record: &[u8], bytes: &mut Vec<u8>) {
     assert!(record.len() <= RECORD_BYTES_MAX, "callers check the length");
     let length = u32::try_from(record.len()).expect("far below 4 GiB");
@@ -90,7 +93,7 @@ pub fn encode(index: Index, record: &[u8], bytes: &mut Vec<u8>) {
     bytes.push(DELIMITER);
 }
 
-/// Finds the records in the bytes of a whole log.
+/// Scans the bytes of a whole log for records and damage.
 pub fn scan(bytes: &[u8]) -> Scan {
     let mut scanner = Scanner { scan: Scan { next: Index(1), ..Scan::default() }, run: None };
     let mut at = 0;
@@ -101,7 +104,7 @@ pub fn scan(bytes: &[u8]) -> Scan {
         }
         let Some(length) = memchr(DELIMITER, &bytes[at..]) else { break };
         scanner.read_body(at, &bytes[at..at + length]);
-        // The delimiter behind a body belongs to it.
+        // The closing delimiter belongs to the record.
         at += length + 1;
         scanner.scan.kept_bytes = at;
     }
@@ -113,15 +116,15 @@ pub fn scan(bytes: &[u8]) -> Scan {
     scanner.finish(bytes.len())
 }
 
-/// The state of a running scan.
+/// The state of a scan in progress.
 struct Scanner {
     scan: Scan,
-    /// The unreadable bytes since the last intact record, and how many records they seem to be.
+    /// The unreadable bytes since the last intact record, and the apparent number of records in them.
     run: Option<(Damage, u64)>,
 }
 
 impl Scanner {
-    /// Handles a body with a delimiter behind it.
+    /// Handles a body that has a closing delimiter.
     fn read_body(&mut self, at_byte: usize, stuffed: &[u8]) {
         let Some((index, record)) = read(stuffed) else {
             self.unreadable(at_byte, stuffed.len());
@@ -152,7 +155,7 @@ impl Scanner {
         }
     }
 
-    /// Ends the current run of unreadable bytes. Returns how many records it seemed to be.
+    /// Ends the current run of unreadable bytes, and returns the apparent number of records in it.
     fn end_run(&mut self) -> u64 {
         let Some((damage, frames)) = self.run.take() else { return 0 };
         self.scan.damaged.push(damage);
@@ -172,25 +175,25 @@ fn read(stuffed: &[u8]) -> Option<(Index, Vec<u8>)> {
     let (mut body, whole) = unstuff(stuffed);
     let header = Header::of(&body)?;
     let record_bytes = body.len() - HEADER_BYTES;
-    let sound = whole && record_bytes <= RECORD_BYTES_MAX && header.matches(&body);
+    let intact = whole && record_bytes <= RECORD_BYTES_MAX && header.matches(&body);
     body.drain(..HEADER_BYTES);
-    sound.then_some((header.index, body))
+    intact.then_some((header.index, body))
 }
 
-/// Whether a body without a delimiter behind it is an interrupted write: its beginning is intact, and the rest is
-/// missing.
+/// Whether a body without a closing delimiter is a torn write, that is, an intact prefix of a record.
 fn is_torn(stuffed: &[u8]) -> bool {
     let (body, _) = unstuff(stuffed);
     match Header::of(&body) {
         None => true,
         Some(header) if header.length > RECORD_BYTES_MAX => false,
         Some(header) if body.len() < HEADER_BYTES + header.length => true,
-        // It is complete, so only the delimiter may be missing, and the code of an empty group before it.
+        // The body is complete, so at most the delimiter and the code byte of a final empty group are
+        // missing.
         Some(header) => header.matches(&body),
     }
 }
 
-/// The fields before a record.
+/// The fields that precede a record.
 struct Header {
     checksum: u32,
     length: usize,
@@ -209,7 +212,7 @@ impl Header {
         })
     }
 
-    /// Whether `body`, which begins with these fields, is a record as it was written.
+    /// Whether `body`, which starts with these fields, is an intact record.
     fn matches(&self, body: &[u8]) -> bool {
         self.length == body.len() - HEADER_BYTES
             && self.index.0 <= INDEX_MAX
@@ -217,12 +220,12 @@ impl Header {
     }
 }
 
-/// The delimiter on both sides of a record; it occurs nowhere else.
+/// The delimiter before and after each record. It never occurs inside a record.
 const DELIMITER: u8 = 0;
 const CHECKSUM_BYTES: usize = 4;
-/// The greatest index that counts as valid. No log ever comes near it, and sums of valid indexes cannot overflow.
+/// The largest valid index. No log comes near it, and sums of valid indexes cannot overflow.
 const INDEX_MAX: u64 = u64::MAX / 2;
-/// Checksum, length and index.
+/// The size of the checksum, length and index.
 const HEADER_BYTES: usize = CHECKSUM_BYTES + 4 + 8;
 
 #[cfg(test)]
@@ -233,7 +236,7 @@ mod tests {
 
     type Records = Vec<(Index, Vec<u8>)>;
 
-    /// A log of these records, and the offset behind each of them.
+    /// Encodes these records as a log. Also returns the numbered records and the end offset of each.
     fn log(records: &[Vec<u8>]) -> (Vec<u8>, Records, Vec<usize>) {
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
         let numbered: Records = (1..).map(Index).zip(records.iter().cloned()).collect();
@@ -248,13 +251,14 @@ mod tests {
         vec![b"put a 1".to_vec(), Vec::new(), vec![0, 0, 7], vec![5; 300], b"last".to_vec()]
     }
 
-    /// Checks a log with a changed part: no record is invented, all intact ones are found, and the change is noticed.
+    /// Checks a corrupted log: no record is invented, all intact records are found, and the damage is
+    /// reported.
     fn check_damaged(bytes: &[u8], records: &Records, lost: &[usize]) -> Result<(), TestCaseError> {
         let scan = scan(bytes);
         let kept: Records = records
             .iter()
             .enumerate()
-            .filter(|(place, _)| !lost.contains(place))
+            .filter(|(position, _)| !lost.contains(position))
             .map(|(_, r)| r.clone())
             .collect();
         prop_assert_eq!(&scan.records, &kept);
@@ -265,8 +269,8 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_cut_keeps_what_was_whole_and_is_not_damaged() {
-        // The groups of the last record's bytes end where the record ends.
+    fn a_truncated_log_keeps_its_complete_records_and_is_not_damaged() {
+        // The last record ends exactly at a group boundary.
         let (bytes, records, ends) = log(&[small(), vec![vec![6; 254]]].concat());
         for cut in 0..=bytes.len() {
             let scan = scan(&bytes[..cut]);
@@ -279,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn each_flipped_bit_costs_its_record_and_no_other() {
+    fn each_flipped_bit_loses_only_its_own_record() {
         let (bytes, records, ends) = log(&small());
         for at in 0..bytes.len() {
             for bit in 0..8 {
@@ -293,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_continues_behind_damage_and_reports_it_again() {
+    fn a_log_continues_after_damage_and_reports_it_again() {
         let (mut bytes, records, ends) = log(&small());
         bytes[ends[3] + 6] ^= 0x40;
         let before = scan(&bytes);
@@ -308,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_inside_a_record_is_never_taken_for_one() {
+    fn a_log_inside_a_record_is_never_parsed_as_records() {
         let (inner, _, _) = log(&[b"never proposed".to_vec()]);
         let (bytes, records, _) = log(&[b"one".to_vec(), inner, b"three".to_vec()]);
         for at in 0..bytes.len() {
@@ -319,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_vanished_or_came_back_are_reported() {
+    fn missing_and_repeated_records_are_reported() {
         let (bytes, records, ends) = log(&small());
         let without_second = [&bytes[..ends[0]], &bytes[ends[1]..]].concat();
         let found = scan(&without_second);
@@ -338,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn room_that_was_never_written_is_a_torn_tail() {
+    fn unwritten_space_is_a_torn_tail() {
         let (mut bytes, records, ends) = log(&small());
         bytes.resize(bytes.len() + 4096, 0);
         let found = scan(&bytes);
@@ -353,7 +357,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_come_back(records in any_records()) {
+        fn records_round_trip(records in any_records()) {
             let (bytes, numbered, _) = log(&records);
             let found = scan(&bytes);
             prop_assert_eq!(found.records, numbered);
@@ -361,11 +365,11 @@ mod tests {
         }
 
         #[test]
-        fn a_stretch_of_changed_bytes_costs_the_records_that_it_touches(
-            records in any_records(), noise in prop::collection::vec(any::<u8>(), 1..200), place: prop::sample::Index,
+        fn a_corrupted_range_loses_only_the_records_that_it_touches(
+            records in any_records(), noise in prop::collection::vec(any::<u8>(), 1..200), position: prop::sample::Index,
         ) {
             let (mut bytes, numbered, ends) = log(&records);
-            let at = place.index(bytes.len());
+            let at = position.index(bytes.len());
             let upto = bytes.len().min(at + noise.len());
             let mut touched = Vec::new();
             for (byte, noise) in bytes[at..upto].iter_mut().zip(&noise) {
@@ -378,8 +382,8 @@ mod tests {
                 }
             }
             let found = scan(&bytes);
-            for (place, record) in numbered.iter().enumerate() {
-                prop_assert_eq!(found.records.contains(record), !touched.contains(&place));
+            for (position, record) in numbered.iter().enumerate() {
+                prop_assert_eq!(found.records.contains(record), !touched.contains(&position));
             }
             prop_assert_eq!(found.records.len(), found.records.iter().filter(|r| numbered.contains(r)).count());
         }
@@ -391,11 +395,11 @@ mod tests {
         }
 
         #[test]
-        fn what_is_kept_reads_the_same_again(
-            records in any_records(), noise: Vec<u8>, place: prop::sample::Index,
+        fn rescanning_the_kept_prefix_gives_the_same_result(
+            records in any_records(), noise: Vec<u8>, position: prop::sample::Index,
         ) {
             let (mut bytes, _, _) = log(&records);
-            let at = place.index(bytes.len());
+            let at = position.index(bytes.len());
             bytes.splice(at..at, noise);
             let found = scan(&bytes);
             let again = scan(&bytes[..found.kept_bytes]);

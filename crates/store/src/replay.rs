@@ -1,47 +1,48 @@
-//! Reconstructs a log from its items, read from all segments in order: when a server starts, and during an
-//! inspection.
+//! Reconstructs a log by replaying the items of all segments in order. Used at startup and for inspection.
 //!
-//! **Losses** are computed, not guessed. Items are numbered, and each holds the index of the next entry at its time.
-//! Assume that `lost` sequence numbers are missing between two intact items, and that the next index has grown by
-//! `grown` between them:
-//! - If both numbers are equal, each lost item was an entry, and its index is known.
-//! - If one item is lost and the index has not grown, the item was a state. If the index has shrunk, it was a
-//!   truncation.
-//! - Otherwise at most `lost - 1` entries were written behind a truncation. That many entries before the next index
-//!   may have been replaced, and count as lost, too. No entry before them can have changed.
+//! **Lost entries** are computed, not guessed. Each item has a sequence number and records the log's next
+//! index at the time it was written. Suppose that `lost` sequence numbers are missing between two intact
+//! items, and that the next index has grown by `grown` between them:
+//! - If `lost` equals `grown`, each lost item was an entry, and its index is known.
+//! - If one item is lost and the index is unchanged, that item was a hard state. If the index has decreased,
+//!   it was a truncation.
+//! - Otherwise, at most `lost - 1` entries were written after a truncation. That many entries before the next
+//!   index may have been replaced, so they count as lost too. Earlier entries cannot have changed.
 //!
-//! Only damage at the end, with no intact item behind it, cannot be resolved. Then the log is suspect.
+//! Only damage at the end of the log, with no intact item after it, cannot be resolved. The log is then
+//! marked as suspect.
 
 use std::fmt;
 
 use ovid_agent::Index;
 
 use super::item::{self, Decoded, Header, Item, ItemKind};
-use super::map::{Map, Place};
+use super::sparse_index::{Location, SparseIndex};
 
-/// A damaged place in a log.
+/// A damaged region of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Fault {
-    /// The number of the segment.
+    /// The segment number.
     pub(super) segment: u64,
-    /// Its offset in the segment, in bytes.
+    /// The region's byte offset within the segment.
     pub(super) at_byte: u64,
-    /// Its length in bytes; zero if something is missing there.
+    /// The region's length in bytes, or zero if something is missing at this offset.
     pub(super) bytes: u64,
     /// The kind of damage.
-    pub(super) what: Wrong,
+    pub(super) what: FaultKind,
 }
 
 /// The kinds of damage in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wrong {
-    /// These bytes are not an item: they, or the delimiters around them, have changed.
+pub(super) enum FaultKind {
+    /// These bytes are not a valid item, because they or their delimiters are corrupted.
     Unreadable,
-    /// An intact item that does not belong there.
+    /// An intact item that does not belong at this location.
     OutOfPlace,
-    /// This many segments before this one are missing.
+    /// The number of segments that are missing before this one.
     SegmentsMissing(u64),
-    /// This many items are missing before this one, among them the entries from the first to the last, if any.
+    /// The number of items that are missing before this one, and the inclusive range of entries among them,
+    /// if any.
     ItemsMissing(u64, Option<(Index, Index)>),
 }
 
@@ -49,23 +50,23 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { segment, at_byte, bytes, what } = self;
         match what {
-            Wrong::Unreadable => {
+            FaultKind::Unreadable => {
                 write!(f, "{bytes} bytes from byte {at_byte} of segment {segment} on are unreadable")
             }
-            Wrong::OutOfPlace => {
+            FaultKind::OutOfPlace => {
                 write!(f, "the item at byte {at_byte} of segment {segment} does not belong there")
             }
-            Wrong::SegmentsMissing(1) => write!(f, "the segment before segment {segment} is missing"),
-            Wrong::SegmentsMissing(count) => {
+            FaultKind::SegmentsMissing(1) => write!(f, "the segment before segment {segment} is missing"),
+            FaultKind::SegmentsMissing(count) => {
                 write!(f, "{count} segments before segment {segment} are missing")
             }
-            Wrong::ItemsMissing(count, None) => {
+            FaultKind::ItemsMissing(count, None) => {
                 write!(
                     f,
                     "{count} items are missing before byte {at_byte} of segment {segment}, none of them an entry"
                 )
             }
-            Wrong::ItemsMissing(count, Some((first, last))) => {
+            FaultKind::ItemsMissing(count, Some((first, last))) => {
                 write!(f, "{count} items are missing before byte {at_byte} of segment {segment}; ")?;
                 write!(f, "entries {first} to {last} are lost")
             }
@@ -73,44 +74,44 @@ impl fmt::Display for Fault {
     }
 }
 
-/// The end of a log.
+/// The condition of the end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tail {
-    /// An intact item, or nothing. New items can be appended.
-    Sound,
-    /// An item of this many bytes that was not written to its end. It was never acknowledged as durable.
+    /// The log is empty or ends with an intact item, so new items can be appended.
+    Intact,
+    /// The log ends with a torn write of this many bytes, which was never acknowledged as durable.
     Torn(u64),
-    /// Unreadable bytes.
+    /// The log ends with unreadable bytes.
     Damaged,
 }
 
 /// The state of the log as of the items read so far.
 #[derive(Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct Replay {
-    pub(super) map: Map,
+    pub(super) map: SparseIndex,
     /// The sequence number of the last item.
     pub(super) seq: u64,
     pub(super) installs: u64,
-    /// The version of the state beside the log.
+    /// The version of the hard state.
     pub(super) version: u64,
     pub(super) state: Vec<u8>,
-    /// Whether a newer state may have been lost.
+    /// Whether a newer hard state may have been lost.
     pub(super) state_unsure: bool,
-    /// Whether entries may be lost without it being known which.
+    /// Whether unidentified entries may have been lost.
     pub(super) suspect: bool,
     pub(super) faults: Vec<Fault>,
-    /// The segment that is being read; 0 before the first one.
+    /// The number of the current segment, or 0 before the first one.
     segment: u64,
     /// Whether the expected sequence number is known.
     counting: bool,
-    /// Whether no intact item of the segment has been read yet.
+    /// Whether the current segment has had no intact item yet.
     header_due: bool,
-    /// How many segment headers are missing since the last intact item.
+    /// The number of segment headers lost since the last intact item.
     headers_lost: u64,
     /// The unreadable bytes since the last intact item in this segment.
     run: Option<Run>,
-    /// How many frames were unreadable since the last intact item, in all segments.
+    /// The number of unreadable frames since the last intact item, across segments.
     frames_lost: u64,
     /// A buffer for one decoded item.
     plain: Vec<u8>,
@@ -125,13 +126,13 @@ struct Run {
 }
 
 impl Replay {
-    /// Starts a segment. Its number has to be greater than those before.
+    /// Starts the next segment. Segment numbers must increase.
     pub(super) fn begin(&mut self, number: u64) {
         self.end_run();
         self.headers_lost += u64::from(self.header_due);
         if self.segment == 0 {
-            // The first segment begins with the first item of the log. For a later one the sequence number is in its
-            // header.
+            // Segment 1 starts with the log's first item. If replay starts at a later segment, the sequence
+            // number comes from its header.
             self.counting = number == 1;
         } else if number > self.segment + 1 {
             let missing = number - self.segment - 1;
@@ -140,14 +141,14 @@ impl Replay {
                 segment: number,
                 at_byte: 0,
                 bytes: 0,
-                what: Wrong::SegmentsMissing(missing),
+                what: FaultKind::SegmentsMissing(missing),
             });
         }
         (self.segment, self.header_due) = (number, true);
     }
 
-    /// Reads the next frame of the segment, at the offset `at_byte`. Returns false for the beginning of an unfinished
-    /// item.
+    /// Processes the segment's next frame, which is at offset `at_byte`. Returns false if the frame is a torn
+    /// write.
     pub(super) fn read_frame(&mut self, at_byte: u64, stuffed: &[u8]) -> bool {
         let mut plain = std::mem::take(&mut self.plain);
         let found = item::decode(stuffed, &mut plain);
@@ -161,7 +162,7 @@ impl Replay {
         !torn
     }
 
-    /// Ends the log after all segments have been read. New items continue from the resulting state.
+    /// Finishes the replay after the last segment. New items continue from the resulting state.
     pub(super) fn finish(&mut self) -> Tail {
         let run = self.run;
         let torn = run.filter(|run| run.torn && run.frames == 1 && self.frames_lost == 1);
@@ -171,9 +172,9 @@ impl Replay {
         self.end_run();
         let headers = self.headers_lost + u64::from(self.header_due);
         if headers == 0 && self.frames_lost == 0 {
-            return Tail::Sound;
+            return Tail::Intact;
         }
-        // New items continue behind the lost ones, so a later reader comes to the same result.
+        // Number new items after the lost ones, so that a later replay reaches the same result.
         let entries = self.frames_lost.saturating_sub(headers);
         self.map.lose_until(Index(self.map.next().0 + entries));
         self.seq += entries + headers;
@@ -191,15 +192,15 @@ impl Replay {
     fn end_run(&mut self) {
         if let Some(Run { from_byte, upto_byte, .. }) = self.run.take() {
             let bytes = upto_byte - from_byte;
-            let what = Wrong::Unreadable;
+            let what = FaultKind::Unreadable;
             self.faults.push(Fault { segment: self.segment, at_byte: from_byte, bytes, what });
         }
     }
 
     fn item(&mut self, at_byte: u64, bytes: u64, item: &Item<'_>) {
-        let place = Place { segment: self.segment, at_byte };
+        let location = Location { segment: self.segment, at_byte };
         if self.counting && item.seq <= self.seq {
-            self.faults.push(Fault { segment: self.segment, at_byte, bytes, what: Wrong::OutOfPlace });
+            self.faults.push(Fault { segment: self.segment, at_byte, bytes, what: FaultKind::OutOfPlace });
             return;
         }
         self.end_run();
@@ -215,15 +216,15 @@ impl Replay {
             self.state_unsure = header.is_none();
         } else if header.is_none_or(|header| !header.restart) {
             let lost = (item.seq - self.seq - 1).saturating_sub(self.headers_lost);
-            self.fill_gap(place, lost, item.next);
+            self.fill_gap(location, lost, item.next);
         }
         (self.seq, self.headers_lost, self.frames_lost) = (item.seq, 0, 0);
-        self.take(place, item, header);
+        self.take(location, item, header);
     }
 
-    fn take(&mut self, place: Place, item: &Item<'_>, header: Option<Header<'_>>) {
+    fn take(&mut self, location: Location, item: &Item<'_>, header: Option<Header<'_>>) {
         match item.kind {
-            ItemKind::Entry { term, .. } => self.map.append(term, place),
+            ItemKind::Entry { term, .. } => self.map.append(term, location),
             ItemKind::Truncate { from } => {
                 self.map.truncate(from);
                 self.suspect = false;
@@ -231,10 +232,10 @@ impl Replay {
             ItemKind::State { version, state } => self.set_state(version, state),
             ItemKind::Segment(_) => {
                 let Some(header) = header else {
-                    let what = Wrong::OutOfPlace;
+                    let what = FaultKind::OutOfPlace;
                     self.faults.push(Fault {
-                        segment: place.segment,
-                        at_byte: place.at_byte,
+                        segment: location.segment,
+                        at_byte: location.at_byte,
                         bytes: 0,
                         what,
                     });
@@ -259,9 +260,9 @@ impl Replay {
         self.state_unsure = false;
     }
 
-    /// Works out which entries were among `lost` items, none of them a header, before the item at `place`. At that
-    /// item `next` was the next index.
-    fn fill_gap(&mut self, place: Place, lost: u64, next: Index) {
+    /// Determines which entries were among the `lost` non-header items that precede the item at `location`.
+    /// `next` is the next index recorded in that item.
+    fn fill_gap(&mut self, location: Location, lost: u64, next: Index) {
         let before = self.map.next();
         if lost == 0 && next == before {
             return;
@@ -283,11 +284,11 @@ impl Replay {
                 entries = Some((doubtful, Index(next.0 - 1)));
                 self.map.damage(doubtful, Index(next.0 - 1));
             }
-            // More entries than items are missing: the log was restarted in between, at an unknown index.
+            // More entries than items are missing, so the log was restarted in the gap, at an unknown index.
             self.suspect |= next.0 > before.0 + lost;
         }
         self.map.require_point();
-        let what = Wrong::ItemsMissing(lost, entries);
-        self.faults.push(Fault { segment: place.segment, at_byte: place.at_byte, bytes: 0, what });
+        let what = FaultKind::ItemsMissing(lost, entries);
+        self.faults.push(Fault { segment: location.segment, at_byte: location.at_byte, bytes: 0, what });
     }
 }

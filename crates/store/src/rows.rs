@@ -1,9 +1,9 @@
-//! The rows of a log, and how far they reach, in a database (`redb`) of one file. The file is created when it is
-//! first needed.
+//! A log's snapshot rows and their applied index, stored in a single-file `redb` database. The file is
+//! created on first use.
 //!
-//! Rows and their progress change in one transaction. The parts of a snapshot from another server are staged in a
-//! separate table. Once all have arrived, that table replaces the rows. Each value carries its own checksum, since
-//! the database verifies its checksums only after a crash.
+//! The rows and their progress are updated in one transaction. The chunks of a snapshot from another server
+//! are staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its
+//! own checksum, because `redb` verifies its checksums only after a crash.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -36,13 +36,13 @@ pub(super) struct Progress {
     pub(super) installs: u64,
 }
 
-/// An iteration over a consistent view of all rows, part by part.
+/// Iterates over a consistent view of all rows, one chunk at a time.
 struct RowReader {
     applied: Applied,
-    /// The number of the next part.
+    /// The number of the next chunk.
     part: u64,
     rows: Option<Range>,
-    /// The row that did not fit into the last part.
+    /// The row that did not fit into the previous chunk.
     waiting: Option<Row>,
 }
 
@@ -58,9 +58,9 @@ impl std::fmt::Debug for RowReader {
 /// The result of opening the rows.
 #[derive(Debug)]
 pub(super) enum OpenedRows<F: Files> {
-    /// The rows, or none.
-    Sound(Rows<F>),
-    /// The file cannot be read and was renamed. There are no rows.
+    /// The database is intact or does not exist yet.
+    Intact(Rows<F>),
+    /// The file was unreadable and has been renamed, so there are no rows.
     Damaged(Rows<F>, String),
 }
 
@@ -74,16 +74,16 @@ impl<F: Files> Rows<F> {
         let mut rows =
             Self { files, database: None, progress: Progress::default(), readers: BTreeMap::new() };
         if !names.iter().any(|name| name == NAME) {
-            return Ok(OpenedRows::Sound(rows));
+            return Ok(OpenedRows::Intact(rows));
         }
         let file = rows.files.open(NAME).map_err(file_error("open"))?;
         match open_database(Backend { files: rows.files.clone(), file }) {
             Ok((database, progress)) => {
                 (rows.database, rows.progress) = (Some(database), progress);
-                Ok(OpenedRows::Sound(rows))
+                Ok(OpenedRows::Intact(rows))
             }
             Err(error) if is_damage(&error) => {
-                rows.files.rename(NAME, DAMAGED).map_err(file_error("put aside"))?;
+                rows.files.rename(NAME, DAMAGED).map_err(file_error("set aside"))?;
                 rows.files.sync_folder().map_err(file_error("sync the folder of"))?;
                 Ok(OpenedRows::Damaged(rows, error.to_string()))
             }
@@ -91,21 +91,21 @@ impl<F: Files> Rows<F> {
         }
     }
 
-    /// Rows that are only read: those in `backend`, or none.
+    /// Opens the rows in `backend` for reading. Without a backend, there are no rows.
     pub(super) fn open_to_read(files: F, backend: Option<impl StorageBackend>) -> Result<Self, FileError> {
         let opened = backend.map(open_database).transpose().map_err(file_error("read"))?;
         let (database, progress) = opened.unzip();
         Ok(Self { files, database, progress: progress.unwrap_or_default(), readers: BTreeMap::new() })
     }
 
-    /// Whether there is no database: none was created yet, or it was damaged.
+    /// Whether there is no database, because none was created yet or it was damaged.
     pub(super) fn are_missing(&self) -> bool {
         self.database.is_none()
     }
 
-    /// Reopens a database that was renamed as damaged, if it can be read after all and `fits` accepts its progress.
-    /// Another version of the database library may have been at fault. All rows are read first. Returns whether there
-    /// is a database now.
+    /// Reopens a database that was renamed as damaged, if it turns out to be readable and `fits` accepts its
+    /// progress. The earlier failure may have been a bug in another version of the database library. All rows
+    /// are verified first. Returns whether the database was reopened.
     pub(super) fn reopen_damaged(&mut self, fits: impl FnOnce(&Progress) -> bool) -> Result<bool, FileError> {
         let names = self.files.list().map_err(file_error("list the files of"))?;
         if self.database.is_some() || !names.iter().any(|name| name == DAMAGED) {
@@ -118,19 +118,18 @@ impl<F: Files> Rows<F> {
         if summarize(backend()?).is_ok_and(|summary| fits(&summary.progress))
             && let Ok((database, progress)) = open_database(backend()?)
         {
-            self.files.rename(DAMAGED, NAME).map_err(file_error("take back"))?;
+            self.files.rename(DAMAGED, NAME).map_err(file_error("restore"))?;
             self.files.sync_folder().map_err(file_error("sync the folder of"))?;
             (self.database, self.progress) = (Some(database), progress);
         }
         Ok(self.database.is_some())
     }
 
-    /// The progress of the rows.
     pub(super) fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Changes rows and their progress; durable when this returns.
+    /// Durably updates the rows and their progress.
     pub(super) fn apply(&mut self, applied: &Applied, rows: &[Row]) -> Result<(), FileError> {
         let progress = Progress { applied: applied.clone(), installs: self.progress.installs };
         let done = self.database()?.change(|change| {
@@ -145,7 +144,7 @@ impl<F: Files> Rows<F> {
         Ok(())
     }
 
-    /// Stages a part of a snapshot.
+    /// Stages a chunk of a snapshot.
     pub(super) fn receive(&mut self, part: u64, rows: &[Row]) -> Result<(), FileError> {
         let done = self.database()?.change(|change| {
             if part == 0 {
@@ -156,12 +155,12 @@ impl<F: Files> Rows<F> {
         done.map_err(file_error("write to"))
     }
 
-    /// Replaces all rows by the staged ones, as the `installs`-th snapshot; durable when this returns.
+    /// Durably replaces all rows with the staged ones, and sets the install count to `installs`.
     pub(super) fn install(&mut self, applied: &Applied, installs: u64) -> Result<(), FileError> {
         let progress = Progress { applied: applied.clone(), installs };
         let done = self.database()?.change(|change| {
             change.delete_table(ROWS).map_err(from_redb)?;
-            // There is none if all parts were empty.
+            // Opening creates the table, which does not exist if all chunks were empty.
             drop(change.open_table(RECEIVED).map_err(from_redb)?);
             change.rename_table(RECEIVED, ROWS).map_err(from_redb)?;
             write_progress(change, &progress)
@@ -188,7 +187,8 @@ impl<F: Files> Rows<F> {
         .map_err(file_error("read"))
     }
 
-    /// The next part of all rows, as they were at part 0. Returns nothing if another part is next.
+    /// Returns the next chunk of the rows as they were when chunk 0 was read. Returns `None` if `part` is not
+    /// the next chunk.
     pub(super) fn read(
         &mut self,
         token: u64,
@@ -226,22 +226,22 @@ impl<F: Files> Rows<F> {
         Ok(reader)
     }
 
-    /// The database, created if there is none. The file gets its final name once it is complete.
+    /// Returns the database, creating it if needed. A new file gets its final name only when it is complete.
     fn database(&mut self) -> Result<&Database, FileError> {
         if self.database.is_none() {
             let made = self.make().inspect_err(|_| {
-                // The disk may be full, so the space of the incomplete file is freed.
+                // The disk may be full, so free the space of the incomplete file.
                 let _ = self.files.remove(UNFINISHED);
             })?;
             self.database = Some(made);
         }
-        Ok(self.database.as_ref().expect("it has just been made"))
+        Ok(self.database.as_ref().expect("it was just created"))
     }
 
     fn make(&self) -> Result<Database, FileError> {
         let file = self.files.create(UNFINISHED).map_err(file_error("create"))?;
         let backend = Backend { files: self.files.clone(), file };
-        let database = make_database(backend, &self.progress).map_err(file_error("create"))?;
+        let database = create_database(backend, &self.progress).map_err(file_error("create"))?;
         self.files.rename(UNFINISHED, NAME).map_err(file_error("create"))?;
         self.files.sync_folder().map_err(file_error("sync the folder of"))?;
         Ok(database)
@@ -249,12 +249,12 @@ impl<F: Files> Rows<F> {
 }
 
 impl RowReader {
-    /// Rows of at most this many bytes in all, but at least one row if any is left.
+    /// Returns the next rows, limited to `bytes_max` bytes but at least one row if any are left.
     fn next(&mut self, bytes_max: usize) -> io::Result<Vec<Row>> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         while let Some(row) = &self.waiting {
-            bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_BYTES;
+            bytes += row.key.len() + row.value.as_ref().map_or(0, Bytes::len) + ROW_OVERHEAD_BYTES;
             if bytes > bytes_max && !rows.is_empty() {
                 break;
             }
@@ -271,7 +271,7 @@ impl RowReader {
     }
 }
 
-/// A summary for inspections.
+/// A summary of the rows, for inspection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Summary {
     pub(super) progress: Progress,
@@ -279,7 +279,7 @@ pub(super) struct Summary {
     pub(super) bytes: u64,
 }
 
-/// Reads all rows of a database and verifies all of its checksums. An error means damage.
+/// Reads all rows of a database and verifies all checksums. An error means that the database is damaged.
 pub(super) fn summarize(backend: impl StorageBackend) -> io::Result<Summary> {
     catch_panics(|| {
         let (database, progress) = open_with(builder().set_check_integrity_on_open(true), backend)?;
@@ -325,7 +325,7 @@ impl DatabaseExt for Database {
     fn some_rows(&self, scan: &RangeScan) -> io::Result<Option<Range>> {
         let (from, until) = (&scan.from[..], &scan.until[..]);
         match self.begin_read().map_err(from_redb)?.open_table(ROWS) {
-            // The database does not take a range that ends before it begins.
+            // `redb` rejects a range that ends before it starts.
             Ok(_) if from >= until => Ok(None),
             Ok(table) => Ok(Some(table.range_owned(from..until).map_err(from_redb)?)),
             Err(redb::TableError::TableDoesNotExist(_)) => Ok(None),
@@ -340,7 +340,7 @@ fn builder() -> Builder {
     builder
 }
 
-fn make_database(backend: impl StorageBackend, progress: &Progress) -> io::Result<Database> {
+fn create_database(backend: impl StorageBackend, progress: &Progress) -> io::Result<Database> {
     let database = catch_panics(|| builder().create_with_backend(backend).map_err(from_redb))?;
     database.change(|change| write_progress(change, progress))?;
     Ok(database)
@@ -348,10 +348,10 @@ fn make_database(backend: impl StorageBackend, progress: &Progress) -> io::Resul
 
 fn open_database(backend: impl StorageBackend) -> io::Result<(Database, Progress)> {
     let bytes = backend.len()?;
-    // Called now and then during a scan of the whole database. That happens after a crash of an older database
-    // version, and after a crash of this one before its first write.
+    // `redb` calls this periodically during a full repair scan. Such a scan follows a crash of an older
+    // `redb` version, or a crash of this version before its first write.
     let report_progress = move |repair: &mut RepairSession| {
-        if bytes >= LONG_BYTES {
+        if bytes >= LARGE_FILE_BYTES {
             let done = repair.progress() * 100.0;
             warn!("store: checking all rows before the start bytes={bytes} done={done:.0}%");
         }
@@ -366,8 +366,7 @@ fn open_with(builder: &Builder, backend: impl StorageBackend) -> io::Result<(Dat
             return Err(io::Error::new(ErrorKind::InvalidData, "the file is empty"));
         }
         if !len.is_multiple_of(PAGE_BYTES) {
-            // A crash has left part of a write behind the former end of the file. The database accepts whole pages
-            // only.
+            // A crash left a partial write past the old end of the file, and `redb` accepts only whole pages.
             backend.set_len(len.next_multiple_of(PAGE_BYTES))?;
         }
         let database = builder.create_with_backend(backend).map_err(from_redb)?;
@@ -384,7 +383,7 @@ fn open_with(builder: &Builder, backend: impl StorageBackend) -> io::Result<(Dat
 type Range = OwnedRange<&'static [u8], &'static [u8]>;
 type Pair = (OwnedAccessGuard<&'static [u8]>, OwnedAccessGuard<&'static [u8]>);
 
-/// Verifies the checksum of a stored row.
+/// Verifies a stored row's checksum and returns the row.
 fn unsealed(row: Result<Pair, redb::StorageError>) -> io::Result<Row> {
     let (key, value) = row.map_err(from_redb)?;
     let key = Bytes::copy_from_slice(key.value());
@@ -429,7 +428,7 @@ impl Progress {
     }
 }
 
-/// A value with its checksum in front, which also covers the key.
+/// Prefixes a value with a checksum over the key and the value.
 fn seal(key: &[u8], value: &[u8]) -> Vec<u8> {
     [&checksum(key, value).to_le_bytes(), value].concat()
 }
@@ -446,8 +445,8 @@ fn checksum(key: &[u8], value: &[u8]) -> u32 {
     checksum.finalize()
 }
 
-/// Turns a panic into an error. Damaged bytes can make the database panic; that concerns one log only, and must not
-/// end the process.
+/// Converts a panic into an error. Corrupted data can make `redb` panic, and damage to one log must not crash
+/// the process.
 fn catch_panics<T>(run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(damaged()))
 }
@@ -456,7 +455,7 @@ fn damaged() -> io::Error {
     io::Error::new(ErrorKind::InvalidData, "the rows are damaged")
 }
 
-/// Whether an error means damaged bytes, and not a failed read.
+/// Whether an error indicates corruption rather than a failed read.
 fn is_damage(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
 }
@@ -472,7 +471,7 @@ fn from_redb(error: impl Into<redb::Error>) -> io::Error {
     }
 }
 
-/// A file as the storage of a database.
+/// A `redb` storage backend on one of the store's files.
 #[derive(Debug)]
 struct Backend<F: Files> {
     files: F,
@@ -511,21 +510,21 @@ fn file_error(doing: &'static str) -> impl Fn(io::Error) -> FileError {
 /// The name of the file.
 pub(super) const NAME: &str = "rows.redb";
 const UNFINISHED: &str = "rows.unfinished";
-/// The new name of a file that cannot be read.
+/// The name that an unreadable file is renamed to.
 pub(super) const DAMAGED: &str = "rows.damaged";
 const ROWS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("rows");
 /// The staged rows of a snapshot.
 const RECEIVED: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("received");
 const ABOUT: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("about");
 const PROGRESS: &[u8] = b"reach";
-/// From this size on, the progress of a scan is logged, so that the server does not seem to hang.
-const LONG_BYTES: u64 = 256 * 1024 * 1024;
-/// The length of a database file is a multiple of this.
+/// Repair scans of files at least this large log their progress, so that the server does not appear to hang.
+const LARGE_FILE_BYTES: u64 = 256 * 1024 * 1024;
+/// The `redb` page size. A database file's length is always a multiple of it.
 const PAGE_BYTES: u64 = 4096;
 /// The size of the database's cache.
 const CACHE_BYTES: usize = 8 * 1024 * 1024;
-/// The overhead of a row that counts towards the size of an answer.
-const ROW_BYTES: usize = 8;
+/// The per-row overhead that counts towards the size of a chunk.
+const ROW_OVERHEAD_BYTES: usize = 8;
 
 #[cfg(test)]
 mod tests;

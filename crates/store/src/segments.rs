@@ -1,8 +1,8 @@
-//! A log in segments: preallocated files in one folder, created one after the other and written from front to back.
+//! A segmented log: preallocated files in one folder, created in sequence and written sequentially.
 //!
-//! A segment is only started once everything in those before it is durable, so only the last one can end in an
-//! unfinished write. Its file gets its final name once its header is on the disk. A torn end is never overwritten in
-//! place: the file is shortened, and then extended with zeros.
+//! A new segment is started only when all earlier segments are durable, so only the last segment can end in a
+//! torn write. A segment's file gets its final name once its header is durable. A torn tail is never
+//! overwritten in place. Instead, the file is truncated and then extended with zeros.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,58 +13,58 @@ use ovid_agent::{Entry, Index};
 use super::files::{Files, Folder};
 use super::frames::Frames;
 use super::item::{self, DELIMITER, Decoded, Header, Item, ItemKind};
-use super::map::{Map, Place};
 use super::replay::{Fault, Replay, Tail};
+use super::sparse_index::{Location, SparseIndex};
 
 /// A log that is open for writing.
 #[derive(Debug)]
 pub(super) struct Segments<F: Files> {
     files: F,
-    /// From the oldest to the current one.
+    /// The segments, oldest first.
     all: VecDeque<Segment<F::File>>,
-    map: Map,
+    map: SparseIndex,
     seq: u64,
     installs: u64,
     version: u64,
     state: Vec<u8>,
     suspect: bool,
-    /// Whether a newer state than this one may have been lost.
+    /// Whether a newer hard state may have been lost.
     unsure: bool,
-    /// Items that are not written to the file of the last segment yet.
+    /// Encoded items that have not been written to the last segment yet.
     buffer: Vec<u8>,
-    /// Whether that file may have contents that are not durable.
+    /// Whether the last segment may have unsynced writes.
     unsynced: bool,
-    /// The lengths of new segments.
     sizes: Sizes,
 }
 
-/// The lengths of new segments, in bytes. A short log takes little space, and a long one has few files.
+/// The sizes of new segments, in bytes. They grow, so that a short log takes little space and a long log has
+/// few files.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sizes {
-    /// The length of the first one.
+    /// The size of the first segment.
     pub(super) first: u64,
-    /// Each is twice as long as the one before, up to this length.
-    pub(super) most: u64,
+    /// The maximum size. Each segment is twice as large as the previous one, up to this limit.
+    pub(super) max: u64,
 }
 
 #[derive(Debug)]
 struct Segment<H> {
     number: u64,
     file: H,
-    /// How many bytes are written.
+    /// The number of bytes written.
     used: u64,
     /// The length of the file.
     len: u64,
-    /// Up to which offset its blocks have been written, be it with zeros.
+    /// The offset up to which the file's blocks have been written, with data or with zeros.
     blocks_written: u64,
 }
 
-/// What was found when the log was opened.
+/// The findings from opening a log.
 #[derive(Debug, Default)]
 pub(super) struct OpenReport {
-    /// Whether there was no log at all.
+    /// Whether the log did not exist before.
     pub(super) new: bool,
-    /// How many bytes of an unfinished write were cut off.
+    /// The number of bytes of a torn write that were truncated.
     pub(super) torn_bytes: u64,
     /// The damage in the log.
     pub(super) faults: Vec<Fault>,
@@ -79,8 +79,8 @@ pub(super) struct FileError {
 }
 
 impl<F: Files> Segments<F> {
-    /// Opens the log, creating it if needed. An unfinished write at its end is cut off, durably; damaged bytes stay
-    /// where they are.
+    /// Opens the log, creating it if needed. A torn write at the end is durably truncated. Damaged bytes are
+    /// left in place.
     pub(super) fn open(files: F, sizes: Sizes) -> Result<(Self, OpenReport), FileError> {
         let names = files.list().map_err(file_error("list the files of", "the folder"))?;
         if names.iter().any(|name| name == UNFINISHED) {
@@ -91,7 +91,7 @@ impl<F: Files> Segments<F> {
         Ok((log, report))
     }
 
-    /// Reads all segments. The end of the log is left as it is.
+    /// Replays all segments without repairing the end of the log.
     fn replay_all(
         files: F,
         names: &[String],
@@ -103,7 +103,7 @@ impl<F: Files> Segments<F> {
         for number in numbers(names) {
             let name = name_of(number);
             let file = open(&files, &name).map_err(file_error("open", &name))?;
-            let len = files.len(&file).map_err(file_error("measure", &name))?;
+            let len = files.len(&file).map_err(file_error("get the size of", &name))?;
             let used =
                 replay_segment(&files, &file, number, &mut replay).map_err(file_error("read", &name))?;
             all.push_back(Segment { number, file, used, len, blocks_written: used });
@@ -127,9 +127,11 @@ impl<F: Files> Segments<F> {
         let Some(last) = self.all.back_mut() else { return self.begin_segment(false, 0) };
         let name = name_of(last.number);
         if let Tail::Torn(_) = tail {
-            self.files.set_len(&last.file, last.used).map_err(file_error("cut the torn end off", &name))?;
+            self.files
+                .set_len(&last.file, last.used)
+                .map_err(file_error("truncate the torn tail of", &name))?;
         }
-        // After a crash of the process alone, the bytes just read may be in the system's memory only. They are made
+        // If only the process crashed, the bytes just read may still be only in the page cache. Make them
         // durable before anything relies on them.
         self.files.sync(&last.file).map_err(file_error("sync", &name))?;
         self.files.sync_folder().map_err(file_error("sync", "the folder"))?;
@@ -137,55 +139,55 @@ impl<F: Files> Segments<F> {
             return self.begin_segment(false, 0);
         }
         if let Tail::Torn(_) = tail {
-            self.files.preallocate(&last.file, last.len).map_err(file_error("make room in", &name))?;
+            self.files.preallocate(&last.file, last.len).map_err(file_error("allocate space in", &name))?;
         }
         Ok(())
     }
 
-    /// The entries of the log.
-    pub(super) fn map(&self) -> &Map {
+    /// Returns the index of the log's entries.
+    pub(super) fn map(&self) -> &SparseIndex {
         &self.map
     }
 
-    /// How many snapshots have been installed.
+    /// Returns the number of snapshots installed so far.
     pub(super) fn installs(&self) -> u64 {
         self.installs
     }
 
-    /// The version of the state beside the log, and the state.
+    /// Returns the hard state's version and contents.
     pub(super) fn state(&self) -> (u64, &[u8]) {
         (self.version, &self.state)
     }
 
-    /// Whether entries may be lost without it being known which.
+    /// Whether unidentified entries may have been lost.
     pub(super) fn is_suspect(&self) -> bool {
         self.suspect
     }
 
-    /// Whether a newer state than this one may have been lost.
+    /// Whether a newer hard state may have been lost.
     pub(super) fn is_unsure(&self) -> bool {
         self.unsure
     }
 
-    /// Marks the log as suspect, durably, until it is truncated or restarted.
+    /// Durably marks the log as suspect until it is truncated or restarted.
     pub(super) fn mark_suspect(&mut self) -> Result<(), FileError> {
         if std::mem::replace(&mut self.suspect, true) { Ok(()) } else { self.begin_segment(false, 0) }
     }
 
-    /// Marks the state as unsure, durably, until a new one is written.
+    /// Durably marks the hard state as possibly stale until a new one is written.
     pub(super) fn mark_state_unsure(&mut self) -> Result<(), FileError> {
         if std::mem::replace(&mut self.unsure, true) { Ok(()) } else { self.begin_segment(false, 0) }
     }
 
-    /// Appends an entry, which has to have the next index.
+    /// Appends an entry, which must have the next index.
     pub(super) fn append(&mut self, entry: &Entry) -> Result<(), FileError> {
         debug_assert_eq!(entry.index, self.map.next());
-        let place = self.put(ItemKind::Entry { term: entry.term, record: &entry.record })?;
-        self.map.append(entry.term, place);
+        let location = self.put(ItemKind::Entry { term: entry.term, record: &entry.record })?;
+        self.map.append(entry.term, location);
         Ok(())
     }
 
-    /// Removes this entry and those behind it.
+    /// Removes the entry `from` and all later entries.
     pub(super) fn truncate(&mut self, from: Index) -> Result<(), FileError> {
         self.put(ItemKind::Truncate { from })?;
         self.map.truncate(from);
@@ -193,7 +195,7 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Writes a new state.
+    /// Writes a new hard state.
     pub(super) fn write_state(&mut self, version: u64, state: &[u8]) -> Result<(), FileError> {
         self.put(ItemKind::State { version, state })?;
         (self.version, self.unsure) = (version, false);
@@ -201,8 +203,8 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Removes the whole log. It continues with the entry `next`, behind the `installs`-th snapshot. Durable when
-    /// this returns.
+    /// Durably discards the whole log after a snapshot. The log continues at index `next`, and its install
+    /// count becomes `installs`.
     pub(super) fn restart(&mut self, next: Index, installs: u64, suspect: bool) -> Result<(), FileError> {
         self.write_out()?;
         self.map.restart(next);
@@ -214,7 +216,7 @@ impl<F: Files> Segments<F> {
         self.files.sync_folder().map_err(file_error("sync", "the folder"))
     }
 
-    /// Allows the entries up to this one to be removed. Only whole segments are removed.
+    /// Removes the segments that contain only entries up to `upto`.
     pub(super) fn compact(&mut self, upto: Index) -> Result<(), FileError> {
         let mut removed = false;
         while let Some(second) = self.all.get(1) {
@@ -222,8 +224,8 @@ impl<F: Files> Segments<F> {
             if first.0 > upto.0 + 1 {
                 break;
             }
-            // The last segment may hold the truncation that made the entries of the first one obsolete. It has to be
-            // durable before they go.
+            // The last segment may hold the truncation that made the first segment's entries obsolete. That
+            // truncation must be durable before they are deleted.
             self.sync()?;
             self.remove_first()?;
             self.map.forget_before(first);
@@ -235,19 +237,20 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// How many bytes [`Self::compact`] would remove.
+    /// Returns the number of bytes that [`Self::compact`] would free.
     pub(super) fn compactable_bytes(&self, upto: Index) -> u64 {
         let pairs = self.all.iter().zip(self.all.iter().skip(1));
         let removed = pairs.take_while(|(_, next)| self.map.first_from(next.number).0 <= upto.0 + 1);
         removed.map(|(segment, _)| segment.len).sum()
     }
 
-    /// Treats the entries before this one as removed: the rows cover them, and not all of them can be read.
+    /// Treats the entries before `first` as compacted. Used when some of them are unreadable but the rows
+    /// cover them.
     pub(super) fn forget_before(&mut self, first: Index) {
         self.map.forget_before(first);
     }
 
-    /// Returns once everything is durable.
+    /// Makes all writes durable.
     pub(super) fn sync(&mut self) -> Result<(), FileError> {
         self.write_out()?;
         if self.unsynced
@@ -259,26 +262,26 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Consecutive entries from `from` up to `upto`, of at most this many bytes in all, but at least one if it is
-    /// there.
+    /// Reads consecutive entries in `from..=upto`, limited to `bytes_max` bytes but at least one entry if it
+    /// exists.
     pub(super) fn read(
         &mut self,
         from: Index,
         upto: Index,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, FileError> {
-        // Only items in the file can be read, durable or not.
+        // Reads go to the file, so flush the buffer first. No sync is needed.
         self.write_out()?;
         let mut entries = Vec::new();
         let mut room = bytes_max;
         let mut next = from;
-        // Some lost entries could be read, but may be outdated ones.
+        // Stop at the first lost entry. Its bytes may be readable, but they could be stale.
         let upto = self.map.next_damage(from).map_or(upto, |(first, _)| upto.min(Index(first.0 - 1)));
         while next <= upto && next < self.map.next() && next >= self.map.first() {
-            let Some((place, end)) = self.map.find(next) else { break };
+            let Some((location, end)) = self.map.find(next) else { break };
             let end = end.min(Index(upto.0 + 1));
             let before = entries.len();
-            let full = self.read_run(place, next, end, &mut room, &mut entries)?;
+            let full = self.read_run(location, next, end, &mut room, &mut entries)?;
             next = Index(next.0 + (entries.len() - before) as u64);
             if full || next < end {
                 break;
@@ -287,21 +290,21 @@ impl<F: Files> Segments<F> {
         Ok(entries)
     }
 
-    /// Reads the entries from `next` to before `end`, which follow one another behind `place`. Returns whether
-    /// another one did not fit.
+    /// Reads the entries `next..end`, which are stored consecutively after `location`. Returns whether the
+    /// size limit was reached.
     fn read_run(
         &self,
-        place: Place,
+        location: Location,
         mut next: Index,
         end: Index,
         room: &mut usize,
         entries: &mut Vec<Entry>,
     ) -> Result<bool, FileError> {
-        let Some(segment) = self.all.iter().find(|segment| segment.number == place.segment) else {
+        let Some(segment) = self.all.iter().find(|segment| segment.number == location.segment) else {
             return Ok(false);
         };
         let name = name_of(segment.number);
-        let mut frames = Frames::new(place.at_byte, segment.used, READ_BYTES);
+        let mut frames = Frames::new(location.at_byte, segment.used, READ_BYTES);
         let mut plain = Vec::new();
         while next < end {
             let Some((_, stuffed)) =
@@ -319,7 +322,7 @@ impl<F: Files> Segments<F> {
             if index < next {
                 continue;
             }
-            let cost = record.len() + ENTRY_BYTES;
+            let cost = record.len() + ENTRY_OVERHEAD_BYTES;
             if cost > *room && !entries.is_empty() {
                 return Ok(true);
             }
@@ -330,8 +333,8 @@ impl<F: Files> Segments<F> {
         Ok(*room == 0)
     }
 
-    /// Appends an item, and returns its place.
-    fn put(&mut self, kind: ItemKind<'_>) -> Result<Place, FileError> {
+    /// Appends an item, and returns its location.
+    fn put(&mut self, kind: ItemKind<'_>) -> Result<Location, FileError> {
         let mut mark = self.buffer.len();
         self.encode(kind);
         let last = self.last();
@@ -344,15 +347,15 @@ impl<F: Files> Segments<F> {
             self.encode(kind);
         }
         let last = self.last();
-        let place = Place { segment: last.number, at_byte: last.used + mark as u64 };
+        let location = Location { segment: last.number, at_byte: last.used + mark as u64 };
         if self.buffer.len() > BUFFER_BYTES_MAX {
             self.write_out()?;
         }
-        Ok(place)
+        Ok(location)
     }
 
     fn last(&self) -> &Segment<F::File> {
-        self.all.back().expect("an open log has one")
+        self.all.back().expect("an open log has a segment")
     }
 
     fn encode(&mut self, kind: ItemKind<'_>) {
@@ -365,16 +368,17 @@ impl<F: Files> Segments<F> {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        let last = self.all.back_mut().expect("an open log has one");
+        let last = self.all.back_mut().expect("an open log has a segment");
         let end = last.used + self.buffer.len() as u64;
         if end > last.blocks_written {
-            // A file system records each block that is written for the first time, which makes a sync slow. So blocks
-            // are filled with zeros far ahead, and the next syncs are fast. Long writes would only become longer by
-            // this.
-            let short = (self.buffer.len() as u64) < AHEAD_BYTES / 8;
-            let ahead = if short { AHEAD_BYTES.min(last.len / 4) } else { 0 };
+            // The first write to a block also updates file system metadata, which slows the sync. So write
+            // zeros far ahead, which makes the following syncs fast. Large writes skip this, because it would
+            // only make them larger.
+            let short = (self.buffer.len() as u64) < ZERO_AHEAD_BYTES / 8;
+            let ahead = if short { ZERO_AHEAD_BYTES.min(last.len / 4) } else { 0 };
             last.blocks_written = (end + ahead).min(last.len);
-            let bytes = usize::try_from(last.blocks_written - last.used).expect("a part of a segment");
+            let bytes =
+                usize::try_from(last.blocks_written - last.used).expect("bounded by the segment size");
             self.buffer.resize(bytes, DELIMITER);
         }
         let failed = file_error("write to", &name_of(last.number));
@@ -386,7 +390,7 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Starts the next segment, with room for at least `bytes`, after making everything before it durable.
+    /// Syncs the log and starts the next segment, with room for at least `bytes`.
     fn begin_segment(&mut self, restart: bool, bytes: u64) -> Result<(), FileError> {
         self.sync()?;
         let number = self.all.back().map_or(1, |last| last.number + 1);
@@ -394,12 +398,13 @@ impl<F: Files> Segments<F> {
         let mut header = Vec::new();
         let (suspect, installs, version) = (self.suspect, self.installs, self.version);
         let unsure = self.unsure;
-        let header_is = Header { number, restart, suspect, unsure, installs, version, state: &self.state };
+        let fields = Header { number, restart, suspect, unsure, installs, version, state: &self.state };
         let (seq, next) = (self.seq + 1, self.map.next());
-        item::encode(&Item { seq, next, kind: ItemKind::Segment(header_is) }, &mut header);
-        let len = doubled.min(self.sizes.most).max(header.len() as u64 + bytes);
-        let file = self.make_file(number, &header, len).inspect_err(|_| {
-            // On a full disk this file may hold the last free space, and nobody would look for it here.
+        item::encode(&Item { seq, next, kind: ItemKind::Segment(fields) }, &mut header);
+        let len = doubled.min(self.sizes.max).max(header.len() as u64 + bytes);
+        let file = self.create_file(number, &header, len).inspect_err(|_| {
+            // On a full disk, this file may hold the last free space, and an operator would not think to
+            // delete it.
             let _ = self.files.remove(UNFINISHED);
         })?;
         self.seq = seq;
@@ -409,11 +414,11 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Creates the file of a segment, durably.
-    fn make_file(&self, number: u64, header: &[u8], len: u64) -> Result<F::File, FileError> {
+    /// Durably creates a segment file.
+    fn create_file(&self, number: u64, header: &[u8], len: u64) -> Result<F::File, FileError> {
         let name = name_of(number);
         let file = self.files.create(UNFINISHED).map_err(file_error("create", &name))?;
-        self.files.preallocate(&file, len).map_err(file_error("make room for", &name))?;
+        self.files.preallocate(&file, len).map_err(file_error("allocate space for", &name))?;
         self.files.write_at(&file, header, 0).map_err(file_error("write to", &name))?;
         self.files.sync(&file).map_err(file_error("sync", &name))?;
         self.files.rename(UNFINISHED, &name).map_err(file_error("create", &name))?;
@@ -429,17 +434,16 @@ impl<F: Files> Segments<F> {
 }
 
 impl Segments<Folder> {
-    /// Opens a log that is only read. Nothing on the disk changes as long as nothing is written.
+    /// Opens a log for reading, without changing anything on disk. The caller must not write to it.
     pub(super) fn open_to_read(folder: &Folder) -> Result<Self, FileError> {
         let names = folder.list().map_err(file_error("list the files of", "the folder"))?;
-        let sizes = Sizes { first: 0, most: 0 };
+        let sizes = Sizes { first: 0, max: 0 };
         let (log, ..) = Self::replay_all(folder.clone(), &names, sizes, Folder::open_to_read)?;
         Ok(log)
     }
 }
 
-/// Reads a whole segment into `replay`. Returns how many of its bytes are in use, without an unfinished write at the
-/// end.
+/// Feeds a whole segment to `replay`. Returns the number of bytes in use, excluding a torn write at the end.
 pub(super) fn replay_segment<F: Files>(
     files: &F,
     file: &F::File,
@@ -451,14 +455,14 @@ pub(super) fn replay_segment<F: Files>(
     let mut frames = Frames::new(0, files.len(file)?, SCAN_BYTES);
     while let Some((at_byte, stuffed)) = frames.next(files, file)? {
         if replay.read_frame(at_byte, stuffed) {
-            // The delimiter behind a frame belongs to it.
+            // The closing delimiter belongs to the frame.
             used = at_byte + stuffed.len() as u64 + 1;
         }
     }
     Ok(used)
 }
 
-/// The numbers of all segments, ascending.
+/// Returns the numbers of the segment files among `names`, in ascending order.
 pub(super) fn numbers(names: &[String]) -> Vec<u64> {
     let number = |name: &String| {
         let digits = name.strip_suffix(SUFFIX)?;
@@ -469,7 +473,7 @@ pub(super) fn numbers(names: &[String]) -> Vec<u64> {
     numbers
 }
 
-/// The file name of a segment.
+/// Returns the file name of a segment.
 pub(super) fn name_of(number: u64) -> String {
     format!("{number:010}{SUFFIX}")
 }
@@ -480,18 +484,20 @@ fn file_error(doing: &'static str, name: &str) -> impl FnOnce(io::Error) -> File
 }
 
 const SUFFIX: &str = ".segment";
-/// The version of the state while none has been written.
+/// The hard state's version before any state has been written.
 pub(super) const NO_STATE: u64 = 1;
-/// The name of a segment that is not complete yet.
+/// The temporary name of a segment that is being created.
 const UNFINISHED: &str = "unfinished";
-/// How many bytes are buffered before they are written.
+/// The buffer size above which items are written to the file.
 const BUFFER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// How far ahead a segment is filled with zeros.
-const AHEAD_BYTES: u64 = 1024 * 1024;
-/// How much is read at a time when a whole segment is read.
+/// How far ahead of the write position a segment is filled with zeros.
+const ZERO_AHEAD_BYTES: u64 = 1024 * 1024;
+/// The read size for scanning a whole segment.
 const SCAN_BYTES: usize = 1024 * 1024;
 const READ_BYTES: usize = 64 * 1024;
-/// The overhead of an entry that counts towards the size of an answer. It limits the number of empty records.
-const ENTRY_BYTES: usize = 16;
-/// By how many bytes an item may grow in the next segment, where its sequence number is greater.
+/// The per-entry overhead that counts towards the size of a read. It bounds the number of empty records
+/// returned.
+const ENTRY_OVERHEAD_BYTES: usize = 16;
+/// The number of bytes by which an item may grow when it is re-encoded with a higher sequence number in the
+/// next segment.
 const NUMBERS_GROW_BYTES: usize = 8;

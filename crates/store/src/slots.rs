@@ -1,5 +1,5 @@
-//! A second copy of the state beside a log: a file of two slots that are written in turn, so that one of them is
-//! always intact. The log has its own copy, and gets each new state first.
+//! A backup copy of the hard state: a file with two slots that are written alternately, so that one is always
+//! intact. Each new state is written to the log first.
 
 use ovid_agent::Index;
 
@@ -7,7 +7,7 @@ use super::files::Files;
 use super::item::{self, DELIMITER, Decoded, Item, ItemKind, STATE_BYTES_MAX};
 use super::segments::FileError;
 
-/// The file of the two slots, open for writing.
+/// The slot file, open for writing.
 #[derive(Debug)]
 pub(super) struct Slots<F: Files> {
     files: F,
@@ -15,7 +15,7 @@ pub(super) struct Slots<F: Files> {
     pair: Pair,
 }
 
-/// The version and the state in each slot; `None` for one that cannot be read.
+/// The version and state in each slot, or `None` if the slot is unreadable.
 pub(super) type Pair = [Option<(u64, Vec<u8>)>; 2];
 
 impl<F: Files> Slots<F> {
@@ -33,7 +33,7 @@ impl<F: Files> Slots<F> {
         Ok(Some(Self { files, file, pair }))
     }
 
-    /// Creates the file with this state in both slots, one of them with the version before.
+    /// Creates the file with `state` in both slots, as versions `version - 1` and `version`.
     pub(super) fn create(files: F, version: u64, state: &[u8]) -> Result<Self, FileError> {
         let file = files.create(UNFINISHED).map_err(file_error("create"))?;
         for version in [version - 1, version] {
@@ -48,20 +48,20 @@ impl<F: Files> Slots<F> {
         Ok(Self { files, file, pair })
     }
 
-    /// The contents of both slots.
+    /// Returns the contents of both slots.
     pub(super) fn pair(&self) -> &Pair {
         &self.pair
     }
 
-    /// Whether the slot for this version holds this version and state.
+    /// Whether the slot for `version` already holds this version and state.
     pub(super) fn hold(&self, version: u64, state: &[u8]) -> bool {
         self.pair[slot_of(version)].as_ref().is_some_and(|slot| slot.0 == version && slot.1 == state)
     }
 
-    /// Writes a state that is durable in the log into its slot; durable when this returns.
+    /// Durably writes a state to its slot. The state must already be durable in the log.
     pub(super) fn write(&mut self, version: u64, state: &[u8]) -> Result<(), FileError> {
         self.put(version, state)?;
-        // An unreadable slot would leave in doubt whether it has held something newer.
+        // Also overwrite an unreadable slot, because recovery could not rule out that it held a newer state.
         if self.pair.iter().any(Option::is_none) {
             self.put(version - 1, state)?;
         }
@@ -80,10 +80,11 @@ impl<F: Files> Slots<F> {
 /// Reads both slots of an open file.
 pub(super) fn read<F: Files>(files: &F, file: &F::File) -> Result<Pair, FileError> {
     let mut slots = [None, None];
-    for (place, slot) in (0u64..).zip(&mut slots) {
+    for (position, slot) in (0u64..).zip(&mut slots) {
         let mut bytes = vec![0; SLOT_BYTES];
-        let read = files.read_at(file, &mut bytes, place * SLOT_BYTES as u64).map_err(file_error("read"))?;
-        *slot = decode(&bytes[..read]).filter(|&(version, _)| version % 2 == place);
+        let read =
+            files.read_at(file, &mut bytes, position * SLOT_BYTES as u64).map_err(file_error("read"))?;
+        *slot = decode(&bytes[..read]).filter(|&(version, _)| version % 2 == position);
     }
     Ok(slots)
 }
@@ -91,7 +92,7 @@ pub(super) fn read<F: Files>(files: &F, file: &F::File) -> Result<Pair, FileErro
 /// The name of the file.
 pub(super) const NAME: &str = "state";
 const UNFINISHED: &str = "state.unfinished";
-/// The distance between the slots: no write to one touches a disk block of the other.
+/// The size of a slot, chosen so that the two slots never share a disk block.
 const SLOT_BYTES: usize = 4096;
 
 fn slot_of(version: u64) -> usize {
@@ -114,12 +115,12 @@ fn encode(version: u64, state: &[u8]) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<(u64, Vec<u8>)> {
-    let behind = bytes.strip_prefix(&[DELIMITER])?;
-    let length = memchr::memchr(DELIMITER, behind)?;
-    // All bytes behind the item have to be delimiters, as they were written.
-    let clean = behind[length..].iter().all(|byte| *byte == DELIMITER);
+    let after = bytes.strip_prefix(&[DELIMITER])?;
+    let length = memchr::memchr(DELIMITER, after)?;
+    // The padding after the item must still consist of delimiters.
+    let clean = after[length..].iter().all(|byte| *byte == DELIMITER);
     let mut plain = Vec::new();
-    match item::decode(&behind[..length], &mut plain) {
+    match item::decode(&after[..length], &mut plain) {
         Decoded::Item(Item { kind: ItemKind::State { version, state }, .. }) if clean => {
             Some((version, state.to_vec()))
         }

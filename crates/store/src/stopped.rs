@@ -1,4 +1,4 @@
-//! Reads the store of a stopped server, and changes nothing on the disk.
+//! Read-only access to the store of a stopped server.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use ovid_agent::{Applied, Found, Index, Read};
 
+use super::copy_on_write::CopyOnWriteFile;
 use super::error::StoreError;
 use super::files::Folder;
 use super::log_store::read_from;
-use super::overlay::Overlay;
 use super::rows::{self, Rows};
 use super::segments::{NO_STATE, Segments};
 
-/// A store that is only read. No server can open it meanwhile.
+/// A store that is open for reading. No server can open it in the meantime.
 #[derive(Debug)]
 pub struct StoppedStore {
     path: PathBuf,
@@ -22,8 +22,8 @@ pub struct StoppedStore {
 }
 
 impl StoppedStore {
-    /// Opens the store in this folder. It is an error if there is none, if a server uses it, or if its rows cannot be
-    /// read.
+    /// Opens the store in this folder. Fails if there is no store, if a server is using it, or if its rows
+    /// are unreadable.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let failed = |source| StoreError::Io { doing: "read", path: path.to_owned(), source };
         let (folder, in_use) = Folder::open_to_inspect(path).map_err(failed)?;
@@ -31,7 +31,7 @@ impl StoppedStore {
             return Err(StoreError::InUse(path.to_owned()));
         }
         let log = Segments::open_to_read(&folder).map_err(|error| error.at(path))?;
-        let backend = match Overlay::open(&folder, rows::NAME) {
+        let backend = match CopyOnWriteFile::open(&folder, rows::NAME) {
             Ok(backend) => Some(backend),
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             Err(error) => return Err(failed(error)),
@@ -40,26 +40,26 @@ impl StoppedStore {
         Ok(Self { path: path.to_owned(), log, rows })
     }
 
-    /// The last entry that the rows cover.
+    /// Returns the last entry that the rows cover.
     pub fn applied(&self) -> &Applied {
         &self.rows.progress().applied
     }
 
-    /// The last entry of the log, or the last one that the rows cover if that is a later one.
+    /// Returns the index of the last entry in the log or in the snapshot, whichever is later.
     pub fn last(&self) -> Index {
         let covered = self.applied().index;
-        // A crash came after a snapshot was installed, and before the log was restarted behind it.
+        // The log is obsolete if the process crashed between installing a snapshot and restarting the log.
         let is_outdated = self.rows.progress().installs > self.log.installs();
         if is_outdated { covered } else { covered.max(Index(self.log.map().next().0 - 1)) }
     }
 
-    /// The state beside the log, if there is one.
+    /// Returns the hard state, if there is one.
     pub fn state(&self) -> Option<Bytes> {
         let (version, state) = self.log.state();
         (version > NO_STATE).then(|| Bytes::copy_from_slice(state))
     }
 
-    /// Reads something, as [`LogStore::read`](super::LogStore::read) does.
+    /// Executes a read, like [`LogStore::read`](super::LogStore::read).
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path))
     }
@@ -79,7 +79,7 @@ mod tests {
         Entry { index: Index(index), term: Term(1), record: format!("record {index}").into() }
     }
 
-    /// The contents of all files of a folder.
+    /// Returns the contents of all files in a folder.
     fn files(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         let files = fs::read_dir(folder).expect("a folder").map(|file| file.expect("a file").path());
         files.map(|file| (file.clone(), fs::read(file).expect("readable"))).collect()
@@ -109,7 +109,10 @@ mod tests {
         let read = Read::Entries { from: Index(4), upto: Index(9), bytes_max: 1000 };
         let entries = stopped.read(&read).expect("read");
         assert_eq!(entries, Some(Found::Entries { from: Index(4), entries: vec![entry(4), entry(5)] }));
-        assert!(matches!(LogStore::open(folder.path()), Err(StoreError::InUse(_))), "not while it is read");
+        assert!(
+            matches!(LogStore::open(folder.path()), Err(StoreError::InUse(_))),
+            "a reader blocks writers"
+        );
         drop(stopped);
         assert!(files(folder.path()) == before, "no file has changed");
     }

@@ -1,29 +1,29 @@
-//! Encodes bytes without zeros, so that a zero can serve as a delimiter between records.
+//! Byte stuffing (COBS): an encoding without zero bytes, so that zero can delimit records.
 //!
-//! With length fields instead, one damaged length would lose everything behind it, and a search for the next record
-//! could find bytes that a client had put *into* a record. Source: Cheshire and Baker, "Consistent Overhead Byte
-//! Stuffing" (SIGCOMM 1997). Unlike there, each run ends with a group of its own, even an empty one, so that a reader
-//! notices a missing end.
+//! With length prefixes instead, one damaged length would lose everything after it, and searching for the
+//! next record could match bytes that a client had put *inside* a record. Source: Cheshire and Baker,
+//! "Consistent Overhead Byte Stuffing" (SIGCOMM 1997). Unlike in the paper, every run ends with a final
+//! group, even if that group is empty, so that a reader can detect a missing end.
 
 use memchr::memchr;
 
-/// The code of the longest group, which does not end its run.
+/// The code byte of a maximum-length group, which does not end its run.
 const LONG_GROUP: u8 = 0xFF;
-/// How many bytes follow the code of the longest group.
+/// The number of data bytes in a maximum-length group.
 const LONG_GROUP_BYTES: usize = LONG_GROUP as usize - 1;
 
-/// Appends `plain` to `stuffed` in a form without zeros. Each run of bytes up to the next zero becomes groups: a code
-/// (the number of bytes that follow, plus 1) and these bytes.
+/// Appends the encoding of `plain` to `stuffed`. Each run of non-zero bytes becomes one or more groups. A
+/// group is a code byte (its data length plus 1) followed by the data.
 pub(super) fn stuff(plain: &[u8], stuffed: &mut Vec<u8>) {
     stuffed.reserve(plain.len() + plain.len() / LONG_GROUP_BYTES + 1);
     let mut rest = plain;
     loop {
         let end = memchr(0, rest).unwrap_or(rest.len());
         let mut run = &rest[..end];
-        while let Some((group, behind)) = run.split_at_checked(LONG_GROUP_BYTES) {
+        while let Some((group, after)) = run.split_at_checked(LONG_GROUP_BYTES) {
             stuffed.push(LONG_GROUP);
             stuffed.extend_from_slice(group);
-            run = behind;
+            run = after;
         }
         stuffed.push(u8::try_from(run.len() + 1).expect("shorter than the longest group"));
         stuffed.extend_from_slice(run);
@@ -34,15 +34,15 @@ pub(super) fn stuff(plain: &[u8], stuffed: &mut Vec<u8>) {
     }
 }
 
-/// Stuffs bytes that arrive in pieces, as if they were one.
+/// An incremental encoder. Its output is the same as if all pieces were encoded together.
 pub(super) struct Stuffer<'a> {
     stuffed: &'a mut Vec<u8>,
-    /// The offset of the code of the current group.
+    /// The offset of the current group's code byte.
     code_at: usize,
 }
 
 impl<'a> Stuffer<'a> {
-    /// Starts to append to `stuffed`.
+    /// Creates an encoder that appends to `stuffed`.
     pub(super) fn new(stuffed: &'a mut Vec<u8>) -> Self {
         let code_at = stuffed.len();
         stuffed.push(1);
@@ -70,7 +70,7 @@ impl<'a> Stuffer<'a> {
         }
     }
 
-    /// Ends the bytes after the last piece.
+    /// Finishes the encoding after the last piece.
     pub(super) fn finish(mut self) {
         if self.filled() == LONG_GROUP_BYTES {
             self.close(LONG_GROUP);
@@ -93,25 +93,26 @@ impl<'a> Stuffer<'a> {
     }
 }
 
-/// Decodes `stuffed`, which contains no zero, as far as it goes. Returns also whether it is complete.
+/// Decodes as much of `stuffed` as possible, and returns whether it was complete. `stuffed` must contain no
+/// zero.
 pub(super) fn unstuff(stuffed: &[u8]) -> (Vec<u8>, bool) {
     let mut plain = Vec::with_capacity(stuffed.len());
     let whole = unstuff_into(stuffed, &mut plain);
     (plain, whole)
 }
 
-/// As [`unstuff`], but appends to `plain`.
+/// Like [`unstuff`], but appends to `plain`.
 pub(super) fn unstuff_into(stuffed: &[u8], plain: &mut Vec<u8>) -> bool {
     plain.reserve(stuffed.len());
     let mut rest = stuffed;
     let mut closed = false;
-    while let Some((&code, behind)) = rest.split_first() {
+    while let Some((&code, after)) = rest.split_first() {
         if closed {
             plain.push(0);
         }
         let bytes = usize::from(code).saturating_sub(1);
-        let Some((group, next)) = behind.split_at_checked(bytes) else {
-            plain.extend_from_slice(behind);
+        let Some((group, next)) = after.split_at_checked(bytes) else {
+            plain.extend_from_slice(after);
             return false;
         };
         plain.extend_from_slice(group);
@@ -144,7 +145,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_stuffed_comes_back(plain in runs()) {
+        fn stuffing_round_trips(plain in runs()) {
             let bytes = stuffed(&plain);
             prop_assert!(!bytes.contains(&0));
             prop_assert_eq!(unstuff(&bytes), (plain, true));
@@ -175,7 +176,7 @@ mod tests {
         }
     }
 
-    /// Bytes with zeros in them, and with runs about as long as the longest group.
+    /// Generates bytes with zeros, and with runs close to the maximum group length.
     fn runs() -> impl Strategy<Value = Vec<u8>> {
         let run = prop_oneof![0usize..4, 252usize..258, 506usize..512].prop_map(|len| vec![9; len]);
         prop::collection::vec(run, 1..4).prop_map(|runs| runs.join(&0))

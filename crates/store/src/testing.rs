@@ -1,4 +1,5 @@
-//! Files in memory for tests. They simulate what a disk may do at a power failure, and errors at any call.
+//! An in-memory file system for tests. It simulates the effects of a power failure, and can inject an error
+//! at any call.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -8,7 +9,7 @@ use ovid_agent::rng::Rng;
 
 use super::files::Files;
 
-/// The number of seeds for the crash tests, if a long run is wanted.
+/// Returns the number of seeds for the crash tests, if a long run was requested.
 pub(super) fn seeds() -> Option<u64> {
     std::env::var("OVID_STORE_SEEDS").ok().and_then(|text| text.parse().ok())
 }
@@ -24,27 +25,27 @@ pub(super) struct Memory {
 pub(super) enum Loss {
     /// All are lost.
     All,
-    /// All are kept: the process crashed, and not the machine.
+    /// All are kept, as if only the process had crashed.
     Nothing,
-    /// They are kept up to some byte of some write.
+    /// A prefix is kept, which may end in the middle of a write.
     Torn,
-    /// Any blocks of each write are kept.
+    /// A random subset of each write's blocks is kept.
     Holes,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
     files: Vec<Disk>,
-    /// The names as processes see them, and as they are on the disk.
+    /// The directory as processes see it. `durable_names` is the directory on disk.
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes of names that are not durable, in order.
+    /// The directory after each unsynced change, in order.
     renamed: Vec<BTreeMap<String, usize>>,
-    /// How many calls have changed something.
+    /// The number of mutating calls so far.
     calls: u64,
-    /// The call that fails; with `power_goes`, all later ones fail, too.
+    /// The call that fails. If `power_fails` is set, all later calls fail too.
     fails_at: Option<u64>,
-    power_goes: bool,
+    power_fails: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,7 +80,7 @@ impl Disk {
             Loss::Nothing => pending.len(),
             Loss::Torn | Loss::Holes => rng.index(pending.len() + 1),
         };
-        for (place, change) in pending.into_iter().enumerate() {
+        for (position, change) in pending.into_iter().enumerate() {
             match change {
                 Change::Write(at, bytes) if loss == Loss::Holes => {
                     for (block, part) in bytes.chunks(BLOCK_BYTES).enumerate() {
@@ -89,11 +90,11 @@ impl Disk {
                         }
                     }
                 }
-                Change::Write(at, bytes) if loss == Loss::Torn && place == kept => {
+                Change::Write(at, bytes) if loss == Loss::Torn && position == kept => {
                     let part = bytes[..rng.index(bytes.len() + 1)].to_vec();
                     Self::change(&mut self.durable, &Change::Write(at, part));
                 }
-                change if place < kept => Self::change(&mut self.durable, &change),
+                change if position < kept => Self::change(&mut self.durable, &change),
                 _ => {}
             }
         }
@@ -102,19 +103,20 @@ impl Disk {
 }
 
 impl Memory {
-    /// Makes the `call`-th change from now on fail; and all behind it, if the power fails with it.
-    pub(super) fn fail_at(&self, call: u64, power_goes: bool) {
+    /// Makes mutating call number `call`, counted from now, fail. If `power_fails` is set, all later calls
+    /// fail too.
+    pub(super) fn fail_at(&self, call: u64, power_fails: bool) {
         let mut inner = self.inner();
-        (inner.calls, inner.fails_at, inner.power_goes) = (0, Some(call), power_goes);
+        (inner.calls, inner.fails_at, inner.power_fails) = (0, Some(call), power_fails);
     }
 
-    /// Whether the call that has to fail was made.
+    /// Whether the injected failure has occurred.
     pub(super) fn has_failed(&self) -> bool {
         let inner = self.inner();
         inner.fails_at.is_some_and(|at| inner.calls >= at)
     }
 
-    /// The files after a power failure.
+    /// Returns the files as they would be after a power failure.
     pub(super) fn restart(&self, loss: Loss, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let inner = self.inner();
@@ -132,7 +134,7 @@ impl Memory {
         Self { inner: Arc::new(Mutex::new(Inner { files, names, durable_names, ..Inner::default() })) }
     }
 
-    /// Changes the bytes of a file, in memory and on the disk.
+    /// Corrupts a file, both in the cache and on disk.
     pub(super) fn damage(&self, name: &str, damage: impl FnOnce(&mut Vec<u8>)) {
         let mut inner = self.inner();
         let file = inner.names[name];
@@ -140,27 +142,27 @@ impl Memory {
         inner.files[file].durable = inner.files[file].seen.clone();
     }
 
-    /// The bytes of a file.
+    /// Returns the contents of a file.
     pub(super) fn bytes(&self, name: &str) -> Vec<u8> {
         let inner = self.inner();
         inner.files[inner.names[name]].seen.clone()
     }
 
-    /// Another folder with the same files.
+    /// Returns an independent copy of the folder.
     pub(super) fn copy(&self) -> Self {
         self.restart(Loss::Nothing, 0)
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no test panics while it holds this")
+        self.inner.lock().expect("no test panics while holding the lock")
     }
 
-    /// Counts a call that changes something.
+    /// Counts a mutating call, and fails it if a failure is due.
     fn changing(&self) -> io::Result<MutexGuard<'_, Inner>> {
         let mut inner = self.inner();
         inner.calls += 1;
         match inner.fails_at {
-            Some(at) if inner.calls == at || inner.power_goes && inner.calls > at => {
+            Some(at) if inner.calls == at || inner.power_fails && inner.calls > at => {
                 Err(io::Error::from(ErrorKind::StorageFull))
             }
             _ => Ok(inner),
@@ -174,7 +176,7 @@ impl Memory {
     }
 }
 
-fn place(at: u64) -> usize {
+fn to_usize(at: u64) -> usize {
     usize::try_from(at).expect("tests are small")
 }
 
@@ -206,16 +208,16 @@ impl Files for Memory {
     fn read_at(&self, file: &usize, into: &mut [u8], at: u64) -> io::Result<usize> {
         let inner = self.inner();
         let bytes = &inner.files[*file].seen;
-        let from = place(at).min(bytes.len());
+        let from = to_usize(at).min(bytes.len());
         let upto = (from + into.len()).min(bytes.len());
         into[..upto - from].copy_from_slice(&bytes[from..upto]);
         Ok(upto - from)
     }
 
     fn write_at(&self, file: &usize, bytes: &[u8], at: u64) -> io::Result<()> {
-        let change = Change::Write(place(at), bytes.to_vec());
+        let change = Change::Write(to_usize(at), bytes.to_vec());
         let failed = self.changing().map(drop);
-        // A failed write may have been carried out in part.
+        // A failed write may still have partly reached the disk.
         let mut inner = self.inner();
         let disk = &mut inner.files[*file];
         if failed.is_ok() {
@@ -228,7 +230,7 @@ impl Files for Memory {
     fn set_len(&self, file: &usize, len: u64) -> io::Result<()> {
         let mut inner = self.changing()?;
         let disk = &mut inner.files[*file];
-        let change = Change::Len(place(len));
+        let change = Change::Len(to_usize(len));
         Disk::change(&mut disk.seen, &change);
         disk.pending.push(change);
         Ok(())
@@ -273,5 +275,5 @@ impl Files for Memory {
     }
 }
 
-/// The unit that a disk writes completely or not at all.
+/// The unit that the disk writes atomically.
 const BLOCK_BYTES: usize = 64;

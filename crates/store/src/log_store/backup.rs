@@ -1,4 +1,4 @@
-//! What a backup needs from the disk of a running log.
+//! Support for backing up a log while it is in use.
 
 use std::io::{self, ErrorKind};
 
@@ -8,22 +8,24 @@ use ovid_agent::{Found, Index};
 use super::{FileError, Files, LogStore, StoreError};
 
 impl<F: Files> LogStore<F> {
-    /// The bytes beside the log.
+    /// Returns the hard state.
     pub fn state(&self) -> Bytes {
         Bytes::copy_from_slice(self.log.state().1)
     }
 
-    /// The last entry that the rows cover.
+    /// Returns the last entry that the rows cover.
     pub fn rows_index(&self) -> Index {
         self.rows.progress().applied.index
     }
 
-    /// Makes compaction spare the entries from an index on, while that costs at most so many bytes.
+    /// Sets or clears a retention hold. With `Some((from, bytes_max))`, compaction keeps the entries starting
+    /// at `from`, as long as that retains at most `bytes_max` extra bytes.
     pub fn hold(&mut self, held: Option<(Index, u64)>) {
         self.held = held;
     }
 
-    /// The last entry that is deleted if the log allows it up to `upto`.
+    /// Returns the last entry to delete for a requested compaction up to `upto`, taking the hold into
+    /// account.
     pub(super) fn compactable(&self, upto: Index) -> Index {
         let Some((from, bytes_max)) = self.held else { return upto };
         let spared = upto.min(Index(from.0.saturating_sub(1)));
@@ -31,7 +33,8 @@ impl<F: Files> LogStore<F> {
         if held_bytes <= bytes_max { spared } else { upto }
     }
 
-    /// Reads a part of all rows. An error does not end the store: the service may never need a row that is damaged.
+    /// Reads one chunk of the snapshot. An error does not fail the store, because the service may never need
+    /// the damaged row.
     pub fn rows_for_backup(
         &mut self,
         token: u64,
@@ -43,7 +46,8 @@ impl<F: Files> LogStore<F> {
         found.inspect_err(|_| self.rows.close_reader(token)).map_err(|error| error.at(&self.path))
     }
 
-    /// The number that tells this local log from earlier and later ones of its agent. It becomes `fresh` if there is none.
+    /// Returns the ID that distinguishes this local log from the agent's earlier and later logs. If there is
+    /// no ID yet, stores and returns `fresh`.
     pub fn backup_identity(&self, fresh: u64) -> Result<u64, StoreError> {
         let read_or_write = || -> io::Result<u64> {
             let mut bytes = [0; 8];

@@ -1,4 +1,4 @@
-//! Crashes at every call.
+//! Crash tests that inject a failure at every file system call.
 
 mod damage;
 
@@ -11,8 +11,8 @@ use ovid_agent::{Entry, Row, Term};
 use super::super::testing::{Loss, Memory, seeds};
 use super::*;
 
-/// Short segments, so that there are many.
-const SHORT: Sizes = Sizes { first: 256, most: 1024 };
+/// Small segments, so that a test produces many of them.
+const SHORT: Sizes = Sizes { first: 256, max: 1024 };
 
 /// The expected contents of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,7 +64,8 @@ impl Model {
         }
     }
 
-    /// Draws a write that is valid now.
+    /// Generates a random valid write, or a sequence of writes that installs a snapshot, and applies it to
+    /// the model.
     fn draw(&mut self, rng: &mut Rng, rows: bool) -> Vec<Write> {
         let text = |rng: &mut Rng| {
             let bytes: Vec<u8> =
@@ -113,7 +114,7 @@ impl Model {
     }
 }
 
-/// A sequence of valid writes, and after which of them everything is made durable.
+/// Returns a sequence of valid writes, and for each write whether a sync follows it.
 fn script(seed: u64, length: usize, rows: bool) -> (Vec<Write>, Vec<bool>) {
     let mut rng = Rng::new(seed);
     let mut model = Model::default();
@@ -129,18 +130,19 @@ fn open(files: &Memory) -> Result<Opened<Memory>, StoreError> {
     LogStore::open_in(files.clone(), Path::new("store"), SHORT)
 }
 
-/// Carries the script out until a call fails. Returns how many writes were durable for sure, and how many were begun.
+/// Executes the script until a call fails. Returns the number of writes known to be durable and the number of
+/// writes started.
 fn run(files: &Memory, writes: &[Write], synced: &[bool]) -> (usize, usize) {
     let Ok(Opened { mut store, .. }) = open(files) else { return (0, 0) };
     let mut stored = 0;
-    for (place, (write, sync)) in writes.iter().zip(synced).enumerate() {
+    for (position, (write, sync)) in writes.iter().zip(synced).enumerate() {
         if store.write(write).is_err() {
-            return (stored, place + 1);
+            return (stored, position + 1);
         }
         if *sync {
             match store.sync() {
-                Ok(upto) => stored = usize::try_from(upto.0).expect("few"),
-                Err(_) => return (stored, place + 1),
+                Ok(upto) => stored = usize::try_from(upto.0).expect("fits in usize"),
+                Err(_) => return (stored, position + 1),
             }
         }
     }
@@ -163,7 +165,7 @@ fn read_all(opened: &mut Opened<Memory>) -> Model {
             panic!("entries")
         };
         if entries.is_empty() {
-            // This entry is lost: continue behind it.
+            // This entry is lost, so skip it.
             next = Index(next.0 + 1);
         }
         for entry in entries {
@@ -189,8 +191,8 @@ fn is_whole(recovered: &Recovered) -> bool {
     recovered.damaged.is_empty() && !recovered.suspect && !recovered.state_lost
 }
 
-/// Whether the contents are those of the model. The disk may have removed entries that the rows cover.
-fn is(found: &Model, recovered: &Recovered, model: &Model) -> bool {
+/// Whether the contents match the model. The store may have compacted entries that the rows cover.
+fn matches_model(found: &Model, recovered: &Recovered, model: &Model) -> bool {
     let Recovered { first, terms, .. } = recovered;
     let kept: BTreeMap<_, _> =
         model.entries.range(first.0..).map(|(index, entry)| (*index, entry.clone())).collect();
@@ -209,7 +211,7 @@ fn is(found: &Model, recovered: &Recovered, model: &Model) -> bool {
         && first.0 <= model.applied.index.0 + 1
 }
 
-/// The model after each number of writes.
+/// Returns the model's state after each prefix of the writes.
 fn models(writes: &[Write]) -> Vec<Model> {
     let mut models = vec![Model::default()];
     for write in writes {
@@ -229,33 +231,33 @@ fn a_reopened_store_holds_everything_that_was_written() {
         let (writes, _) = script(seed, 120, seed % 4 == 0);
         let files = Memory::default();
         let synced: Vec<bool> =
-            (1..=writes.len()).map(|place| place % 7 == 0 || place == writes.len()).collect();
+            (1..=writes.len()).map(|position| position % 7 == 0 || position == writes.len()).collect();
         assert_eq!(run(&files, &writes, &synced), (writes.len(), writes.len()));
         let mut opened = open(&files.restart(Loss::All, seed)).expect("opened");
         let found = read_all(&mut opened);
-        let model = models(&writes).pop().expect("one at least");
+        let model = models(&writes).pop().expect("at least one");
         assert!(is_whole(&opened.recovered) && opened.faults.is_empty(), "{seed}: {:?}", opened.faults);
-        assert!(is(&found, &opened.recovered, &model), "{seed}: {found:#?} {model:#?}");
+        assert!(matches_model(&found, &opened.recovered, &model), "{seed}: {found:#?} {model:#?}");
     }
 }
 
-/// Lets the power fail at each call of a script in turn. The remaining contents have to be a prefix that covers all
-/// durable writes.
+/// Simulates a power failure at each call of a script in turn. The surviving contents must be a prefix that
+/// includes all durable writes.
 fn crash_everywhere(seed: u64, length: usize, rows: bool, losses: &[Loss]) {
     fail_everywhere(seed, length, rows, true, losses);
 }
 
-/// Lets each call of a script fail in turn, alone or by a power failure.
-fn fail_everywhere(seed: u64, length: usize, rows: bool, power_goes: bool, losses: &[Loss]) {
+/// Fails each call of a script in turn, either with a single error or with a power failure.
+fn fail_everywhere(seed: u64, length: usize, rows: bool, power_fails: bool, losses: &[Loss]) {
     let (writes, synced) = script(seed, length, rows);
     let models = models(&writes);
     for call in 1.. {
         let files = Memory::default();
-        files.fail_at(call, power_goes);
+        files.fail_at(call, power_fails);
         let (stored, begun) = run(&files, &writes, &synced);
         let names = files.list().expect("there");
-        let half_made = names.iter().find(|name| ["unfinished", "rows.unfinished"].contains(&name.as_str()));
-        assert!(power_goes || half_made.is_none(), "seed {seed}, call {call}: {names:?}");
+        let temporary = names.iter().find(|name| ["unfinished", "rows.unfinished"].contains(&name.as_str()));
+        assert!(power_fails || temporary.is_none(), "seed {seed}, call {call}: {names:?}");
         for loss in losses {
             check_prefix(
                 &files.restart(*loss, seed ^ call << 8),
@@ -271,15 +273,20 @@ fn fail_everywhere(seed: u64, length: usize, rows: bool, power_goes: bool, losse
     }
 }
 
-fn check_prefix(files: &Memory, prefixes: &[Model], loss: Loss, place: (u64, u64)) {
+fn check_prefix(files: &Memory, prefixes: &[Model], loss: Loss, position: (u64, u64)) {
     let mut opened = open(files).expect("opened");
     let found = read_all(&mut opened);
     let whole = is_whole(&opened.recovered);
-    // Missing blocks of writes that were never synced cannot be distinguished from damage.
-    assert!(whole || loss == Loss::Holes, "{place:?} {loss:?}: {:?} {:?}", opened.recovered, opened.faults);
-    let fits = prefixes.iter().any(|model| is(&found, &opened.recovered, model));
-    assert!(fits || !whole, "{place:?} {loss:?}: {found:#?} {:?} {prefixes:#?}", opened.recovered);
-    // New entries can be appended, and the next start finds them together with all that was found now.
+    // Missing blocks in unsynced writes are indistinguishable from damage.
+    assert!(
+        whole || loss == Loss::Holes,
+        "{position:?} {loss:?}: {:?} {:?}",
+        opened.recovered,
+        opened.faults
+    );
+    let fits = prefixes.iter().any(|model| matches_model(&found, &opened.recovered, model));
+    assert!(fits || !whole, "{position:?} {loss:?}: {found:#?} {:?} {prefixes:#?}", opened.recovered);
+    // The store accepts new entries, and the next recovery finds them along with everything found now.
     let entry = Entry { index: Index(found.last + 1), term: Term(99), record: Bytes::from_static(b"new") };
     opened.store.write(&Write::Append { entry }).expect("written");
     opened.store.sync().expect("synced");
@@ -287,10 +294,10 @@ fn check_prefix(files: &Memory, prefixes: &[Model], loss: Loss, place: (u64, u64
     let mut grown = found.clone();
     grown.last += 1;
     grown.entries.insert(grown.last, (Term(99), Bytes::from_static(b"new")));
-    assert_eq!(read_all(&mut again), grown, "{place:?} {loss:?}");
+    assert_eq!(read_all(&mut again), grown, "{position:?} {loss:?}");
     let (before, after) = (&opened.recovered, &again.recovered);
-    assert_eq!((&before.damaged, before.suspect), (&after.damaged, after.suspect), "{place:?} {loss:?}");
-    assert_eq!(before.state_lost, after.state_lost, "{place:?} {loss:?}");
+    assert_eq!((&before.damaged, before.suspect), (&after.damaged, after.suspect), "{position:?} {loss:?}");
+    assert_eq!(before.state_lost, after.state_lost, "{position:?} {loss:?}");
 }
 
 #[test]
@@ -304,7 +311,7 @@ fn a_crash_at_any_call_leaves_a_prefix_that_covers_what_was_stored() {
 }
 
 #[test]
-fn an_error_at_any_call_leaves_a_prefix_that_covers_what_was_stored_and_nothing_half_made() {
+fn an_error_at_any_call_leaves_a_prefix_that_covers_what_was_stored_and_no_temporary_files() {
     for seed in 20..24 {
         fail_everywhere(seed, 60, false, false, &[Loss::Nothing, Loss::All]);
     }

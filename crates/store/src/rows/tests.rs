@@ -1,6 +1,6 @@
-//! Range scans of the rows, compared with an ordered map in memory.
+//! Compares range scans of the rows with an in-memory ordered map.
 
-mod former;
+mod redb_v2;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ prop_compose! {
 /// A key and its value.
 type Pair = (Vec<u8>, Vec<u8>);
 
-/// The expected result of a scan, from its definition alone.
+/// Computes the expected result of a scan directly from its definition.
 fn expected(map: &BTreeMap<Vec<u8>, Vec<u8>>, scan: &RangeScan) -> (Vec<Pair>, bool) {
     let mut range: Vec<_> = map.clone().into_iter().collect();
     range.retain(|(key, _)| scan.from <= key[..] && key[..] < scan.until);
@@ -49,7 +49,7 @@ proptest! {
 
     #[test]
     fn a_range_scan_finds_what_an_ordered_map_holds(changes in vec(vec(row(), 0..12), 0..4), scans in vec(scan(), 1..12)) {
-        let OpenedRows::Sound(mut rows) = Rows::open(Memory::default()).expect("memory") else { panic!("it is empty") };
+        let OpenedRows::Intact(mut rows) = Rows::open(Memory::default()).expect("memory") else { panic!("it is empty") };
         let mut map = BTreeMap::new();
         for (index, change) in (1..).zip(&changes) {
             let change: BTreeMap<_, _> = change.iter().cloned().collect();

@@ -1,14 +1,15 @@
-//! Damaged, missing and refused files.
+//! Tests with corrupted files, missing files and I/O errors.
 
 use super::*;
 
-/// Writes without rows, all of them durable; the files and the expected contents.
+/// Executes and syncs a script without rows. Returns the files and their expected contents.
 fn stored(seed: u64, length: usize) -> (Memory, Model) {
     let (writes, _) = script(seed, length, false);
     let files = Memory::default();
-    let synced: Vec<bool> = (1..=writes.len()).map(|place| place % 5 == 0 || place == writes.len()).collect();
+    let synced: Vec<bool> =
+        (1..=writes.len()).map(|position| position % 5 == 0 || position == writes.len()).collect();
     run(&files, &writes, &synced);
-    (files, models(&writes).pop().expect("one at least"))
+    (files, models(&writes).pop().expect("at least one"))
 }
 
 fn append(store: &mut LogStore<Memory>, index: u64, bytes: usize) {
@@ -21,7 +22,7 @@ fn write_state(store: &mut LogStore<Memory>, state: &'static [u8]) {
     store.sync().expect("synced");
 }
 
-/// A log of `count` durable entries of this many bytes each.
+/// Returns a log of `count` durable entries of `bytes` bytes each.
 fn filled(count: u64, bytes: usize) -> (Memory, LogStore<Memory>) {
     let files = Memory::default();
     let Opened { mut store, .. } = open(&files).expect("opened");
@@ -39,7 +40,7 @@ fn segments(files: &Memory) -> Vec<String> {
 }
 
 #[test]
-fn a_changed_byte_is_noticed_and_costs_at_most_its_entry() {
+fn a_changed_byte_is_detected_and_loses_at_most_its_entry() {
     for (seed, with) in [(20, 0x01), (21, 0xFF)] {
         let (files, model) = stored(seed, 45);
         for name in segments(&files) {
@@ -56,23 +57,23 @@ fn a_changed_byte_is_noticed_and_costs_at_most_its_entry() {
     }
 }
 
-/// Everything that was found was written, and everything that is missing is reported.
-fn check_loss(found: &Model, recovered: &Recovered, model: &Model, place: &str) {
-    assert_eq!(found.state, model.state, "{place}: it has two copies more");
-    assert!(!recovered.state_lost, "{place}");
+/// Checks that everything found was written, and that everything missing is reported.
+fn check_loss(found: &Model, recovered: &Recovered, model: &Model, position: &str) {
+    assert_eq!(found.state, model.state, "{position}: the slots hold two more copies");
+    assert!(!recovered.state_lost, "{position}");
     if recovered.suspect {
         return;
     }
-    assert_eq!(found.last, model.last, "{place}");
+    assert_eq!(found.last, model.last, "{position}");
     for (index, entry) in &model.entries {
         let lost = recovered.damaged.iter().any(|(first, last)| (first.0..=last.0).contains(index));
-        assert_eq!(found.entries.get(index), (!lost).then_some(entry), "{place}: entry {index}");
+        assert_eq!(found.entries.get(index), (!lost).then_some(entry), "{position}: entry {index}");
     }
-    assert!(found.entries.keys().all(|index| model.entries.contains_key(index)), "{place}");
+    assert!(found.entries.keys().all(|index| model.entries.contains_key(index)), "{position}");
 }
 
 #[test]
-fn a_single_changed_byte_costs_one_entry() {
+fn a_single_changed_byte_loses_one_entry() {
     let (files, _) = filled(20, 30);
     let name = &segments(&files)[1];
     files.damage(name, |bytes| bytes[100] ^= 0x10);
@@ -96,11 +97,11 @@ fn damage_is_forgotten_once_its_entries_are_truncated() {
     let again = open(&damaged.copy()).expect("opened");
     assert!(again.recovered.damaged.is_empty() && !again.recovered.suspect, "{:?}", again.recovered);
     assert_eq!(again.recovered.last, first);
-    assert!(!again.faults.is_empty(), "people can still see that there was something");
+    assert!(!again.faults.is_empty(), "the past damage is still reported");
 }
 
 #[test]
-fn a_segment_that_is_missing_costs_its_entries_and_no_others() {
+fn a_missing_segment_loses_only_its_own_entries() {
     let files = Memory::default();
     let mut opened = open(&files).expect("opened");
     write_state(&mut opened.store, b"before");
@@ -117,7 +118,7 @@ fn a_segment_that_is_missing_costs_its_entries_and_no_others() {
     assert_eq!((recovered.damaged.len(), recovered.last), (1, Index(40)), "{faults:?}");
     assert_eq!(recovered.state.as_deref(), Some(&b"before"[..]));
     assert!(!recovered.suspect && !recovered.state_lost && faults[0].contains("missing"), "{faults:?}");
-    // Without the first segment, the log begins behind an unknown state.
+    // Without the first segment, the state before the log's first entry is unknown.
     files.remove(&names[0]).expect("removed");
     let Opened { recovered, .. } = open(&files.copy()).expect("opened");
     assert!(recovered.first > Index(1) && recovered.suspect, "{recovered:?}");
@@ -131,14 +132,14 @@ fn the_state_is_lost_only_if_no_certain_copy_is_left() {
     write_state(&mut opened.store, b"term 2");
     let flip_log = |files: &Memory| {
         files.damage(&segments(files)[0], |bytes| {
-            let place = bytes.windows(6).rposition(|part| part == b"term 2").expect("it is there");
-            bytes[place] ^= 1;
+            let position = bytes.windows(6).rposition(|part| part == b"term 2").expect("it is there");
+            bytes[position] ^= 1;
         });
     };
     let flip_slot = |files: &Memory, state: &[u8]| {
         files.damage("state", |bytes| {
-            let place = bytes.windows(6).position(|part| part == state).expect("it is there");
-            bytes[place] ^= 1;
+            let position = bytes.windows(6).position(|part| part == state).expect("it is there");
+            bytes[position] ^= 1;
         });
     };
     let recovered = |files: &Memory| open(&files.copy()).expect("opened").recovered;
@@ -154,7 +155,7 @@ fn the_state_is_lost_only_if_no_certain_copy_is_left() {
     flip_slot(&one, b"term 2");
     let lost = recovered(&one);
     assert!(lost.state_lost && lost.state.is_none(), "{lost:?}");
-    // It stays lost until a new state is written.
+    // The state stays lost until a new one is written.
     let Opened { mut store, .. } = open(&one).expect("opened");
     let next = store.log.map().next();
     append(&mut store, next.0, 5);
@@ -166,10 +167,10 @@ fn the_state_is_lost_only_if_no_certain_copy_is_left() {
 }
 
 #[test]
-fn a_log_without_its_end_is_suspect_if_the_state_shows_it() {
+fn a_lost_tail_makes_the_log_suspect_if_the_slots_reveal_it() {
     let (files, mut store) = filled(9, 20);
     write_state(&mut store, b"term 7");
-    let last = segments(&files).pop().expect("one at least");
+    let last = segments(&files).pop().expect("at least one");
     files.damage(&last, |bytes| bytes.fill(0));
     let Opened { mut store, recovered, .. } = open(&files).expect("opened");
     assert!(recovered.suspect, "{recovered:?}");
@@ -197,22 +198,22 @@ fn unreadable_rows_are_renamed_and_rebuilt_from_the_log() {
     let Opened { mut store, .. } = open(&compacted).expect("opened");
     store.write(&Write::Compact { upto: Index(19) }).expect("written");
     drop(store);
-    let sound = compacted.bytes("rows.redb");
+    let intact = compacted.bytes("rows.redb");
     wreck(&compacted);
     let shared = compacted.copy();
     for _ in 0..2 {
         let Opened { recovered, faults, .. } = open(&compacted).expect("opened");
         assert!(recovered.suspect && recovered.first > Index(1), "{recovered:?}");
         let lost =
-            format!("lost: what has come of entries 1 to {}; nobody else has it", recovered.first.0 - 1);
+            format!("lost: the rows produced by entries 1 to {}; nobody else has it", recovered.first.0 - 1);
         assert!(faults.last().is_some_and(|fault| fault.starts_with(&lost)), "{faults:?}");
     }
-    // The database library was at fault, and another version of it can read the file.
-    compacted.damage("rows.damaged", |bytes| *bytes = sound);
+    // Pretend that the database library was at fault, and that another version can read the file.
+    compacted.damage("rows.damaged", |bytes| *bytes = intact);
     let mut opened = open(&compacted).expect("opened");
     assert_eq!((opened.recovered.applied.index, read_all(&mut opened).rows.len()), (Index(19), 1));
-    assert!(opened.faults[0].contains("are rows.redb again"), "{:?}", opened.faults);
-    // For a log with elections, the other members have all of it.
+    assert!(opened.faults[0].contains("renamed back to rows.redb"), "{:?}", opened.faults);
+    // In a replicated log, the other members have all the data.
     shared.remove("rows.redb").expect("removed");
     write_state(&mut open(&shared).expect("opened").store, b"vote");
     let faults = open(&shared).expect("opened").faults;
@@ -267,11 +268,11 @@ fn after_an_error_nothing_more_is_written_and_nothing_stored_is_lost() {
             let done = written.and_then(|()| if *sync { store.sync().map(Some) } else { Ok(None) });
             match done {
                 Ok(upto) if !failed => {
-                    stored = upto.map_or(stored, |upto| usize::try_from(upto.0).expect("few"));
+                    stored = upto.map_or(stored, |upto| usize::try_from(upto.0).expect("fits in usize"));
                 }
                 Ok(_) => panic!("{call}: something was written after an error"),
                 Err(error) => {
-                    let again = error.to_string().contains("takes no more");
+                    let again = error.to_string().contains("accepts no more");
                     assert_eq!(again, failed, "{call}: {error}");
                     failed = true;
                 }
@@ -282,7 +283,7 @@ fn after_an_error_nothing_more_is_written_and_nothing_stored_is_lost() {
             let mut opened = open(&files.restart(loss, call)).expect("opened");
             let found = read_all(&mut opened);
             assert!(is_whole(&opened.recovered), "{call} {loss:?}: {:?}", opened.faults);
-            let fits = models[stored..].iter().any(|model| is(&found, &opened.recovered, model));
+            let fits = models[stored..].iter().any(|model| matches_model(&found, &opened.recovered, model));
             assert!(fits, "{call} {loss:?}");
         }
         if !files.has_failed() {
@@ -313,7 +314,7 @@ fn an_invalid_write_is_refused_before_anything_is_written() {
             append(&mut store, index, 3);
         }
         store.write(&Write::Apply { applied: applied(2), rows: vec![] }).expect("written");
-        let error = store.write(&write).expect_err("it makes no sense");
+        let error = store.write(&write).expect_err("the write is invalid");
         assert!(matches!(error, StoreError::InvalidWrite { .. }), "{error}");
         assert!(matches!(store.sync(), Err(StoreError::Failed { .. })));
         assert_eq!(open(&files.copy()).expect("opened").recovered.last, Index(3));

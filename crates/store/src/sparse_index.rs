@@ -1,42 +1,42 @@
-//! A sparse index from log entries to their places in the segments. It has a point for an entry every so many bytes,
-//! and wherever reading on from the point before would be wrong.
+//! A sparse index from log entries to their locations in the segments. It has an index point at regular byte
+//! intervals, and wherever scanning forward from the previous point would give the wrong result.
 
 use std::collections::VecDeque;
 
 use ovid_agent::{Index, Term};
 
-/// The place of an item.
+/// The location of an item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Place {
-    /// The number of its segment.
+pub(super) struct Location {
+    /// The segment number.
     pub(super) segment: u64,
-    /// Its offset in the segment, in bytes.
+    /// The byte offset within the segment.
     pub(super) at_byte: u64,
 }
 
-/// The place of an entry.
+/// An index point: the location of one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Point {
     pub(super) index: Index,
-    pub(super) place: Place,
+    pub(super) location: Location,
 }
 
-/// The entries of a log: their range, their terms and their places. Entries that were truncated and then written anew
-/// occur twice in the segments. Between two neighbouring points each entry occurs at most once.
+/// The range, terms and locations of a log's entries. An index that was truncated and then rewritten occurs
+/// twice in the segments, but at most once between two adjacent points.
 #[derive(Clone, Debug)]
-pub(super) struct Map {
+pub(super) struct SparseIndex {
     first: Index,
     next: Index,
-    /// By ascending index, and by ascending place.
+    /// Sorted both by index and by location.
     points: VecDeque<Point>,
     terms: VecDeque<(Index, Term)>,
-    /// Lost entries: first and last of each range, ascending.
+    /// The inclusive ranges of lost entries, in ascending order.
     damaged: Vec<(Index, Index)>,
-    /// Whether the next entry needs a point.
+    /// Whether the next entry needs an index point.
     point_due: bool,
 }
 
-impl Default for Map {
+impl Default for SparseIndex {
     fn default() -> Self {
         Self {
             first: Index(1),
@@ -49,49 +49,50 @@ impl Default for Map {
     }
 }
 
-impl Map {
-    /// The first entry that the log holds or, if it is empty, will hold.
+impl SparseIndex {
+    /// Returns the first index in the log, or the next index if the log is empty.
     pub(super) fn first(&self) -> Index {
         self.first
     }
 
-    /// The index of the next entry.
+    /// Returns the index of the next entry to append.
     pub(super) fn next(&self) -> Index {
         self.next
     }
 
-    /// The first entry of each term, beginning with the first entry of the log.
+    /// Returns the first index of each term, starting with the log's first entry.
     pub(super) fn terms(&self) -> Vec<(Index, Term)> {
         let before = self.terms.partition_point(|&(index, _)| index <= self.first).saturating_sub(1);
         let within = self.terms.iter().skip(before).filter(|_| self.first < self.next);
         within.map(|&(index, term)| (index.max(self.first), term)).collect()
     }
 
-    /// The ranges of lost entries.
+    /// Returns the ranges of lost entries.
     pub(super) fn damaged(&self) -> &[(Index, Index)] {
         &self.damaged
     }
 
-    /// The first range of lost entries that ends at or behind this entry.
+    /// Returns the first range of lost entries that ends at or after `index`.
     pub(super) fn next_damage(&self, index: Index) -> Option<(Index, Index)> {
         self.damaged.iter().copied().find(|&(_, last)| last >= index)
     }
 
-    /// The number of points.
+    /// Returns the number of index points.
     #[cfg(test)]
     pub(super) fn points(&self) -> usize {
         self.points.len()
     }
 
-    /// Adds the next entry, with its place.
-    pub(super) fn append(&mut self, term: Term, place: Place) {
+    /// Adds the next entry at `location`.
+    pub(super) fn append(&mut self, term: Term, location: Location) {
         let index = self.next;
         self.next = Index(index.0 + 1);
         let far = self.points.back().is_none_or(|point| {
-            point.place.segment != place.segment || place.at_byte - point.place.at_byte >= POINT_BYTES
+            point.location.segment != location.segment
+                || location.at_byte - point.location.at_byte >= POINT_BYTES
         });
         if far || self.point_due {
-            self.points.push_back(Point { index, place });
+            self.points.push_back(Point { index, location });
             self.point_due = false;
         }
         if self.terms.back().is_none_or(|&(_, last)| last != term) {
@@ -99,7 +100,7 @@ impl Map {
         }
     }
 
-    /// Removes this entry and all behind it.
+    /// Removes the entry `from` and all later entries.
     pub(super) fn truncate(&mut self, from: Index) {
         self.first = self.first.min(from);
         self.next = from;
@@ -112,12 +113,12 @@ impl Map {
         self.point_due = true;
     }
 
-    /// Removes all entries; the log continues with this one.
+    /// Removes all entries, and continues the log at index `next`.
     pub(super) fn restart(&mut self, next: Index) {
         *self = Self { first: next, next, ..Self::default() };
     }
 
-    /// Marks the next entries, up to before this one, as lost.
+    /// Marks the entries from the next index up to but excluding `upto` as lost.
     pub(super) fn lose_until(&mut self, upto: Index) {
         if self.next < upto {
             self.damage(self.next, Index(upto.0 - 1));
@@ -125,7 +126,7 @@ impl Map {
         }
     }
 
-    /// Marks these entries as lost. No entry behind them may be marked yet.
+    /// Marks the entries `first..=last` as lost. No later entry may be marked yet.
     pub(super) fn damage(&mut self, mut first: Index, mut last: Index) {
         self.point_due = true;
         while let Some(&(begin, end)) = self.damaged.last()
@@ -137,12 +138,12 @@ impl Map {
         self.damaged.push((first, last));
     }
 
-    /// Makes sure that the next entry gets a point, since another item stands between it and the entry before.
+    /// Forces an index point for the next entry, because another item separates it from the previous entry.
     pub(super) fn require_point(&mut self) {
         self.point_due = true;
     }
 
-    /// Removes the entries before this one.
+    /// Removes the entries before `first`.
     pub(super) fn forget_before(&mut self, first: Index) {
         let first = first.clamp(self.first, self.next);
         self.first = first;
@@ -157,42 +158,43 @@ impl Map {
         });
     }
 
-    /// The first entry in this segment or a later one; the next entry if there is none.
+    /// Returns the first entry in `segment` or a later segment, or the next index if there is none.
     pub(super) fn first_from(&self, segment: u64) -> Index {
-        let point = self.points.partition_point(|point| point.place.segment < segment);
+        let point = self.points.partition_point(|point| point.location.segment < segment);
         self.points.get(point).map_or(self.next, |point| point.index)
     }
 
-    /// The place where a search for this entry has to begin, and the first entry for which another place has to be
-    /// used.
-    pub(super) fn find(&self, index: Index) -> Option<(Place, Index)> {
-        let behind = self.points.partition_point(|point| point.index <= index);
-        let point = self.points.get(behind.checked_sub(1)?)?;
-        let end = self.points.get(behind).map_or(self.next, |point| point.index);
-        Some((point.place, end))
+    /// Returns the location at which to start scanning for `index`, and the first index that needs a
+    /// different starting location.
+    pub(super) fn find(&self, index: Index) -> Option<(Location, Index)> {
+        let after = self.points.partition_point(|point| point.index <= index);
+        let point = self.points.get(after.checked_sub(1)?)?;
+        let end = self.points.get(after).map_or(self.next, |point| point.index);
+        Some((point.location, end))
     }
 }
 
-/// The distance between points, in bytes. A greater one saves memory, a smaller one saves reading.
+/// The distance between index points, in bytes. A larger value saves memory, and a smaller one saves I/O.
 const POINT_BYTES: u64 = 32 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn place(segment: u64, at_byte: u64) -> Place {
-        Place { segment, at_byte }
+    fn location(segment: u64, at_byte: u64) -> Location {
+        Location { segment, at_byte }
     }
 
-    /// Entries 1 to 6, of which 4 to 6 were written twice, in two segments.
-    fn map() -> Map {
-        let mut map = Map::default();
+    /// Returns an index of entries 1 to 6 in two segments, where the entries from 4 on were truncated and
+    /// rewritten.
+    fn map() -> SparseIndex {
+        let mut map = SparseIndex::default();
         for at in 0..5 {
-            map.append(Term(1), place(1, at * 10));
+            map.append(Term(1), location(1, at * 10));
         }
         map.truncate(Index(4));
         for at in 6..9 {
-            map.append(Term(2), place(1 + at / 8, at * 10));
+            map.append(Term(2), location(1 + at / 8, at * 10));
         }
         map
     }
@@ -201,9 +203,9 @@ mod tests {
     fn an_entry_that_was_written_again_is_found_where_it_was_written_last() {
         let map = map();
         assert_eq!((map.first(), map.next()), (Index(1), Index(7)));
-        assert_eq!(map.find(Index(3)), Some((place(1, 0), Index(4))));
-        assert_eq!(map.find(Index(5)), Some((place(1, 60), Index(6))));
-        assert_eq!(map.find(Index(6)), Some((place(2, 80), Index(7))));
+        assert_eq!(map.find(Index(3)), Some((location(1, 0), Index(4))));
+        assert_eq!(map.find(Index(5)), Some((location(1, 60), Index(6))));
+        assert_eq!(map.find(Index(6)), Some((location(2, 80), Index(7))));
         assert_eq!(map.terms(), [(Index(1), Term(1)), (Index(4), Term(2))]);
         assert_eq!((map.first_from(2), map.first_from(3), map.points()), (Index(6), Index(7), 3));
     }
@@ -222,7 +224,7 @@ mod tests {
             (map.first(), map.next(), map.terms(), map.damaged().len()),
             (Index(7), Index(7), vec![], 0)
         );
-        map.append(Term(2), place(3, 0));
+        map.append(Term(2), location(3, 0));
         assert_eq!(map.terms(), [(Index(7), Term(2))]);
     }
 
@@ -230,7 +232,7 @@ mod tests {
     fn damage_is_removed_with_its_entries() {
         let mut map = map();
         map.lose_until(Index(10));
-        map.append(Term(3), place(2, 200));
+        map.append(Term(3), location(2, 200));
         map.damage(Index(9), Index(9));
         assert_eq!(map.damaged(), [(Index(7), Index(9))]);
         map.truncate(Index(8));

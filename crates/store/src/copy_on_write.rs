@@ -1,4 +1,4 @@
-//! A database file that is read and never changed.
+//! A copy-on-write view of a database file, which leaves the file unchanged.
 
 use std::fs::File;
 use std::io;
@@ -8,10 +8,10 @@ use redb::{BackendError, StorageBackend};
 
 use super::files::{Files, Folder};
 
-/// A read-only file as the storage of a database. What the database writes while it recovers from a crash is kept in
-/// memory.
+/// A database backend on a read-only file. Any writes that the database makes during crash recovery are kept
+/// in memory.
 #[derive(Debug)]
-pub(super) struct Overlay {
+pub(super) struct CopyOnWriteFile {
     folder: Folder,
     file: File,
     /// The length of the file.
@@ -22,11 +22,11 @@ pub(super) struct Overlay {
 #[derive(Debug)]
 struct Changed {
     len: u64,
-    /// In the order in which they were made.
+    /// The offset and data of each write, in order.
     writes: Vec<(u64, Vec<u8>)>,
 }
 
-impl StorageBackend for Overlay {
+impl StorageBackend for CopyOnWriteFile {
     fn len(&self) -> Result<u64, BackendError> {
         Ok(self.changed().len)
     }
@@ -34,15 +34,15 @@ impl StorageBackend for Overlay {
     fn read(&self, offset: u64, bytes: &mut [u8]) -> Result<(), BackendError> {
         let len = bytes.len();
         let from_file = self.len.saturating_sub(offset).min(len as u64);
-        let from_file = usize::try_from(from_file).expect("at most what was asked for");
-        let (from_file, behind) = bytes.split_at_mut(from_file);
-        behind.fill(0);
+        let from_file = usize::try_from(from_file).expect("bounded by the buffer's length");
+        let (from_file, after) = bytes.split_at_mut(from_file);
+        after.fill(0);
         self.folder.read_at(&self.file, from_file, offset)?;
         for (at, written) in &self.changed().writes {
             let begin = (*at).max(offset);
             let end = (at + written.len() as u64).min(offset + len as u64);
             if begin < end {
-                let range = |base: u64| place(begin - base)..place(end - base);
+                let range = |base: u64| to_usize(begin - base)..to_usize(end - base);
                 bytes[range(offset)].copy_from_slice(&written[range(*at)]);
             }
         }
@@ -64,7 +64,7 @@ impl StorageBackend for Overlay {
     }
 }
 
-impl Overlay {
+impl CopyOnWriteFile {
     pub(super) fn open(folder: &Folder, name: &str) -> io::Result<Self> {
         let file = folder.open_to_read(name)?;
         let len = folder.len(&file)?;
@@ -77,6 +77,6 @@ impl Overlay {
     }
 }
 
-fn place(bytes: u64) -> usize {
+fn to_usize(bytes: u64) -> usize {
     usize::try_from(bytes).expect("within one read")
 }

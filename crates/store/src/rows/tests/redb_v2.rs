@@ -1,5 +1,5 @@
-//! Rows that were written with version 2 of the database library. They can be opened as they are, even after a crash
-//! in the middle of a write.
+//! Checks that rows written by version 2 of `redb` can be opened without conversion, even after a crash in
+//! the middle of a write.
 
 use std::error::Error;
 
@@ -11,16 +11,16 @@ use super::*;
 
 type Rowset = BTreeMap<Bytes, Bytes>;
 
-/// Writes rows with the older library.
-struct Former {
+/// Writes rows with version 2 of `redb`.
+struct V2Writer {
     database: former::Database,
     installs: u64,
 }
 
 #[derive(Debug)]
-struct FormerFile(Memory, usize);
+struct V2File(Memory, usize);
 
-impl StorageBackend for FormerFile {
+impl StorageBackend for V2File {
     fn len(&self) -> io::Result<u64> {
         self.0.len(&self.1)
     }
@@ -48,9 +48,9 @@ const ROWS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefini
 const RECEIVED: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("received");
 const ABOUT: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("about");
 
-impl Former {
+impl V2Writer {
     fn create(files: &Memory) -> Result<Self, Box<dyn Error>> {
-        let file = FormerFile(files.clone(), files.create(UNFINISHED)?);
+        let file = V2File(files.clone(), files.create(UNFINISHED)?);
         let database = Builder::new()
             .set_cache_size(CACHE_BYTES)
             .create_with_file_format_v3(true)
@@ -80,8 +80,8 @@ impl Former {
         Ok(())
     }
 
-    /// Carries out the `index`-th change: of some rows, or of all of them as a snapshot in two steps.
-    fn carry_out(&mut self, index: u64, rows: &[Row]) -> Result<(), Box<dyn Error>> {
+    /// Executes change number `index`, which either updates some rows or installs a snapshot in two steps.
+    fn execute(&mut self, index: u64, rows: &[Row]) -> Result<(), Box<dyn Error>> {
         if !installs(index) {
             return self.change(|change| {
                 put(&mut change.open_table(ROWS)?, rows)?;
@@ -119,7 +119,7 @@ fn installs(index: u64) -> bool {
     index.is_multiple_of(5)
 }
 
-/// Some changes, and the rows before and after each.
+/// Returns random changes, and the rows after each prefix of them.
 fn script(seed: u64) -> (Vec<Vec<Row>>, Vec<Rowset>) {
     let mut rng = Rng::new(seed);
     let mut states = vec![Rowset::new()];
@@ -128,7 +128,7 @@ fn script(seed: u64) -> (Vec<Vec<Row>>, Vec<Rowset>) {
         let mut rows = Vec::new();
         for _ in 0..=rng.below(6) {
             let key = Bytes::from(format!("row {}", rng.below(30)));
-            // Long values, so that the file has to grow.
+            // Use long values, so that the file has to grow.
             let value = Bytes::from(vec![7; rng.index(12_000)]);
             let value = (installs(index) || rng.below(4) > 0).then_some(value);
             match &value {
@@ -143,12 +143,12 @@ fn script(seed: u64) -> (Vec<Vec<Row>>, Vec<Rowset>) {
     (changes.collect(), states)
 }
 
-/// Carries out changes until one fails. Returns how many were durable for sure; `None` if the file was not even
-/// created.
+/// Executes changes until one fails. Returns the number known to be durable, or `None` if the file was not
+/// even created.
 fn run(files: &Memory, changes: &[Vec<Row>]) -> Option<usize> {
-    let mut rows = Former::create(files).ok()?;
+    let mut rows = V2Writer::create(files).ok()?;
     for (done, change) in changes.iter().enumerate() {
-        if rows.carry_out(done as u64 + 1, change).is_err() {
+        if rows.execute(done as u64 + 1, change).is_err() {
             return Some(done);
         }
     }
@@ -168,23 +168,24 @@ fn read_all(rows: &mut Rows<Memory>) -> Rowset {
     all
 }
 
-/// Opens the rows and compares them with the state after `upto` changes or one more. Returns the number of changes.
-fn check(files: &Memory, states: &[Rowset], upto: usize, place: &str) -> usize {
+/// Opens the rows, and checks that they match the state after `upto` or `upto + 1` changes. Returns which of
+/// the two.
+fn check(files: &Memory, states: &[Rowset], upto: usize, context: &str) -> usize {
     match Rows::open(files.clone()).expect("readable") {
-        OpenedRows::Sound(mut rows) => {
-            let index = usize::try_from(rows.progress().applied.index.0).expect("few");
-            assert!((upto..=upto + 1).contains(&index), "{place}: {index} where {upto} were durable");
-            assert!(read_all(&mut rows) == states[index], "{place}: other rows");
+        OpenedRows::Intact(mut rows) => {
+            let index = usize::try_from(rows.progress().applied.index.0).expect("fits in usize");
+            assert!((upto..=upto + 1).contains(&index), "{context}: {index} where {upto} were durable");
+            assert!(read_all(&mut rows) == states[index], "{context}: the rows differ");
             index
         }
-        OpenedRows::Damaged(_, why) => panic!("{place}: {why}"),
+        OpenedRows::Damaged(_, why) => panic!("{context}: {why}"),
     }
 }
 
 #[test]
 fn rows_of_the_older_database_version_are_opened_after_any_crash() {
-    // Each file has to be written from its beginning, which takes long. So by default only some of the calls are
-    // tested.
+    // Each crash point rewrites the file from scratch, which is slow. So by default only a sample of the
+    // calls is tested.
     let (seeds, stride) = seeds().map_or((1, 17), |seeds| (seeds, 1));
     let mut crashes = 0_u64;
     for seed in 0..seeds {
@@ -194,27 +195,27 @@ fn rows_of_the_older_database_version_are_opened_after_any_crash() {
             files.fail_at(call, true);
             let stored = run(&files, &changes);
             for loss in [Loss::All, Loss::Nothing, Loss::Torn, Loss::Holes] {
-                let place = format!("seed {seed}, call {call}, {loss:?}");
+                let context = format!("seed {seed}, call {call}, {loss:?}");
                 let left = files.restart(loss, seed ^ call << 8);
                 crashes += 1;
                 let Some(durable) = stored else {
-                    check(&left, &states, 0, &place);
+                    check(&left, &states, 0, &context);
                     continue;
                 };
-                let index = check(&left.copy(), &states, durable, &place);
-                // A second crash, while the file is opened and written for the first time.
+                let index = check(&left.copy(), &states, durable, &context);
+                // Crash a second time, during the first open and write after recovery.
                 left.fail_at(1 + (call * 7 + seed) % 23, true);
-                if let Ok(OpenedRows::Sound(mut rows)) = Rows::open(left.clone()) {
+                if let Ok(OpenedRows::Intact(mut rows)) = Rows::open(left.clone()) {
                     let applied = Applied { index: Index(index as u64), ..Applied::default() };
                     let _ = rows.apply(&applied, &[]);
                 }
                 let again = left.restart(loss, call);
-                assert_eq!(check(&again, &states, index, &place), index, "{place}");
+                assert_eq!(check(&again, &states, index, &context), index, "{context}");
             }
             if !files.has_failed() {
                 break;
             }
         }
     }
-    println!("{crashes} files that a crash had left were opened");
+    println!("opened {crashes} files after a crash");
 }

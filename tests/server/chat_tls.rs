@@ -100,7 +100,7 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
 
     let ask = |mut line: Line| line.ask(&user_route("ann", "secret", Action::Access), LIMIT);
     let error = solo.connect(None).and_then(ask).expect_err("the client does not encrypt");
-    assert!(format!("{error:#}").contains("what comes is TLS"), "{error:#}");
+    assert!(format!("{error:#}").contains("the peer uses TLS"), "{error:#}");
     wait_until("the server says so, too", || {
         solo.log().contains("what comes is not TLS") && solo.log().contains("speak without it?")
     });
@@ -115,7 +115,7 @@ fn both_sides_report_missing_encryption_and_untrusted_certificates() {
     let error = plain.connect(Some(&trusting)).expect_err("the server does not encrypt");
     assert!(format!("{error:#}").contains("no agreement on how to encrypt"), "{error:#}");
     wait_until("the server says so, too", || {
-        plain.log().contains("what comes is TLS, and here nothing is encrypted")
+        plain.log().contains("the peer uses TLS, but this connection is not encrypted")
     });
 }
 

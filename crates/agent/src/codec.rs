@@ -1,23 +1,25 @@
 //! The compact binary encoding of messages, log entries and state.
 //!
-//! A type that is [`Encoded`] can be a field of others. Structs and enums get their encoding from a table, which serves
-//! both directions:
+//! Any [`Encoded`] type can be a field of another. For structs and enums, the `encoded!` macro generates both
+//! the encoder and the decoder from one table:
 //!
 //! ```text
 //! encoded! { struct Candidacy { term, last } }       // the fields, in this order
 //! encoded! {
 //!     enum Message {
-//!         1 => Vote(candidacy),                      // one byte, the tag, and then the fields
-//!         2 => VoteReply { granted = true, term },   // the tag stands for the value: `granted` has no bytes
+//!         1 => Vote(candidacy),                      // a one-byte tag, followed by the fields
+//!         2 => VoteReply { granted = true, term },   // the tag implies `granted`, which takes no bytes
 //!         3 => VoteReply { granted = false, term },
-//!         4 => Open { nonce as Fixed },              // an `Encoding` that is not the usual one of the type
+//!         4 => Open { nonce as Fixed },              // an `Encoding` other than the type's default
 //!     }
 //! }
 //! ```
 //!
-//! If each tag is followed by a name (`1 "vote" => Vote(candidacy)`), the enum also gets a function `kind_name`.
+//! If each tag is followed by a name (`1 "vote" => Vote(candidacy)`), the enum also gets a `kind_name`
+//! method.
 //!
-//! Other servers and old disks have these bytes. So a tag keeps its meaning and its fields, and a struct its fields.
+//! Other servers and existing disks depend on these encodings. Never change the meaning or the fields of a
+//! tag, or the fields of a struct.
 
 mod table;
 mod values;
@@ -28,15 +30,15 @@ pub use self::table::encoded;
 pub use self::values::{Fixed, Rest, ToEnd};
 use crate::{WireError, wire};
 
-/// A value with an encoding of its own.
+/// A type with a default binary encoding.
 pub trait Encoded: Sized {
     /// Appends the value to `bytes`.
     fn put(&self, bytes: &mut Vec<u8>);
 
-    /// Takes a value from the front. Invalid input is an error and never a panic.
+    /// Decodes the next value from `reader`. Invalid input returns an error and never panics.
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError>;
 
-    /// The bytes of this value alone.
+    /// Encodes the value into a new buffer.
     fn encoded(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.put(&mut bytes);
@@ -44,7 +46,7 @@ pub trait Encoded: Sized {
     }
 }
 
-/// Another encoding for fields of the type `T`. A table names it behind the field: `nonce as Fixed`.
+/// An alternative encoding for fields of type `T`. A table selects it with `as`, as in `nonce as Fixed`.
 pub trait Encoding<T> {
     fn put(value: &T, bytes: &mut Vec<u8>);
 
@@ -54,18 +56,19 @@ pub trait Encoding<T> {
 /// Decodes values from the front of a byte slice. Invalid input never panics.
 pub struct Reader<'b> {
     rest: &'b [u8],
-    /// The buffer that decoded bytes share. Without it they are copied.
+    /// The buffer that decoded byte strings share. If `None`, they are copied.
     owner: Option<&'b Bytes>,
 }
 
 impl<'b> Reader<'b> {
-    /// Decoded bytes share the memory of `bytes`: for long values, or values that live as long as `bytes`.
+    /// Creates a reader whose decoded byte strings share the memory of `bytes`. Use it for large values, or
+    /// for values that live as long as `bytes`.
     #[inline]
     pub fn new(bytes: &'b Bytes) -> Self {
         Self { rest: bytes, owner: Some(bytes) }
     }
 
-    /// Decoded bytes are copied.
+    /// Creates a reader that copies decoded byte strings.
     #[inline]
     pub fn copying(bytes: &'b [u8]) -> Self {
         Self { rest: bytes, owner: None }
@@ -75,7 +78,7 @@ impl<'b> Reader<'b> {
         T::read(self)
     }
 
-    /// A value that takes up all remaining bytes.
+    /// Decodes a value that must consume all remaining bytes.
     pub fn read_all<T: Encoded>(mut self) -> Result<T, WireError> {
         let value = T::read(&mut self)?;
         self.end()?;
@@ -94,7 +97,7 @@ impl<'b> Reader<'b> {
         wire::take_number(&mut self.rest).map_err(|error| WireError::new(error.to_string()))
     }
 
-    /// A number of eight bytes.
+    /// Decodes a big-endian 64-bit number.
     #[inline]
     pub fn word(&mut self) -> Result<u64, WireError> {
         self.array().map(u64::from_be_bytes)
@@ -106,7 +109,7 @@ impl<'b> Reader<'b> {
         Ok(*array)
     }
 
-    /// Bytes with their length before them.
+    /// Decodes a length-prefixed byte string.
     #[inline]
     fn bytes(&mut self) -> Result<Bytes, WireError> {
         let bytes = self.item()?;
@@ -117,7 +120,8 @@ impl<'b> Reader<'b> {
         std::str::from_utf8(self.item()?).map_err(|_| WireError::new("not UTF-8"))
     }
 
-    /// A list with its length before it. No more memory is reserved than the remaining bytes could fill.
+    /// Decodes a length-prefixed list. Rejects a length above the number of remaining bytes, which bounds the
+    /// allocation.
     pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, WireError>,
@@ -133,14 +137,14 @@ impl<'b> Reader<'b> {
         Ok(items)
     }
 
-    /// All remaining bytes.
+    /// Consumes and returns all remaining bytes.
     #[inline]
     pub fn rest(&mut self) -> Bytes {
         let rest = std::mem::take(&mut self.rest);
         self.own(rest)
     }
 
-    /// The remaining bytes, for a function that takes its own from the front.
+    /// Exposes the remaining bytes to a function that consumes from a slice.
     #[inline]
     pub fn slice(&mut self) -> &mut &'b [u8] {
         &mut self.rest
@@ -156,7 +160,7 @@ impl<'b> Reader<'b> {
         if self.rest.is_empty() { Ok(()) } else { Err(WireError::new("unexpected bytes at the end")) }
     }
 
-    /// The next bytes, with their length before them.
+    /// Consumes a length-prefixed byte string without copying it.
     #[inline]
     fn item(&mut self) -> Result<&'b [u8], WireError> {
         let len = usize::try_from(self.number()?).unwrap_or(usize::MAX);

@@ -11,7 +11,7 @@ use crate::wire::is_utf8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session(pub u64);
 
-/// Identifies a command that will get an answer.
+/// Identifies a command that will get a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
     /// The client that sent the command.
@@ -20,7 +20,7 @@ pub struct Request {
     pub number: u64,
 }
 
-/// How much of the offered lines an agent has taken.
+/// Records how much of the offered input an agent has consumed.
 #[derive(Debug, Default)]
 pub struct Taken {
     bytes_left: Cell<usize>,
@@ -28,46 +28,46 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// The length of the rest of the region that the agent has not taken, in bytes.
+    /// Returns the number of offered bytes that the agent has not consumed.
     pub fn bytes_left(&self) -> usize {
         self.bytes_left.get()
     }
 
-    /// Whether the last line taken will get an answer.
+    /// Whether the last line taken will get a reply.
     pub fn asked(&self) -> bool {
         self.asked.get()
     }
 }
 
-/// Whole lines of one session. An agent takes lines from the front for as long as it understands them; the host
-/// handles the rest. A command that will get an answer ends the batch, so that the host can hold back later commands
-/// while the client does not read its answers.
+/// A batch of complete command lines from one session. An agent takes lines from the front for as long as it
+/// understands them, and the host handles the rest. A command that will get a reply ends the batch, so that
+/// the host can apply backpressure to a client that does not read its replies.
 #[derive(Debug)]
 pub struct Commands<'a> {
     request: Request,
     rest: &'a [u8],
     utf8: bool,
     taken: &'a Taken,
-    /// The first line for which this returns true is not offered, nor is any line after it. It is checked line by
-    /// line, because an agent that answers each line receives the same region once per line.
+    /// The batch ends before the first line for which this returns true. It is evaluated lazily, because an
+    /// agent that replies to every line is offered the same region once per line.
     stop: Option<fn(&[u8]) -> bool>,
 }
 
 impl<'a> Commands<'a> {
-    /// Offers `region`, which consists of whole lines with their newlines. `request` identifies the next command that
-    /// gets an answer.
+    /// Offers `region`, which must consist of complete lines with their newlines. `request` identifies the
+    /// next command that gets a reply.
     pub fn new(region: &'a [u8], utf8: bool, request: Request, taken: &'a Taken) -> Self {
         taken.bytes_left.set(region.len());
         taken.asked.set(false);
         Self { request, rest: region, utf8, taken, stop: None }
     }
 
-    /// The session that sent these lines.
+    /// Returns the session that sent these lines.
     pub fn session(&self) -> Session {
         self.request.session
     }
 
-    /// The next line without its newline. The line is not taken.
+    /// Returns the next line without its newline, but does not take it.
     pub fn peek(&self) -> Option<&'a [u8]> {
         let end = memchr(b'\n', self.rest)?;
         let line = &self.rest[..end];
@@ -84,8 +84,8 @@ impl<'a> Commands<'a> {
         Some(line)
     }
 
-    /// Takes consecutive lines that begin with `verb`, and returns the rest of each line. It stops before a line that
-    /// is not UTF-8 or has nothing after `verb`, so that the agent can report an error.
+    /// Takes consecutive lines that start with `verb`, and returns the rest of each line. Stops before a line
+    /// that is not UTF-8 or has nothing after `verb`, so that the agent can report an error.
     pub fn run(&mut self, verb: &'static [u8]) -> impl Iterator<Item = &'a [u8]> {
         std::iter::from_fn(move || {
             let contents = self.rest.strip_prefix(verb)?;
@@ -101,16 +101,18 @@ impl<'a> Commands<'a> {
         })
     }
 
-    /// Marks the last line taken as one that will get an answer, and leaves all later lines to the next input.
+    /// Marks the last line taken as one that will get a reply, and leaves the remaining lines for the next
+    /// input.
     #[must_use]
     pub fn will_answer(self) -> Request {
         self.taken.asked.set(true);
         self.request
     }
 
-    /// Takes the lines one by one and calls `obey` with each, without the carriage return that some terminals add.
-    /// `obey` returns the answer, if there is one. The first answer ends the batch. A line that is not UTF-8 is
-    /// answered with an error. This suits agents that answer every line, unknown commands included.
+    /// Takes the lines one at a time and calls `obey` with each, after stripping a trailing carriage return.
+    /// `obey` returns the reply, if there is one, and the first reply ends the batch. A line that is not
+    /// UTF-8 gets an error reply. This suits agents that handle every line themselves, including unknown
+    /// commands.
     pub fn obey<M>(
         mut self,
         out: &mut Outbox<M>,
@@ -128,8 +130,8 @@ impl<'a> Commands<'a> {
         }
     }
 
-    /// The lines up to the first one for which `stop` returns true, as a separate [`Commands`]. An agent that
-    /// contains another agent passes them on to it, and then calls [`Commands::took`].
+    /// Returns the lines before the first one for which `stop` returns true, as a separate [`Commands`]. An
+    /// agent that wraps another agent passes them to the inner agent, and then calls [`Commands::took`].
     pub fn part<'p>(&self, stop: fn(&[u8]) -> bool, taken: &'p Taken) -> Commands<'p>
     where
         'a: 'p,
@@ -137,8 +139,9 @@ impl<'a> Commands<'a> {
         Commands { stop: Some(stop), ..Commands::new(self.rest, self.utf8, self.request, taken) }
     }
 
-    /// Takes the lines that the inner agent took from a [part](Self::part). Returns whether the lines after them can
-    /// be handled now: at least one line was taken, and none of them will get an answer.
+    /// Consumes the lines that the inner agent took from a [part](Self::part). Returns whether the following
+    /// lines can be handled now, which is the case if at least one line was taken and none of them will get a
+    /// reply.
     pub fn took(&mut self, taken: &Taken) -> bool {
         let offered_bytes = self.rest.len();
         self.rest = &self.rest[offered_bytes - taken.bytes_left()..];
@@ -146,7 +149,7 @@ impl<'a> Commands<'a> {
         taken.bytes_left() < offered_bytes && !taken.asked()
     }
 
-    /// The length of the lines that have not been taken, in bytes.
+    /// Returns the number of bytes that have not been taken.
     pub fn rest_bytes(&self) -> usize {
         self.rest.len()
     }
@@ -168,7 +171,7 @@ mod tests {
     const REQUEST: Request = Request { session: Session(1), number: 7 };
 
     #[test]
-    fn what_is_not_taken_is_left_to_the_host() {
+    fn lines_that_are_not_taken_are_left_to_the_host() {
         let taken = Taken::default();
         let mut commands = Commands::new(b"say a\nsay b\nget\nsay c\n", true, REQUEST, &taken);
         assert_eq!(commands.run(b"say ").collect::<Vec<_>>(), [b"a", b"b"]);
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_obeyed_up_to_the_first_that_is_answered() {
+    fn lines_are_executed_up_to_the_first_that_is_answered() {
         let region = b"add 1\r\nadd 2\nvalue\nadd 3\n";
         let (taken, mut out, mut sum) = (Taken::default(), Outbox::<()>::default(), 0);
         let mut obey = |line: &str, _: &mut Outbox<()>| match line.strip_prefix("add ") {

@@ -1,5 +1,5 @@
-//! Computations that take too long for the event loop. They are pure functions. Real servers run them on a separate
-//! thread, and the simulated world runs them at once.
+//! Pure computations that take too long for the event loop. Real servers run them on a separate thread, and
+//! the simulator runs them immediately.
 
 use argon2::password_hash::phc::PasswordHash;
 use argon2::password_hash::{self, PasswordHasher, PasswordVerifier};
@@ -7,13 +7,14 @@ use argon2::{Algorithm, Argon2, Params, Version};
 
 use crate::{Done, PasswordCost, Secret, Work};
 
-/// The most memory for one password, in KiB. More would be a mistake, or an attempt to exhaust the server's memory.
+/// The maximum memory for hashing one password, in KiB. A higher value is an error or an attempt to exhaust
+/// the server's memory.
 pub const MEMORY_KIB_MAX: u32 = 1024 * 1024;
-/// The most passes for one password.
+/// The maximum number of passes for hashing one password.
 pub const PASSES_MAX: u32 = 1024;
 
-/// Carries out a computation. It takes as long as its cost demands: some hundredths of a second with the 19 MiB and
-/// two passes that are recommended today.
+/// Runs a computation. Its duration depends on the cost parameters: tens of milliseconds with the currently
+/// recommended 19 MiB and two passes.
 pub fn compute(work: &Work) -> Done {
     match work {
         Work::HashPassword { password, salt, cost } => match hash(password, salt, *cost) {
@@ -25,7 +26,7 @@ pub fn compute(work: &Work) -> Done {
     }
 }
 
-/// Hashes a password. The text contains the parameters and the salt.
+/// Hashes a password. The returned string includes the parameters and the salt.
 fn hash(password: &Secret, salt: &[u8], cost: PasswordCost) -> password_hash::Result<String> {
     let params = Params::new(cost.memory_kib, cost.passes, LANES, None)?;
     if is_excessive(&params) {
@@ -56,7 +57,7 @@ fn is_excessive(params: &Params) -> bool {
     params.m_cost() > MEMORY_KIB_MAX || params.t_cost() > PASSES_MAX
 }
 
-/// The work is done by one thread, so more lanes would only help an attacker.
+/// Hashing runs on one thread, so more lanes would only help an attacker.
 const LANES: u32 = 1;
 
 #[cfg(test)]
@@ -81,11 +82,7 @@ mod tests {
     fn a_password_matches_its_hash_and_no_other() {
         let Done::Hash(hash) = hashed("correct horse", CHEAP) else { panic!("a hash") };
         assert!(hash.starts_with("$argon2id$v=19$m=8,t=1,p=1$"), "{hash}");
-        assert_eq!(
-            hashed("correct horse", CHEAP),
-            Done::Hash(hash.clone()),
-            "the same work, the same result"
-        );
+        assert_eq!(hashed("correct horse", CHEAP), Done::Hash(hash.clone()), "hashing is deterministic");
         assert_eq!(checked("correct horse", &hash), Done::Matches(true));
         assert_eq!(checked("correct horsf", &hash), Done::Matches(false));
         assert_eq!(checked("", &hash), Done::Matches(false));

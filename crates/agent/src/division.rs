@@ -1,70 +1,72 @@
-//! How the messages of a service say to which of its shards they belong.
+//! Routing a service's messages to its shards.
 //!
-//! A configuration can divide a service among several agents, its **shards**, by a key. Only the type of the agent knows
-//! where a message has its key, so the type says so ([`super::Configure::division`]). A front of the service
-//! (`ovid_log::front`) then sends each request to the shard of its key, and each answer back to its client.
+//! A configuration can partition a service by key across several agents, called **shards**. Only the agent
+//! type knows where the key is in a message, so the type provides that information
+//! ([`super::Configure::division`]). The service's front, a proxy (`ovid_log::front`), then routes each
+//! request to the shard that owns its key, and each response back to the client.
 
 use super::registry::Make;
 use super::{ErasedAgent, Port, WireError};
 use crate::hash::{fnv, scramble};
 use crate::rng::Rng;
 
-/// How a type of agents is divided; made by `ovid::agents::shard::division`.
+/// The sharding hooks of an agent type. Created by `ovid::agents::shard::division`.
 #[derive(Clone, Copy, Debug)]
 pub struct Division {
     #[doc(hidden)]
     pub read: fn(Port, &[u8]) -> Result<Routed<Key>, WireError>,
     #[doc(hidden)]
     pub console: fn(Rng) -> Option<Box<dyn ErasedAgent>>,
-    /// Makes a member of a shard.
+    /// Creates a member of a shard.
     #[doc(hidden)]
     pub make: Make,
 }
 
-/// What a message is to a front.
+/// How a front should route a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Routed<K> {
-    /// A request of a client. Clients repeat what is not answered.
+    /// A request from a client. Clients retry unanswered requests.
     Request {
-        /// Its key; without one it goes to the first shard.
+        /// The request's key. A request without a key goes to the first shard.
         key: Option<K>,
-        /// The same number as that of its answer, and that of a repetition. Other requests have others.
+        /// A unique request ID, which the response and any retries also carry.
         call: u64,
     },
-    /// The answer of a shard to a request.
+    /// A shard's response to a request.
     Answer {
-        /// The number of the request.
+        /// The ID of the request.
         call: u64,
-        /// Whether another member of the same shard may give a better answer.
+        /// Whether another member of the same shard might give a better response.
         outcome: Outcome,
     },
-    /// Neither. The front drops it.
+    /// Neither a request nor a response. The front drops it.
     Other,
 }
 
-/// How good an answer is.
+/// Whether a response is final or worth retrying at another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
-    /// It is final.
+    /// The response is final.
     Final,
-    /// This member has done nothing; another one may be able to.
+    /// This member did not execute the request, but another member may be able to.
     Refused,
-    /// This member does not know whether the request takes effect; another one may.
+    /// This member does not know whether the request will take effect, but another member may know.
     Unknown,
 }
 
-/// The key of a request, as a number that is the same on every machine and in every version.
+/// The hash of a request's key. It is the same on every machine and in every version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub(crate) u64);
 
 impl Key {
-    /// The key with this text.
+    /// Hashes a key.
     pub fn of(text: &str) -> Self {
         Self(fnv(text))
     }
 
-    /// The shard of this key among `shards`, counted from 0. With one more shard only the keys move that the new one gets
-    /// (Lamping and Veach, "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
+    /// Returns the zero-based shard that owns this key when there are `shards` shards. This is jump
+    /// consistent hashing, so adding a shard moves only the keys that the new shard gets (Lamping and Veach,
+    /// "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
     pub fn shard(self, shards: u32) -> u32 {
         let mut state = scramble(self.0);
         let (mut shard, mut next) = (0, 0_u64);
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn all_shards_have_about_as_many_keys() {
+    fn keys_are_spread_evenly_across_shards() {
         for shards in 1..=20 {
             let mut counts = vec![0; shards as usize];
             keys().for_each(|key| counts[key.shard(shards) as usize] += 1);
@@ -121,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_key_has_the_same_shard_in_every_version() {
-        // Recorded once. If these change, stores lose sight of their keys.
+        // Golden values. If they change, existing stores can no longer find their keys.
         let shards = ["river", "city", "k1", ""].map(|key| Key::of(key).shard(1000));
         assert_eq!(shards, [89, 450, 229, 978]);
     }

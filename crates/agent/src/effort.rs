@@ -1,20 +1,20 @@
-//! For tests: the processor time of a computation, independent of other load on the machine.
+//! A test helper that limits a computation's CPU time, which does not depend on other load on the machine.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Runs `work`, which must not take more processor time than `limit`. Meant for work that would take many times as
-/// long if its time were not proportional to its size.
+/// Runs `work`, and panics if it uses more CPU time than `limit`. Use it to catch superlinear running time,
+/// with an input for which that would far exceed the limit.
 pub fn within<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
     let before = cpu_time();
     let done = work();
     let took = cpu_time().saturating_sub(before);
-    assert!(took <= limit, "it took {took:?}, and may take {limit:?}");
+    assert!(took <= limit, "used {took:?} of CPU time, but the limit is {limit:?}");
     done
 }
 
-/// The processor time of this thread so far.
+/// Returns the CPU time that this thread has used.
 fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     Duration::new(u64::try_from(time.tv_sec).unwrap_or(0), u32::try_from(time.tv_nsec).unwrap_or(0))

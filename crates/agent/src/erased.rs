@@ -1,4 +1,4 @@
-//! Agents of different services behind one trait, with their messages encoded as bytes.
+//! Type erasure: one trait for agents of all services, with their messages encoded as bytes.
 
 use std::fmt;
 
@@ -16,9 +16,10 @@ pub struct AgentBytes {
     pub bytes: Bytes,
 }
 
-/// An agent without its message type: what a server hosts.
+/// An agent whose message type is erased. Servers host agents through this trait.
 pub trait ErasedAgent: Send {
-    /// As [`Agent::handle`]. After an error the message was not decoded and the agent has not changed.
+    /// Like [`Agent::handle`]. An error means that the message could not be decoded, and the agent is
+    /// unchanged.
     fn handle(
         &mut self,
         now: Time,
@@ -26,35 +27,35 @@ pub trait ErasedAgent: Send {
         out: &mut Outbox<AgentBytes>,
     ) -> Result<(), WireError>;
 
-    /// As [`Agent::deadline`].
+    /// See [`Agent::deadline`].
     fn deadline(&self) -> Option<Time>;
 
-    /// As [`Agent::keeps_rows`].
+    /// See [`Agent::keeps_rows`].
     fn keeps_rows(&self) -> bool;
 
-    /// As [`Agent::take_rows`].
+    /// See [`Agent::take_rows`].
     fn take_rows(&mut self) -> Vec<Row>;
 
-    /// As [`Agent::counters`].
+    /// See [`Agent::counters`].
     fn counters(&self) -> Vec<(&'static str, u64)>;
 
-    /// As [`Agent::about`].
+    /// See [`Agent::about`].
     fn about(&self) -> Option<String>;
 
-    /// As [`Agent::log_status`].
+    /// See [`Agent::log_status`].
     fn log_status(&self) -> Option<LogStatus> {
         None
     }
 }
 
-/// The adapter over a typed agent.
+/// Adapts a typed agent to [`ErasedAgent`].
 struct Erased<A: Agent> {
     agent: A,
     outbox: Outbox<A::Msg>,
 }
 
 impl dyn ErasedAgent {
-    /// Wraps `agent` and hides its type.
+    /// Wraps `agent` and erases its type.
     pub fn of<A: Agent + Send + 'static>(agent: A) -> Box<dyn ErasedAgent>
     where
         A::Msg: Send,
@@ -133,7 +134,7 @@ impl Wire for AgentBytes {
     }
 }
 
-/// An agent of any type whose messages are bytes, for agents that contain another agent.
+/// An [`ErasedAgent`] that implements [`Agent`] with byte messages, so that another agent can wrap it.
 pub struct AnyAgent {
     agent: Box<dyn ErasedAgent>,
     misunderstood: u64,

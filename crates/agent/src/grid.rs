@@ -1,7 +1,7 @@
 //! The basic types of a grid: ids, ports and limits, with their validation.
 //!
-//! Source: the port rules of the chatroom lab. Servers listen for each other on port 3000 + id, and for a master on
-//! port 10000 or above.
+//! Source: the port rules of the chatroom lab. Servers listen for each other on port 3000 + id, and for a
+//! master on port 10000 or above.
 
 mod box_address;
 pub mod hosts;
@@ -12,19 +12,19 @@ use thiserror::Error;
 
 pub use self::box_address::{BoxAddress, BoxAddressError};
 
-/// The port on which server 0 listens for other servers, unless a setting says otherwise.
+/// The default port on which server 0 listens for other servers.
 pub const LINK_BASE_DEFAULT: u16 = 3000;
-/// The lowest port on which a server may listen for a master; link ports stay below it.
+/// The lowest port on which a server may listen for a master. Link ports must be below it.
 pub const MASTER_PORT_MIN: u16 = 10_000;
-/// The lowest link base: ports below it belong to the system.
+/// The lowest allowed link base. Lower ports are privileged.
 pub const LINK_BASE_MIN: u16 = 1024;
 
-/// The number of a server in its grid: 0 to n - 1.
+/// The ID of a server in its grid, from 0 to n - 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(pub u16);
 
 impl ServerId {
-    /// The id as an index into a table of all servers.
+    /// Returns the ID as an index into a table of all servers.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -36,15 +36,16 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// A port of an agent, on which it receives messages. Its meaning is defined by the receiving agent. The
-/// configuration selects the port of each route; answers to a message arrive on [`Port::ANSWERS`].
+/// A logical port on which an agent receives messages. The receiving agent defines its meaning. The
+/// configuration selects the port of each route, and replies arrive on [`Port::ANSWERS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port(pub u16);
 
 impl Port {
-    /// The port for answers.
+    /// The port for replies.
     pub const ANSWERS: Self = Self(0);
-    /// The port between the members of a replicated log; no route of a service may use it.
+    /// The port that the members of a replicated log use among themselves. A service's routes must not use
+    /// it.
     pub const LOG: Self = Self(u16::MAX);
 }
 
@@ -54,13 +55,14 @@ impl fmt::Display for Port {
     }
 }
 
-/// Why a grid's numbers cannot be used. Nothing was started; the caller's arguments are at fault.
+/// The reason why a grid's parameters are invalid. Nothing was started, and the caller must correct its
+/// arguments.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum GridError {
-    /// A grid has at least one server.
+    /// The grid has no servers.
     #[error("a grid has at least 1 server, not 0")]
     Empty,
-    /// The id does not belong to the grid.
+    /// The ID is out of range for the grid.
     #[error("server id {id} is not below the number of servers, {n}")]
     IdOutOfRange {
         /// The requested id.
@@ -68,13 +70,13 @@ pub enum GridError {
         /// The number of servers.
         n: u16,
     },
-    /// Servers listen for masters on ports of 10000 and above.
+    /// The master port is below 10000.
     #[error("master port {0} is below {MASTER_PORT_MIN}")]
     MasterPortTooLow(u16),
-    /// Link ports would be privileged ones.
+    /// The link ports would be privileged ports.
     #[error("link base {0} is below {LINK_BASE_MIN}")]
     LinkBaseTooLow(u16),
-    /// Link ports would reach into the masters' range.
+    /// The link ports would overlap the range of master ports.
     #[error(
         "{n} servers from port {base} on would use link ports of {MASTER_PORT_MIN} and above; at most {max} fit"
     )]
@@ -83,12 +85,12 @@ pub enum GridError {
         n: u16,
         /// The link port of server 0.
         base: u16,
-        /// How many servers fit between that port and the masters' range.
+        /// The number of servers that fit between the link base and the range of master ports.
         max: u16,
     },
 }
 
-/// The numbers that all servers of a grid share, and this server's own id; valid by construction.
+/// The validated parameters that all servers of a grid share, and this server's own ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grid {
     id: ServerId,
@@ -97,7 +99,7 @@ pub struct Grid {
 }
 
 impl Grid {
-    /// Checks `id` (0 to `n` - 1), `n` and the port range `link_base` to `link_base + n - 1`.
+    /// Validates `id` (0 to `n` - 1), `n`, and the port range `link_base` to `link_base + n - 1`.
     pub fn new(id: u16, n: u16, link_base: u16) -> Result<Self, GridError> {
         if n == 0 {
             return Err(GridError::Empty);
@@ -115,12 +117,12 @@ impl Grid {
         Ok(Self { id: ServerId(id), n, link_base })
     }
 
-    /// This server's own id.
+    /// Returns this server's own ID.
     pub fn id(&self) -> ServerId {
         self.id
     }
 
-    /// The number of servers, started or not.
+    /// Returns the number of servers in the grid, whether or not they are running.
     pub fn n(&self) -> u16 {
         self.n
     }
@@ -130,24 +132,24 @@ impl Grid {
         id.0 < self.n
     }
 
-    /// The port on which server `id` listens for other servers.
+    /// Returns the port on which server `id` listens for other servers.
     pub fn link_port(&self, id: ServerId) -> u16 {
         self.link_base + id.0
     }
 
-    /// All ids but this server's own, ascending.
+    /// Returns the IDs of all other servers, in ascending order.
     pub fn others(&self) -> impl Iterator<Item = ServerId> + use<> {
         let own = self.id;
         (0..self.n).map(ServerId).filter(move |id| *id != own)
     }
 
-    /// Whether this server dials the link to `peer`, and not the other way round: the larger id dials.
+    /// Whether this server dials the link to `peer`. Of each pair, the server with the higher ID dials.
     pub fn dials(&self, peer: ServerId) -> bool {
         self.id > peer
     }
 }
 
-/// Checks a master's port.
+/// Validates a master port.
 pub fn check_master_port(port: u16) -> Result<u16, GridError> {
     if port < MASTER_PORT_MIN { Err(GridError::MasterPortTooLow(port)) } else { Ok(port) }
 }

@@ -1,7 +1,7 @@
-//! HTTP as agents see it: a request is one event, and its answer is one response.
+//! HTTP for agents: each request is one event, and the agent sends one response.
 //!
-//! The host parses requests, limits them, and checks who may send them ([`HttpSettings::admit`]). An agent gets only
-//! complete requests that are allowed. It has no connection to look after.
+//! The host parses requests, enforces limits and checks authorization ([`HttpSettings::admit`]). An agent
+//! receives only complete, authorized requests, and does not manage connections.
 //!
 //! ```
 //! # mod ovid { pub use ovid_agent::{self as agent, time}; }
@@ -41,31 +41,30 @@ pub use self::fetch::{Fetch, ServerCertificate};
 pub use self::log::DueRequest;
 use super::Refusal;
 
-/// The number of an HTTP request, by which the agent answers it. The host assigns it.
+/// The ID of an HTTP request, which the agent uses to respond. The host assigns it.
 ///
-/// No other request gets the same number, also not on another server or after a restart. So an agent can store it in
-/// a record of its log, and answer when the record is committed. The host drops answers to requests that it does not
-/// know.
+/// IDs are unique across servers and restarts. So an agent can store the ID in a log record and respond when
+/// the record is committed. The host drops responses to unknown requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Exchange(pub u64);
 
-/// Who may use an HTTP port, and its limits.
+/// The access control and limits of an HTTP port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpSettings {
     /// Whether connections are encrypted (TLS). The host has the certificate and the key.
     pub tls: bool,
     /// Who may send requests.
     pub access: HttpAccess,
-    /// The longest body of a request, in bytes. A longer one is refused with status 413.
+    /// The maximum size of a request body, in bytes. A larger body is rejected with status 413.
     pub body_bytes_max: usize,
-    /// How many connections may be open at a time. Further ones wait.
+    /// The maximum number of open connections. Additional connections wait.
     pub connections_max: usize,
-    /// How long the agent may take for the response. After that the client gets status 504.
+    /// How long the agent may take to respond before the client gets status 504.
     pub time_max: Duration,
 }
 
 impl Default for HttpSettings {
-    /// Without encryption, for everyone who can reach the port. At most 1 MiB a body, 256 connections and 30 s.
+    /// No TLS and no authentication, with limits of 1 MiB per body, 256 connections and 30 s per response.
     fn default() -> Self {
         Self {
             tls: false,
@@ -80,11 +79,13 @@ impl Default for HttpSettings {
 /// A complete HTTP request.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HttpRequest {
-    /// The method, such as `GET`. A `HEAD` request arrives as `GET`, and the host leaves out the body of the response.
+    /// The method, such as `GET`. A `HEAD` request arrives as `GET`, and the host omits the response body.
     pub method: String,
-    /// The path, which begins with a slash. Percent-encoded characters are decoded, except for slashes, which stay `%2F`.
+    /// The path, which begins with a slash. Percent-encoded characters are decoded, except for slashes, which
+    /// stay `%2F`.
     pub path: String,
-    /// What follows the question mark, as it was sent; empty if there is none. [`HttpRequest::param`] decodes it.
+    /// The raw query string without the question mark, or empty if there is none. [`HttpRequest::param`]
+    /// decodes it.
     pub query: String,
     /// The headers in order, with their names in lower case.
     pub headers: Vec<(String, String)>,
@@ -92,12 +93,12 @@ pub struct HttpRequest {
     pub body: Bytes,
     /// The name of the user, if the port has users ([`HttpAccess::users`]).
     pub user: Option<String>,
-    /// The address from which the request comes, if the host knows it. It may be that of a proxy.
+    /// The client's address, if the host knows it. It may be a proxy's address.
     pub peer: Option<SocketAddr>,
 }
 
 impl HttpRequest {
-    /// A request without headers and body. `target` is an encoded path, with a query if there is a question mark.
+    /// Creates a request without headers or body. `target` is a percent-encoded path with an optional query.
     pub fn new(method: &str, target: &str) -> Self {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let parts = path.split('/').map(|part| {
@@ -134,23 +135,23 @@ impl HttpRequest {
         self.with_header(CONTENT_TYPE, JSON).with_body(json_of(value))
     }
 
-    /// The value of the first header of this name, given in lower case.
+    /// Returns the value of the first header called `name`, which must be in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         value_of(&self.headers, name)
     }
 
-    /// The parts of the path between its slashes: `["notes", "a b"]` for `/notes/a%20b`, and `[""]` for `/`.
+    /// Returns the path's segments: `["notes", "a b"]` for `/notes/a%20b`, and `[""]` for `/`.
     pub fn segments(&self) -> Vec<&str> {
         self.path.strip_prefix('/').unwrap_or(&self.path).split('/').collect()
     }
 
-    /// The value of a parameter in the query, decoded; empty if the parameter has no value.
+    /// Returns the decoded value of a query parameter. A parameter without a value yields an empty string.
     pub fn param(&self, name: &str) -> Option<String> {
         let mut pairs = form_urlencoded::parse(self.query.as_bytes());
         pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     }
 
-    /// Reads the body as JSON. An error is the response for the client: status 400, with the reason.
+    /// Parses the body as JSON. The error is a ready-made response with status 400 and the reason.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpResponse> {
         serde_json::from_slice(&self.body)
             .map_err(|error| HttpResponse::error(400, format!("the body is not as expected: {error}")))
@@ -158,7 +159,7 @@ impl HttpRequest {
 }
 
 impl fmt::Debug for HttpRequest {
-    /// Leaves out the headers, which may have passwords.
+    /// Omits the headers, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { method, path, query, body, user, .. } = self;
         let mut shown = f.debug_struct("HttpRequest");
@@ -172,55 +173,55 @@ impl fmt::Debug for HttpRequest {
 pub struct HttpResponse {
     /// The status code.
     pub status: u16,
-    /// The headers, in order. The host adds those that concern the connection, such as the length of the body.
+    /// The headers, in order. The host adds connection-level headers such as the content length.
     pub headers: Vec<(String, String)>,
-    /// The body, or its beginning.
+    /// The body, or its first part if `open` is set.
     pub body: Bytes,
     /// Whether more of the body follows ([`super::NetworkRequest::HttpBody`]).
     pub open: bool,
 }
 
 impl HttpResponse {
-    /// A response with a body of this content type, and status 200.
+    /// Creates a response with status 200 and a body of the given content type.
     pub fn new(content_type: &str, body: impl Into<Bytes>) -> Self {
         let headers = vec![(CONTENT_TYPE.to_owned(), content_type.to_owned())];
         Self { status: 200, headers, body: body.into(), open: false }
     }
 
-    /// Plain text, with status 200.
+    /// Creates a plain text response with status 200.
     pub fn text(body: impl Into<Bytes>) -> Self {
         Self::new("text/plain; charset=utf-8", body)
     }
 
-    /// A value as JSON, with status 200.
+    /// Creates a JSON response with status 200.
     pub fn json(value: &impl Serialize) -> Self {
         Self::new(JSON, json_of(value))
     }
 
-    /// A value as JSON, with status 200. If there is none, status 404.
+    /// Creates a JSON response with status 200, or a 404 response if `value` is `None`.
     pub fn found(value: Option<impl Serialize>) -> Self {
         value.map_or_else(|| Self::error(404, "there is nothing of this name"), |value| Self::json(&value))
     }
 
-    /// A response without a body.
+    /// Creates a response without a body.
     pub fn empty(status: u16) -> Self {
         Self { status, headers: Vec::new(), body: Bytes::new(), open: false }
     }
 
-    /// An error with a reason for the client: `{"error": "..."}` as JSON.
+    /// Creates an error response whose JSON body is `{"error": "..."}`.
     pub fn error(status: u16, why: impl Into<String>) -> Self {
         Self::json(&serde_json::json!({ "error": why.into() })).with_status(status)
     }
 
-    /// The beginning of a stream of events (Server-Sent Events). Each event follows as an [`HttpResponse::event`].
+    /// Starts a stream of Server-Sent Events. Encode each event with [`HttpResponse::event`].
     pub fn events() -> Self {
         let response = Self::new(EVENT_STREAM, Bytes::new()).with_header("cache-control", "no-store");
         Self { open: true, ..response }
     }
 
-    /// One event for a response that began with [`HttpResponse::events`], to be sent by
-    /// [`super::NetworkRequest::HttpBody`]. `name` is its type, which is `message` if it is empty. The data may have
-    /// several lines.
+    /// Encodes one event for a stream started by [`HttpResponse::events`]. Send it with
+    /// [`super::NetworkRequest::HttpBody`]. `name` is the event type, and an empty name means `message`. The
+    /// data may span several lines.
     pub fn event(name: &str, data: &str) -> Bytes {
         let mut event = String::new();
         if !name.is_empty() {
@@ -237,12 +238,12 @@ impl HttpResponse {
         event.into()
     }
 
-    /// The value of the first header of this name, given in lower case.
+    /// Returns the value of the first header called `name`, which must be in lower case.
     pub fn header(&self, name: &str) -> Option<&str> {
         value_of(&self.headers, name)
     }
 
-    /// Reads the body as JSON, for tests and clients.
+    /// Parses the body as JSON, for tests and clients.
     pub fn read<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
         serde_json::from_slice(&self.body)
     }
@@ -262,14 +263,14 @@ impl HttpResponse {
 }
 
 impl From<Result<Self, Self>> for HttpResponse {
-    /// The response, whichever it is: functions that answer requests can end early by the operator `?`.
+    /// Unwraps either variant, so that request handlers can return errors early with `?`.
     fn from(answer: Result<Self, Self>) -> Self {
         answer.unwrap_or_else(|error| error)
     }
 }
 
 impl From<&Refusal> for HttpResponse {
-    /// The error for the client of a request whose record is not committed.
+    /// Creates the error response for a request whose record was not committed.
     fn from(why: &Refusal) -> Self {
         match why {
             Refusal::Busy => Self::error(503, why.to_string()).with_header("retry-after", "1"),
@@ -286,15 +287,14 @@ fn value_of<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> 
     headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }
 
-/// A value as JSON.
 fn json_of(value: &impl Serialize) -> Vec<u8> {
-    // Only a map whose keys are not strings fails here, and such a type never works.
+    // Serialization fails only for a map with non-string keys, which is a programming error.
     serde_json::to_vec(value).expect("a value that can be written as JSON")
 }
 
 const CONTENT_TYPE: &str = "content-type";
 const JSON: &str = "application/json";
-/// The content type of a stream of events.
+/// The content type of Server-Sent Events.
 pub const EVENT_STREAM: &str = "text/event-stream";
 
 #[cfg(test)]
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_an_event_cannot_end_it() {
+    fn newlines_in_an_event_cannot_terminate_it() {
         assert_eq!(
             HttpResponse::event("say\n\n", "one\n\ntwo"),
             "event: say\ndata: one\ndata: \ndata: two\n\n"

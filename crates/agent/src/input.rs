@@ -7,32 +7,32 @@ use thiserror::Error;
 use super::{Commands, Done, Found, Lsn, NetworkEvent, Peer, Port, RangeRows, Recovered, Row};
 use crate::wire::Messages;
 
-/// One input. Borrowed data goes back to the host when [`super::Agent::handle`] returns.
+/// One input to an agent. Borrowed data is only valid until [`super::Agent::handle`] returns.
 #[derive(Debug)]
 pub enum Input<'a, M> {
-    /// The agent begins. Only inputs that bring back its log come earlier: [`Input::Restore`], [`Input::Committed`],
-    /// [`Input::Recovered`], or [`Input::StoreFailed`] if the log cannot be read.
+    /// The agent starts. The only earlier inputs are the ones that recover its log: [`Input::Restore`],
+    /// [`Input::Committed`], [`Input::Recovered`], or [`Input::StoreFailed`] if the log cannot be read.
     Start,
     /// The deadline has passed. This input may also come early, or more than once.
     Timeout,
-    /// The configuration has changed. These are the virtual destinations from now on.
+    /// The configuration has changed, and with it the agent's routes (virtual destinations).
     Rerouted {
-        /// Their names, ascending.
+        /// The names of the current routes, in ascending order.
         routes: &'a [String],
     },
-    /// Messages can reach the peer from now on.
+    /// A link is up, so messages can now reach the peer.
     LinkUp {
         /// The other end of the link.
         peer: Peer,
-        /// The number of this link to the peer. It is greater than that of every earlier link; it counts from 1 where
-        /// the configuration defines the links.
+        /// The link's epoch, which is higher than the epoch of every earlier link to this peer. It starts at
+        /// 1 if the configuration defines the links.
         epoch: Epoch,
     },
     /// A link is down. Messages to the peer that have not arrived by now are lost.
     LinkDown {
         /// The other end of the link.
         peer: Peer,
-        /// The link that went down. A link that never came up also has a number of its own.
+        /// The epoch of the link that went down. A link that never came up also has its own epoch.
         epoch: Epoch,
         /// The reason, as far as it is known.
         why: Why,
@@ -46,7 +46,7 @@ pub enum Input<'a, M> {
         /// The decoded message.
         message: M,
     },
-    /// The messages that one read from a chatroom server yielded, borrowed. This is the chatroom's hot path.
+    /// The messages from one read of a chatroom server's link. This is the chatroom's hot path.
     Lines {
         /// The server that sent them.
         from: Peer,
@@ -62,26 +62,28 @@ pub enum Input<'a, M> {
     Committed {
         /// Its index in the log, counted from 1 without gaps.
         index: Index,
-        /// The record that this agent, or its replica on another server, proposed.
+        /// The record, proposed by this agent or by its replica on another server.
         record: &'a [u8],
     },
-    /// A record that this agent proposed was refused. The [`Refusal`] says whether it may be in the log all the same.
+    /// A record that this agent proposed was refused. The [`Refusal`] says whether it may still be in the
+    /// log.
     NotCommitted {
         /// The proposed record.
         record: &'a [u8],
-        /// The reason. Only after [`Refusal::Failed`] the record may be in the log.
+        /// The reason. The record can be in the log only if this is [`Refusal::Failed`].
         why: &'a Refusal,
     },
-    /// The answer to [`super::Outbox::barrier`]. The agent has received every record that was committed before it
-    /// asked, so its own state is not stale. There is no answer if the log cannot be read: see
+    /// The response to [`super::Outbox::barrier`]. The agent has now received every record that was committed
+    /// before its request, so its state is not stale. There is no response if the log cannot be read: see
     /// [`Input::StoreFailed`].
     Barrier {
         /// The token of the request.
         token: u64,
     },
-    /// Whether this server leads the agent's log from now on. In a log with several members, at most one server leads
-    /// in each term. It learns this only after it has received every record of earlier terms. An agent with a log of
-    /// one server always leads and gets no such input.
+    /// This server has become the leader of the agent's log, or has stopped being the leader. A replicated
+    /// log has at most one leader per term. A new leader gets this input only after it has received every
+    /// record of earlier terms. An agent with a single-server log is always the leader and never gets this
+    /// input.
     Leads {
         /// True if this server leads, false if it no longer does.
         leads: bool,
@@ -91,7 +93,7 @@ pub enum Input<'a, M> {
         /// The rows found.
         looked: RangeRows,
     },
-    /// An event from a client, a foreign service or a socket outside of the grid.
+    /// A network event from outside the grid: from a client, an external service or a socket.
     Outside(NetworkEvent<'a>),
     /// A computation has finished ([`super::Outbox::compute`]).
     Computed {
@@ -100,53 +102,57 @@ pub enum Input<'a, M> {
         /// The output of the computation, or why it failed.
         done: Done,
     },
-    /// A snapshot replaces the agent's whole state. Its rows come from this agent or from its replica on another
-    /// server. The agent drops its state with the first part and continues after the last one.
+    /// A chunk of a snapshot that replaces the agent's whole state. The rows come from this agent or from its
+    /// replica on another server. The agent discards its state at the first chunk and resumes after the last
+    /// one.
     ///
-    /// A snapshot comes before [`Input::Start`], or later if this server has fallen too far behind. In the second
-    /// case the snapshot may already cover records that the agent proposed and has not received yet; these do not
-    /// come back as [`Input::Committed`]. Open barriers are answered after the last part.
+    /// A snapshot arrives before [`Input::Start`], or later if this server has fallen too far behind. In the
+    /// latter case, the snapshot may cover records that the agent has proposed but not yet received. Those
+    /// records never arrive as [`Input::Committed`]. Pending barriers complete after the last chunk.
     ///
-    /// Between the parts come no messages, commands or timeouts, which the agent could not handle without its state.
-    /// Events of links, of the network and of computations, and refused proposals, may come at any time.
+    /// No messages, commands or timeouts arrive between chunks, because the agent could not handle them
+    /// without its state. Link events, network events, computation results and refused proposals may arrive
+    /// at any time.
     Restore {
-        /// Rows, all with values. Their keys ascend, also from part to part.
+        /// The rows, all of which have values. Keys are in ascending order, within and across chunks.
         rows: &'a [Row],
-        /// Whether this is the first part.
+        /// Whether this is the first chunk.
         first: bool,
-        /// In the last part: the index of the last record that the snapshot covers.
+        /// Set in the last chunk, to the index of the last record that the snapshot covers.
         last: Option<Index>,
     },
-    /// What the disk of an agent that implements a log holds. This is its first input.
+    /// The recovered contents of the disk, for an agent that implements a log. This is its first input.
     Recovered {
         /// The recovered state.
         recovered: &'a Recovered,
     },
-    /// All writes up to this one are durable.
+    /// All writes up to `upto` are durable.
     Stored {
         /// The number of the last durable write.
         upto: Lsn,
     },
-    /// The disk can no longer be written. Writes that were not confirmed by [`Input::Stored`] may or may not survive
-    /// a restart. An agent also gets this input if its log could not be read before [`Input::Start`]. In both cases
-    /// it does not know what its log holds, and should answer with an error instead of from its own state.
+    /// The disk can no longer be written. Writes that were not confirmed by [`Input::Stored`] may or may not
+    /// survive a restart. An agent also gets this input if its log could not be read before [`Input::Start`].
+    /// In both cases the agent does not know what its log contains, so it should return errors instead of
+    /// serving its own state.
     StoreFailed {
         /// The reason, as text.
         why: &'a str,
     },
     /// The result of a read ([`super::Outbox::read`]).
     Found {
-        /// What was read.
+        /// The data that was read.
         found: Found,
     },
-    /// The host ends in order, by a signal or a command. What the agent sends now still leaves, as far as its connections
-    /// take it at once. There is no such input before a crash.
+    /// The host is shutting down gracefully because of a signal or a command. Anything that the agent sends
+    /// now is still transmitted, as far as its connections accept it without blocking. A crash gives no such
+    /// notice.
     Stopping,
 }
 
 impl<'a, M> Input<'a, M> {
-    /// The same input with another type of message, which `message_of` may fail to make. For agents that contain
-    /// another agent.
+    /// Converts the input's message with the fallible function `message_of`. For agents that wrap another
+    /// agent.
     pub fn try_map<N, E>(self, message_of: impl FnOnce(Port, M) -> Result<N, E>) -> Result<Input<'a, N>, E> {
         Ok(match self {
             Self::Message { from, port, message } => {
@@ -176,7 +182,7 @@ impl<'a, M> Input<'a, M> {
     }
 }
 
-/// The number of a link to a peer. Each new link to the same peer gets a new number.
+/// The generation of a link to a peer. Each new link to the same peer gets a new epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u32);
 
@@ -203,7 +209,7 @@ pub enum Why {
     Closed,
     /// The connection broke, or the peer has stopped.
     Broken,
-    /// Too much data was waiting to be sent.
+    /// The send queue overflowed.
     QueueFull,
     /// The peer is no longer in the configuration.
     Removed,

@@ -1,8 +1,8 @@
-//! The contract between an agent and its host, and what every other crate uses: time, random numbers, addresses,
-//! framing, encodings and the shared parts of web pages.
+//! The contract between an agent and its host, and the utilities that every other crate uses: time, random
+//! numbers, addresses, framing, encodings and the shared parts of web pages.
 //!
-//! This crate knows no concrete agent and no concrete host. The rules of the contract are in the documentation of
-//! `ovid::agent`, in the root package's `src/supported.rs`.
+//! This crate does not depend on any concrete agent or host. The rules of the contract are in the
+//! documentation of `ovid::agent`, in the root package's `src/supported.rs`.
 
 #![warn(missing_docs)]
 #![cfg_attr(
@@ -87,13 +87,13 @@ pub use self::work::{CommandExit, CommandResult, Done, HostCommand, PasswordCost
 pub use crate::grid::Port;
 use crate::time::Time;
 
-/// Another agent (in the chatroom lab: another server), as this host numbers it. Other hosts use other numbers. The
-/// number stays the same for as long as this agent lives.
+/// A host-local ID for another agent (in the chatroom lab, another server). Other hosts use different IDs for
+/// the same agent. The ID stays the same for the lifetime of the local agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer(pub u32);
 
 impl Peer {
-    /// The number as an index into a table.
+    /// Returns the ID as an index into a table.
     pub fn index(self) -> usize {
         self.0 as usize
     }
@@ -115,54 +115,56 @@ impl fmt::Display for Peer {
 
 /// A state machine that a host can run.
 pub trait Agent {
-    /// The messages between agents of this service. They stay typed inside a service and are encoded only when they
-    /// leave the process.
+    /// The messages between agents of this service. They stay typed inside a service and are encoded only
+    /// when they leave the process.
     type Msg: Wire;
 
     /// Handles one input and puts the resulting outputs into `out`.
     fn handle(&mut self, now: Time, input: Input<'_, Self::Msg>, out: &mut Outbox<Self::Msg>);
 
-    /// The time of the next [`Input::Timeout`], if one is needed. The host calls this after each input, so it has to
-    /// be cheap.
+    /// Returns when the agent needs its next [`Input::Timeout`], if at all. The host calls this after each
+    /// input, so it must be cheap.
     fn deadline(&self) -> Option<Time> {
         None
     }
 
-    /// Whether [`take_rows`](Self::take_rows) returns the agent's whole state. If so, the rows serve as a snapshot,
-    /// and the log need not replay the records that they cover.
+    /// Whether the agent exposes its whole state as key-value pairs, called rows, through
+    /// [`take_rows`](Self::take_rows). If so, the rows serve as a snapshot, and the log need not replay the
+    /// records that they cover.
     fn keeps_rows(&self) -> bool {
         false
     }
 
-    /// The rows of the agent's state that have changed since the last call, each key once. The host stores them as a
-    /// snapshot that covers exactly the records applied so far. So a row that changes with each record is written only
-    /// once in a while, and no copy of the whole state is needed.
+    /// Returns the rows that have changed since the last call, with each key at most once. The host merges
+    /// them into an incremental snapshot that covers exactly the records applied so far. So a row that
+    /// changes with every record is written only occasionally, and the whole state is never copied.
     ///
-    /// Before the first call the stored rows are those of the last [`Restore`](Input::Restore), or none. The host
-    /// calls this only between two inputs, and only if the agent [keeps rows](Self::keeps_rows). It never does so for
-    /// a log in memory: there the agent must not collect changed rows, since nothing would ever take them
-    /// ([`Setup::log_keeps_rows`]).
+    /// Before the first call, the stored rows are the ones from the last [`Restore`](Input::Restore), if any.
+    /// The host calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It
+    /// never calls this for an in-memory log. In that case the agent must not collect changed rows, because
+    /// they would accumulate forever ([`Setup::log_keeps_rows`]).
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }
 
-    /// Names and values of the agent's counters, for the server's status.
+    /// Returns the names and values of the agent's counters, for the server's status.
     fn counters(&self) -> Vec<(&'static str, u64)> {
         Vec::new()
     }
 
-    /// Further information for the server's status, as one line of text.
+    /// Returns one line of additional information for the server's status.
     fn about(&self) -> Option<String> {
         None
     }
 
-    /// The agent's state for people who step through a simulated run: names and values, called as in the protocol's paper. The
-    /// simulator calls this after each input of such a run, and never otherwise. By default these are the counters.
+    /// Returns the agent's state for users who step through a simulated run, as names and values. Use the
+    /// names from the protocol's paper. The simulator calls this after each input of such a run, and at no
+    /// other time. The default is the counters.
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         self.counters().into_iter().map(|(name, count)| (name, count.to_string())).collect()
     }
 
-    /// The state of the replicated log to which the agent belongs, if it is a member of one.
+    /// Returns the status of the agent's replicated log, if it is a member of one.
     fn log_status(&self) -> Option<LogStatus> {
         None
     }

@@ -22,11 +22,11 @@ pub struct LogStatus {
     pub committed: u64,
     /// The index of the last entry that this member has applied.
     pub applied: u64,
-    /// Whether the members are being changed.
+    /// Whether a membership change is in progress.
     pub changing: bool,
     /// All members, this one included.
     pub members: Vec<LogMember>,
-    /// Why this member takes no part any more; absent if it does.
+    /// Why this member has stopped participating; absent if it is healthy.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
 }
@@ -36,13 +36,13 @@ pub struct LogStatus {
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct LogMember {
-    /// Its name.
+    /// The name of the member.
     pub name: String,
-    /// Whether it has a vote.
+    /// Whether the member is a voter.
     pub votes: bool,
-    /// Whether its messages arrive; `true` for the member that reports this.
+    /// Whether the member is reachable. Always `true` for the reporting member.
     pub reachable: bool,
-    /// The index of the last entry that it has on its disk. Only the leader knows this of others.
+    /// The index of the last entry on the disk of the member. Only the leader knows this for other members.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub stored: Option<u64>,
 }

@@ -21,26 +21,26 @@ impl WireError {
     }
 }
 
-/// A message that can travel between processes. [`JsonMessage`] is the easy way to get this: implement it, and
-/// messages travel as JSON.
+/// A message that can be sent between processes. The easiest way to get this trait is to implement
+/// [`JsonMessage`], which encodes messages as JSON.
 pub trait Wire: Clone + Debug {
     /// Appends the message to `bytes`.
     fn encode(&self, bytes: &mut Vec<u8>);
 
-    /// Decodes a message that arrived on `port`. This must not panic, whatever the bytes are.
+    /// Decodes a message that arrived on `port`. This must not panic on any input.
     fn decode(port: Port, bytes: &[u8]) -> Result<Self, WireError>;
 
-    /// The kind of this message in one word. Traces can be filtered by it.
+    /// Returns a one-word name for this kind of message. Traces can be filtered by it.
     fn kind(&self) -> &'static str {
         "message"
     }
 
-    /// As [`Self::decode`]. A message that keeps its bytes can share them here, and need not copy them.
+    /// Like [`Self::decode`], but lets a message that retains its bytes share them instead of copying.
     fn decode_shared(port: Port, bytes: Bytes) -> Result<Self, WireError> {
         Self::decode(port, &bytes)
     }
 
-    /// As [`Self::encode`], for the same purpose.
+    /// Like [`Self::encode`], but lets a message that already holds its bytes return them without copying.
     fn encode_shared(self) -> Bytes {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
@@ -48,9 +48,9 @@ pub trait Wire: Clone + Debug {
     }
 }
 
-/// A message that travels as JSON. It is readable on the wire and needs no code for encoding.
+/// A message that is encoded as JSON. It is readable on the wire and needs no encoding code.
 pub trait JsonMessage: Clone + Debug + Serialize + DeserializeOwned {
-    /// The kind of this message in one word. Traces can be filtered by it.
+    /// Returns a one-word name for this kind of message. Traces can be filtered by it.
     fn kind(&self) -> &'static str {
         "message"
     }
@@ -58,7 +58,7 @@ pub trait JsonMessage: Clone + Debug + Serialize + DeserializeOwned {
 
 impl<M: JsonMessage> Wire for M {
     fn encode(&self, bytes: &mut Vec<u8>) {
-        // Only a map whose keys are not strings fails here, and such a message type never works.
+        // Serialization fails only for a map with non-string keys, which is a programming error.
         serde_json::to_writer(bytes, self).expect("a message that can be written as JSON");
     }
 
@@ -85,7 +85,7 @@ impl Wire for NoMessage {
     }
 }
 
-/// A line of plain text, as terminals and agents exchange it.
+/// A line of plain text, as exchanged between terminals and agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text(pub String);
 
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_come_back_as_they_were_sent(text: String) {
+        fn messages_round_trip(text: String) {
             let mut bytes = Vec::new();
             Text(text.clone()).encode(&mut bytes);
             prop_assert_eq!(Text::decode(Port(1), &bytes), Ok(Text(text.clone())));

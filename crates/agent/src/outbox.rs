@@ -13,14 +13,14 @@ use super::{
 /// The destination of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dest {
-    /// This agent, on this port.
+    /// A specific peer and port.
     Peer(Peer, Port),
-    /// The agents that the configuration's routes name for this virtual destination: one or several.
+    /// A named route (virtual destination), which the configuration maps to one or more agents.
     Route(Cow<'static, str>),
 }
 
 impl From<Peer> for Dest {
-    /// The port on which this peer receives answers.
+    /// Addresses the peer's reply port.
     fn from(peer: Peer) -> Self {
         Self::Peer(peer, Port::ANSWERS)
     }
@@ -44,7 +44,7 @@ impl From<String> for Dest {
     }
 }
 
-/// The receivers of ready-made lines.
+/// The recipients of pre-encoded lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Audience {
     /// Every peer whose link is up. All links share one buffer.
@@ -63,20 +63,20 @@ pub enum Output<M> {
         /// The message, which a multicast route copies to each receiver.
         message: M,
     },
-    /// Send whole lines, newlines included, unchanged. A box drops them: only servers of
-    /// the chatroom lab have links that carry lines.
+    /// Send complete lines verbatim, including their newlines. A box drops this output, because only the
+    /// servers of the chatroom lab have line-based links.
     Lines {
         /// Every peer whose link is up, or one of them.
         to: Audience,
         /// The lines.
         lines: Bytes,
     },
-    /// Answer a command. A session receives its answers in the order of its commands, even if the agent gives them in
-    /// another order.
+    /// Reply to a command. A session receives its replies in the order of its commands, even if the agent
+    /// replies out of order.
     Reply {
         /// The command.
         to: Request,
-        /// The answer without its newline, in parts that are written one after the other.
+        /// The reply without its newline, in parts that are concatenated.
         parts: Vec<Bytes>,
     },
     /// Show a line to every session that sends commands to this agent.
@@ -90,70 +90,72 @@ pub enum Output<M> {
         /// The record.
         record: Vec<u8>,
     },
-    /// Ask the agent's log whether the agent's state is up to date. The answer is [`super::Input::Barrier`]; there is
-    /// none if the log cannot find out.
+    /// Request a read barrier, which confirms that the agent's state is up to date. The response is
+    /// [`super::Input::Barrier`]. There is no response if the log cannot confirm this.
     Barrier {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: u64,
     },
-    /// Scan a range of the agent's stored rows, all changes from earlier calls of [`super::Agent::take_rows`]
-    /// included. The answer is [`super::Input::Looked`]; it is empty if the log stores no rows. A
-    /// [`super::Input::Restore`] cancels all open scans, which then get no answer.
+    /// Scan a range of the agent's stored rows, including all changes from earlier calls to
+    /// [`super::Agent::take_rows`]. The response is [`super::Input::Looked`], which is empty if the log
+    /// stores no rows. A [`super::Input::Restore`] cancels all pending scans, which then get no response.
     Look(RangeScan),
-    /// Use a socket: talk to clients and services outside of the grid.
+    /// Use a socket to communicate with clients and services outside the grid.
     Outside(NetworkRequest),
-    /// Run a computation that would take too long for the event loop, or a command of the host. The answer is
+    /// Run a host command, or a computation that would take too long for the event loop. The response is
     /// [`super::Input::Computed`].
     Compute {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: u64,
         /// What to run.
         work: Work,
     },
-    /// Write to the disk. Only for agents that implement a log; for all others the host drops it.
+    /// Write to the disk. The host drops this output unless the agent implements a log.
     Write(Write),
-    /// Read from the disk. Only for agents that implement a log; for all others the host drops it.
+    /// Read from the disk. The host drops this output unless the agent implements a log.
     Read(Read),
-    /// Open a link. Only hosts with sparse links do this; elsewhere the configuration defines the links, and on an overlay
-    /// the membership does.
+    /// Open a link. Only hosts with sparse links support this. On other hosts, the configuration or the
+    /// overlay's membership defines the links.
     ///
-    /// If it succeeds, both ends get [`super::Input::LinkUp`]. If not, this end gets [`super::Input::LinkDown`] with
-    /// [`super::Why::Unreachable`]. A link that goes down later is not reopened automatically.
+    /// On success, both ends get [`super::Input::LinkUp`]. On failure, this end gets
+    /// [`super::Input::LinkDown`] with [`super::Why::Unreachable`]. A link that goes down later is not
+    /// reopened automatically.
     ///
-    /// The request has no effect while there is a link or while this end is opening one. If both ends ask, there is
-    /// one link. If the previous link is still closing, the new one comes up after it.
+    /// The request has no effect if the link is up or this end is already opening it. If both ends request a
+    /// link, they get a single link. If the previous link is still closing, the new one comes up afterwards.
     Link {
         /// The other end.
         peer: Peer,
     },
-    /// Close a link that either end opened by [`Output::Link`].
+    /// Close a link that either end opened with [`Output::Link`].
     ///
-    /// Messages sent before still arrive; then the other end gets [`super::Input::LinkDown`] with
-    /// [`super::Why::Closed`]. This end gets it as soon as all outputs of the current input are carried out, and
-    /// receives no more messages from the peer.
+    /// Messages that were already sent still arrive. The other end then gets [`super::Input::LinkDown`] with
+    /// [`super::Why::Closed`]. This end gets the same input as soon as all outputs of the current input have
+    /// been executed, and receives no more messages from the peer.
     ///
-    /// If the link is not up yet, this end stops opening it and gets no input about it. The link still comes up if
-    /// the other end has asked for it, too.
+    /// If the link is not up yet, this end stops opening it and gets no input about it. The link still comes
+    /// up if the other end has also requested it.
     Unlink {
         /// The other end.
         peer: Peer,
     },
-    /// Send a one-shot message to an agent without a link. It travels over a connection of its own, which is closed
-    /// afterwards. The sender does not learn whether it has arrived. Only hosts with sparse links do this, and
-    /// overlays, for all agents that this one has received something from.
+    /// Send a one-shot message to an agent without opening a link. The message uses its own connection, which
+    /// is then closed, and the sender does not learn whether it arrived. Hosts with sparse links support
+    /// this. So do overlays, for any agent from which this agent has received a message.
     ///
-    /// For a single message this is cheaper than a link, which both agents are notified of when it comes up and when it
-    /// goes down.
+    /// For a single message this is cheaper than a link, which notifies both agents when it comes up and when
+    /// it goes down.
     Post {
         /// The receiver and its port.
         to: (Peer, Port),
         /// The message.
         message: M,
     },
-    /// End the host in order, with all its agents. Earlier outputs of this input are still carried out, later ones are
-    /// not, and no agent gets a further input. Simulated hosts ignore this.
+    /// Shut down the host and all its agents gracefully. Earlier outputs of this input are still executed,
+    /// later ones are not, and no agent gets any further input. Simulated hosts ignore this.
     Stop,
-    /// Delete the disk of an agent that implements a log, and start the agent anew. Only boxes do this.
+    /// Delete the stored data of an agent that implements a log, and restart the agent. Only boxes support
+    /// this.
     Discard,
     /// Add a note about the agent's state to the trace.
     Note {
@@ -163,7 +165,7 @@ pub enum Output<M> {
 }
 
 impl<M> Output<M> {
-    /// The same output with another type of message. For agents that contain another agent.
+    /// Converts the output's message with `message_of`. For agents that wrap another agent.
     pub fn map<N>(self, message_of: impl FnOnce(M) -> N) -> Output<N> {
         match self {
             Self::Send { to, message } => Output::Send { to, message: message_of(message) },
@@ -187,7 +189,7 @@ impl<M> Output<M> {
     }
 }
 
-/// The outputs that one input has led to, in order.
+/// The outputs of one input, in order.
 #[derive(Debug)]
 pub struct Outbox<M> {
     outputs: Vec<Output<M>>,
@@ -201,18 +203,18 @@ impl<M> Default for Outbox<M> {
 }
 
 impl<M> Outbox<M> {
-    /// An empty outbox. The host reuses it for later inputs. Notes are kept only if `tracing` is set.
+    /// Creates an empty outbox, which the host reuses across inputs. Notes are kept only if `tracing` is set.
     pub fn new(tracing: bool) -> Self {
         Self { outputs: Vec::new(), tracing }
     }
 
-    /// Sends a message: to a route (by its name), to a port of a peer, or to a peer as an answer.
+    /// Sends a message. `to` is a route name, a `(Peer, Port)` pair, or a [`Peer`] for a reply.
     #[inline]
     pub fn send(&mut self, to: impl Into<Dest>, message: M) {
         self.outputs.push(Output::Send { to: to.into(), message });
     }
 
-    /// Sends ready-made lines ([`Output::Lines`]).
+    /// Sends pre-encoded lines ([`Output::Lines`]).
     pub fn send_lines(&mut self, to: Audience, lines: Bytes) {
         self.outputs.push(Output::Lines { to, lines });
     }
@@ -222,7 +224,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Link { peer });
     }
 
-    /// Closes a link that either end opened by [`Outbox::link`] ([`Output::Unlink`]).
+    /// Closes a link that either end opened with [`Outbox::link`] ([`Output::Unlink`]).
     pub fn unlink(&mut self, peer: Peer) {
         self.outputs.push(Output::Unlink { peer });
     }
@@ -232,12 +234,12 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Post { to, message });
     }
 
-    /// Answers a command with one line, given without its newline.
+    /// Replies to a command with one line, given without its newline.
     pub fn reply(&mut self, to: Request, line: impl Into<Bytes>) {
         self.reply_parts(to, vec![line.into()]);
     }
 
-    /// Answers a command with one line that consists of several parts.
+    /// Replies to a command with one line that consists of several parts.
     pub fn reply_parts(&mut self, to: Request, parts: Vec<Bytes>) {
         self.outputs.push(Output::Reply { to, parts });
     }
@@ -252,7 +254,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Propose { record });
     }
 
-    /// Asks the agent's log whether the agent's state is up to date ([`Output::Barrier`]).
+    /// Requests a read barrier from the agent's log ([`Output::Barrier`]).
     pub fn barrier(&mut self, token: u64) {
         self.outputs.push(Output::Barrier { token });
     }
@@ -262,7 +264,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Look(scan));
     }
 
-    /// Sends a request about a socket: to listen, connect, send or close ([`Output::Outside`]).
+    /// Requests a socket operation: listen, connect, send or close ([`Output::Outside`]).
     pub fn outside(&mut self, request: NetworkRequest) {
         self.outputs.push(Output::Outside(request));
     }
@@ -272,7 +274,7 @@ impl<M> Outbox<M> {
         self.outside(NetworkRequest::Serve { port, at, http: Box::new(http) });
     }
 
-    /// Answers an HTTP request ([`super::NetworkEvent::HttpRequest`]).
+    /// Responds to an HTTP request ([`super::NetworkEvent::HttpRequest`]).
     pub fn respond(&mut self, to: Exchange, response: impl Into<HttpResponse>) {
         self.outside(NetworkRequest::Respond { to, response: response.into() });
     }
@@ -292,7 +294,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Read(read));
     }
 
-    /// Ends the host in order ([`Output::Stop`]).
+    /// Shuts down the host gracefully ([`Output::Stop`]).
     pub fn stop(&mut self) {
         self.outputs.push(Output::Stop);
     }
@@ -309,12 +311,12 @@ impl<M> Outbox<M> {
         self.tracing
     }
 
-    /// Takes all outputs, in order. For hosts, and for agents that contain another agent.
+    /// Removes and returns all outputs, in order. For hosts, and for agents that wrap another agent.
     pub fn drain(&mut self) -> std::vec::Drain<'_, Output<M>> {
         self.outputs.drain(..)
     }
 
-    /// Appends an output. For agents that contain another agent.
+    /// Appends an output. For agents that wrap another agent.
     pub fn push(&mut self, output: Output<M>) {
         self.outputs.push(output);
     }

@@ -1,19 +1,19 @@
-//! The network of an agent outside of its grid: clients that connect to it, services that it connects to, datagrams,
-//! and HTTP.
+//! An agent's networking outside its grid: inbound connections from clients, outbound connections to
+//! services, datagrams, and HTTP.
 //!
-//! The agent sends a [`NetworkRequest`] and receives [`NetworkEvent`]s.
-//! - **Connections.** The host splits the received bytes as the [`Framing`] says: into lines, into frames with a length
-//!   field, or not at all. The agent sends bytes that are complete for the other side: newlines and length fields
-//!   included.
-//! - **Datagrams**, also to and from multicast groups.
-//! - **HTTP.** Each request is one event, and the agent answers it with one response: see [`HttpSettings`].
+//! The agent sends [`NetworkRequest`]s and receives [`NetworkEvent`]s.
+//! - **Connections.** The host splits received bytes according to the [`Framing`]: into lines, into
+//!   length-prefixed frames, or not at all. Outgoing bytes are sent verbatim, so the agent must add newlines
+//!   and length prefixes itself.
+//! - **Datagrams**, including multicast.
+//! - **HTTP.** Each request is one event, and the agent sends one response: see [`HttpSettings`].
 //!
 //! **Guarantees.**
-//! - Each connection gets one [`NetworkEvent::Opened`] and one [`NetworkEvent::Closed`]. Frames arrive in order
-//!   between the two. Nothing follows `Closed`, and the connection's number is never reused.
+//! - Each connection gets one [`NetworkEvent::Opened`] and one [`NetworkEvent::Closed`]. Frames arrive in
+//!   order between the two. Nothing follows `Closed`, and the connection's ID is never reused.
 //! - Data sent before [`NetworkRequest::HangUp`] is still transmitted if the peer accepts it.
-//! - The host limits the data that waits to be sent on a connection ([`QUEUE_BYTES_MAX`]) and closes the connection
-//!   if there is more. An agent that sends a lot should wait for [`NetworkEvent::Drained`].
+//! - The host bounds each connection's send queue ([`QUEUE_BYTES_MAX`]) and closes the connection if the
+//!   queue overflows. An agent that sends a lot should wait for [`NetworkEvent::Drained`].
 //! - A port stays open until the agent closes it or stops.
 
 use std::fmt;
@@ -25,7 +25,7 @@ use super::{Exchange, HttpRequest, HttpResponse, HttpSettings, Why};
 pub use crate::wire::{Framing, StreamLines};
 use crate::wire::{LengthFrames, Pieces};
 
-/// A connection to a program outside of the grid. The host assigns the number.
+/// The ID of a connection to a program outside the grid. The host assigns it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Conn(pub u64);
 
@@ -35,17 +35,17 @@ impl fmt::Display for Conn {
     }
 }
 
-/// An open port of an agent. The agent chooses the number.
+/// The ID of one of an agent's open ports. The agent chooses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PortId(pub u32);
 
 /// The traffic that a port accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carries {
-    /// Connections with frames.
+    /// Connections with length-prefixed frames.
     Frames {
-        /// The longest frame accepted, in bytes, without its length field. A longer frame closes its connection, unless the
-        /// agent answers it ([`NetworkEvent::FrameTooLong`]).
+        /// The maximum frame size in bytes, excluding the length prefix. A larger frame closes the
+        /// connection, unless the agent responds to [`NetworkEvent::FrameTooLong`].
         frame_bytes_max: usize,
         /// Whether connections are encrypted (TLS). The host has the certificate and the key.
         tls: bool,
@@ -54,28 +54,28 @@ pub enum Carries {
     Datagrams,
     /// Connections with any framing.
     Stream(Stream),
-    /// Connections to one of several ports with the same address: ports of one agent, or of several agents on one box.
-    /// A connection begins with eight bytes that name its port. The agent gets what follows them.
+    /// Connections that share one address with other ports, either of the same agent or of other agents on
+    /// the same box. The first eight bytes of a connection select the port, and the agent receives the bytes
+    /// after them.
     Shared {
-        /// The name of this port, in network order on connections.
+        /// The name of this port, which clients send in network byte order.
         name: u64,
-        /// What connections carry. `tls` has to be the same for all ports with the address.
+        /// The framing and encryption. `tls` must be the same for all ports that share the address.
         stream: Stream,
     },
-    /// Datagrams, among them those that are sent to a group. Several programs on one machine can open such a port with
-    /// the same number.
+    /// Datagrams, including those sent to a multicast group. Several programs on one machine can open such a
+    /// port with the same port number.
     Multicast {
         /// The address of the group.
         group: IpAddr,
-        /// The index of the network interface through which datagrams of the group come and go. With 0 the system
-        /// chooses one.
+        /// The index of the network interface for the group's datagrams, or 0 to let the system choose.
         interface: u32,
-        /// Over how many routers datagrams to the group travel, plus one. With 1 they stay in the local network.
+        /// The multicast TTL. With 1, datagrams stay in the local network.
         ttl: u8,
     },
 }
 
-/// What a connection carries.
+/// The framing and encryption of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stream {
     /// How received bytes are split.
@@ -85,7 +85,7 @@ pub struct Stream {
 }
 
 impl Carries {
-    /// What connections to this port carry; `None` if the port is for datagrams.
+    /// Returns the framing and encryption of this port's connections, or `None` for a datagram port.
     pub fn stream(self) -> Option<Stream> {
         match self {
             Self::Frames { frame_bytes_max, tls } => Some(Stream::of_frames(frame_bytes_max, tls)),
@@ -96,36 +96,36 @@ impl Carries {
 }
 
 impl Stream {
-    /// A connection with frames that have a length field.
+    /// Describes a connection with length-prefixed frames.
     pub const fn of_frames(frame_bytes_max: usize, tls: bool) -> Self {
         Self { framing: Framing::Lengths { frame_bytes_max }, tls }
     }
 
-    /// A connection with lines, without encryption.
+    /// Describes an unencrypted, line-based connection.
     pub const fn of_lines(line_bytes_max: usize) -> Self {
         Self { framing: Framing::Lines { line_bytes_max }, tls: false }
     }
 }
 
-/// A request of an agent to the network outside of its grid.
+/// An agent's request for a network operation outside its grid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetworkRequest {
-    /// Open a port. The answer is [`NetworkEvent::Listening`] or [`NetworkEvent::NotListening`].
+    /// Open a port. The response is [`NetworkEvent::Listening`] or [`NetworkEvent::NotListening`].
     Listen {
-        /// A number for the port, which must not be in use by another open port of this agent.
+        /// An ID for the port. No other open port of this agent may use it.
         port: PortId,
         /// The address to listen on. With port number 0 the host chooses a free port.
         at: SocketAddr,
         /// The traffic that the port accepts.
         carries: Carries,
     },
-    /// Open a port for HTTP. The answer is [`NetworkEvent::Listening`] or [`NetworkEvent::NotListening`].
+    /// Open an HTTP port. The response is [`NetworkEvent::Listening`] or [`NetworkEvent::NotListening`].
     Serve {
-        /// A number for the port, as in [`NetworkRequest::Listen`].
+        /// An ID for the port, as in [`NetworkRequest::Listen`].
         port: PortId,
         /// The address to listen on. With port number 0 the host chooses a free port.
         at: SocketAddr,
-        /// Who may use the port, and its limits.
+        /// The port's access control and limits.
         http: Box<HttpSettings>,
     },
     /// Close a port. Connections that were accepted on it stay open.
@@ -133,29 +133,29 @@ pub enum NetworkRequest {
         /// The port to close.
         port: PortId,
     },
-    /// Open a connection. The answer is [`NetworkEvent::Opened`] or [`NetworkEvent::Unreachable`].
+    /// Open a connection. The response is [`NetworkEvent::Opened`] or [`NetworkEvent::Unreachable`].
     Connect {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: u64,
         /// The address to connect to.
         to: SocketAddr,
-        /// What the connection carries.
+        /// The connection's framing and encryption.
         stream: Stream,
     },
-    /// Open a connection with frames that have a length field: the same as [`NetworkRequest::Connect`] with
+    /// Open a connection with length-prefixed frames. Equivalent to [`NetworkRequest::Connect`] with
     /// [`Stream::of_frames`].
     Dial {
-        /// Returned with the answer.
+        /// Returned with the response.
         token: u64,
         /// The address to connect to.
         to: SocketAddr,
-        /// The longest frame accepted, as in [`Carries::Frames`].
+        /// The maximum frame size, as in [`Carries::Frames`].
         frame_bytes_max: usize,
         /// Whether the connection is encrypted (TLS).
         tls: bool,
     },
-    /// Send bytes on a connection: whole lines with their newlines, or whole frames with their length fields, if the
-    /// other side expects those.
+    /// Send bytes verbatim on a connection. They must include any newlines or length prefixes that the peer
+    /// expects.
     Frames {
         /// The connection. If it is closed, the bytes are dropped.
         conn: Conn,
@@ -171,13 +171,13 @@ pub enum NetworkRequest {
     Datagram {
         /// The port to send from.
         port: PortId,
-        /// The receiver, which may be a multicast group. A link-local address of IPv6 needs the index of its interface
-        /// as scope id.
+        /// The destination, which may be a multicast group. A link-local IPv6 address needs its interface
+        /// index as the scope ID.
         to: SocketAddr,
         /// The contents.
         bytes: Bytes,
     },
-    /// Answer an HTTP request ([`NetworkEvent::HttpRequest`]).
+    /// Respond to an HTTP request ([`NetworkEvent::HttpRequest`]).
     Respond {
         /// The request.
         to: Exchange,
@@ -195,14 +195,14 @@ pub enum NetworkRequest {
     },
 }
 
-/// An event from the network outside of the grid.
+/// A network event from outside the grid.
 #[derive(Clone, Debug)]
 pub enum NetworkEvent<'a> {
     /// A port is open.
     Listening {
         /// The open port.
         port: PortId,
-        /// Its address, with the port number that the host chose if the agent left it open.
+        /// The bound address, including the port number that the host chose if the agent asked for port 0.
         at: SocketAddr,
     },
     /// A port cannot be opened. The agent may try again later.
@@ -214,7 +214,7 @@ pub enum NetworkEvent<'a> {
     },
     /// A connection is open.
     Opened {
-        /// The number of the connection.
+        /// The ID of the connection.
         conn: Conn,
         /// Which side opened it.
         by: Opening,
@@ -228,52 +228,53 @@ pub enum NetworkEvent<'a> {
         /// The reason, as text.
         why: &'a str,
     },
-    /// The frames of one read, borrowed.
+    /// The complete frames from one read.
     Frames {
         /// The connection.
         conn: Conn,
         /// The frames, in order.
         frames: LengthFrames<'a>,
     },
-    /// The lines of one read, borrowed.
+    /// The complete lines from one read.
     Lines {
         /// The connection.
         conn: Conn,
         /// The lines, in order, without their newlines.
         lines: StreamLines<'a>,
     },
-    /// The bytes of one read, borrowed.
+    /// The bytes from one read.
     Bytes {
         /// The connection.
         conn: Conn,
         /// The bytes.
         bytes: &'a [u8],
     },
-    /// A line was longer than the agent accepts, and was dropped. The next lines are read as usual.
+    /// A line exceeded the limit and was dropped. Later lines are read as usual.
     LineTooLong {
         /// The connection.
         conn: Conn,
-        /// The longest line accepted.
+        /// The maximum line length.
         bytes_max: usize,
     },
-    /// A frame begins that is longer than the agent accepts. Nothing more is read from the connection. To report the limit,
-    /// an agent sends a last frame now and hangs up ([`NetworkRequest::HangUp`]). Otherwise the host closes the connection.
+    /// An incoming frame exceeds the limit, so nothing more is read from the connection. To report the limit
+    /// to the peer, the agent can send a final frame now and hang up ([`NetworkRequest::HangUp`]). Otherwise
+    /// the host closes the connection.
     FrameTooLong {
         /// The connection.
         conn: Conn,
-        /// The length of the frame, as its sender announces it.
+        /// The frame's length according to its length prefix.
         bytes: usize,
-        /// The longest frame accepted.
+        /// The maximum frame size.
         bytes_max: usize,
     },
-    /// All data sent on a connection has left its queue. This event comes only if some of the data had to wait, or if
-    /// at least [`DRAINED_BYTES`] were sent since the last such event. So an agent may stop after that many bytes and
-    /// continue on this event.
+    /// The connection's send queue is empty. This event is delivered only if some data had to wait in the
+    /// queue, or if at least [`DRAINED_BYTES`] were sent since the last such event. So an agent can implement
+    /// flow control by pausing after that many bytes and resuming on this event.
     Drained {
         /// The connection.
         conn: Conn,
     },
-    /// A connection is closed: by either side, or because it broke.
+    /// A connection was closed by either side, or broke.
     Closed {
         /// The connection.
         conn: Conn,
@@ -289,26 +290,26 @@ pub enum NetworkEvent<'a> {
         /// The contents.
         bytes: &'a [u8],
     },
-    /// A request to an HTTP port. The agent answers it with [`NetworkRequest::Respond`], at once or later. If it takes
-    /// longer than [`HttpSettings::time_max`], the client gets an error instead.
+    /// A request has arrived on an HTTP port. The agent responds with [`NetworkRequest::Respond`], now or
+    /// later. If it takes longer than [`HttpSettings::time_max`], the client gets an error instead.
     HttpRequest {
         /// The port that received it.
         port: PortId,
-        /// The number of the request, for the answer.
+        /// The request's ID, for the response.
         exchange: Exchange,
         /// The request.
         request: &'a HttpRequest,
     },
-    /// The client of an HTTP request no longer waits for the answer, or for more of it. This event comes only if the agent has
-    /// not finished the answer.
+    /// The client of an HTTP request has stopped waiting for the response. This event is delivered only if
+    /// the agent has not finished the response.
     HttpClosed {
-        /// The number of the request.
+        /// The request's ID.
         exchange: Exchange,
     },
 }
 
 impl<'a> NetworkEvent<'a> {
-    /// The event for what one read of a connection has completed.
+    /// Converts the data completed by one read into an event.
     #[doc(hidden)]
     pub fn of_pieces(conn: Conn, pieces: Pieces<'a>) -> Self {
         match pieces {
@@ -323,16 +324,16 @@ impl<'a> NetworkEvent<'a> {
 /// Which side opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// The peer, by connecting to this port.
+    /// The peer opened it by connecting to this port.
     Accepted(PortId),
-    /// The agent, by a [`NetworkRequest::Dial`] with this token.
+    /// The agent opened it with a [`NetworkRequest::Dial`] that had this token.
     Dialled(u64),
 }
 
-/// After this many bytes on one connection the agent always gets [`NetworkEvent::Drained`] when they have left the
-/// queue.
+/// An agent that has sent this many bytes on a connection always gets [`NetworkEvent::Drained`] once they
+/// have left the queue.
 pub const DRAINED_BYTES: usize = 64 * 1024;
 
-/// The most data that may wait to be sent on one connection, in bytes. If there is more, the host closes the
+/// The maximum size of a connection's send queue, in bytes. If the queue overflows, the host closes the
 /// connection ([`Why::QueueFull`]).
 pub const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;

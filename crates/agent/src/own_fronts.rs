@@ -1,4 +1,4 @@
-//! Sharding for a service that routes its requests itself, because they cannot be divided by a key
+//! Sharding for a service that routes its requests itself, because they cannot be partitioned by a key
 //! ([`Division`](super::Division)).
 
 use std::any::Any;
@@ -6,29 +6,30 @@ use std::any::Any;
 use super::registry::Make;
 use super::{Agent, Configure, ErasedAgent, Row};
 
-/// The suffix of the type of a service's fronts.
+/// The type name suffix of a service's fronts.
 pub const FRONT: &str = "/front";
-/// The suffix of the type of a shard's members, if the service has its own fronts.
+/// The type name suffix of a shard's members, if the service has its own fronts.
 pub const SHARD: &str = "/shard";
 
-/// How a service of the type `T` is sharded: a configuration expands it into agents of the types `T/front`, one
-/// per box, and `T/shard`.
+/// Describes how a service of type `T` is sharded. A configuration expands the service into `T/shard` agents
+/// and one `T/front` agent per box.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnFronts {
     pub(super) front: Make,
     pub(super) shard: Make,
-    /// The attributes that are addresses for clients. Each may be a list with one entry per box.
+    /// The attributes that hold client-facing addresses. Each may be a list with one entry per box.
     pub addresses: &'static [&'static str],
-    /// The address among them that is only advertised, so that boxes on one machine may share it.
+    /// The address attribute that is only advertised, so boxes on the same machine may share its value.
     pub advertised: &'static str,
-    /// The attributes that the members of shards get as well as the fronts.
+    /// The attributes that are passed to the shard members as well as to the fronts.
     pub shared: &'static [&'static str],
-    /// Creates an empty state for checking a restore.
+    /// Creates an empty shard state for validating a restore.
     pub restored: fn() -> Box<dyn RestoredShard>,
 }
 
 impl OwnFronts {
-    /// Fronts of the type `F` and members of the type `S`, whose state is `R`, without special attributes.
+    /// Describes a service with fronts of type `F`, shard members of type `S`, shard state `R`, and no
+    /// special attributes.
     pub fn of<F: Configure, S: Configure, R: RestoredShard + Default>() -> Self
     where
         <F as Agent>::Msg: Send,
@@ -45,24 +46,25 @@ impl OwnFronts {
     }
 }
 
-/// The state of one shard, rebuilt from a backup to check that the shards fit together. Data that cannot be decoded
-/// is skipped, as the servers will do.
+/// The state of one shard, rebuilt from a backup to check that the shards are mutually consistent. Data that
+/// cannot be decoded is skipped, just as the servers skip it.
 pub trait RestoredShard: Any {
-    /// Adds a part of a snapshot.
+    /// Loads a chunk of a snapshot.
     fn add_rows(&mut self, rows: &[Row], is_first: bool, is_last: bool);
 
-    /// Applies a record of the log.
+    /// Applies a log record.
     fn add_record(&mut self, record: &[u8]);
 
-    /// For the first shard: the number of shards that the service had.
+    /// Returns the number of shards that the service had. Called on the first shard.
     fn shard_count(&self) -> Option<usize>;
 
-    /// For the first shard: the kind of change that `other` has and this one lacks.
+    /// Returns the kind of change that `other` has applied and this shard lacks, if any. Called on the first
+    /// shard.
     fn lacks(&self, other: &dyn RestoredShard) -> Option<&'static str>;
 }
 
-/// Whether agents of these types can continue each other's logs. When a service with its own fronts is sharded,
-/// its log becomes that of the first shard.
+/// Whether agents of these two types can continue each other's logs. When a service with its own fronts is
+/// sharded, its log becomes the first shard's log.
 pub fn have_same_records(one: &str, other: &str) -> bool {
     one.strip_suffix(SHARD).unwrap_or(one) == other.strip_suffix(SHARD).unwrap_or(other)
 }

@@ -5,14 +5,14 @@ use std::fmt;
 
 use super::{Agent, Configure, Division, ErasedAgent, FRONT, Mistake, OwnFronts, SHARD, Setup};
 
-/// Makes an agent of one type.
+/// The constructor of one agent type.
 pub(crate) type Make = fn(&mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake>;
 
 /// The agent types, by their names in configurations.
 #[derive(Clone, Default)]
 pub struct Registry {
     types: BTreeMap<String, AgentType>,
-    /// Names that types had in earlier versions, with their present names.
+    /// Maps the type names of earlier versions to the current names.
     former: BTreeMap<String, String>,
 }
 
@@ -30,7 +30,7 @@ impl fmt::Debug for Registry {
 }
 
 impl Registry {
-    /// A registry without any types.
+    /// Creates a registry without any types.
     pub fn empty() -> Self {
         Self::default()
     }
@@ -49,7 +49,8 @@ impl Registry {
         self
     }
 
-    /// Lets configurations call the type `name` by the name that it had before. A type that is called so now comes first.
+    /// Adds `former` as an alias for the type `name`. A type that is actually registered as `former` takes
+    /// precedence.
     #[must_use]
     pub fn with_former_name(mut self, former: &str, name: &str) -> Self {
         self.former.insert(former.to_owned(), name.to_owned());
@@ -60,22 +61,22 @@ impl Registry {
         self.types.get(name).or_else(|| self.types.get(self.former.get(name)?))
     }
 
-    /// Makes an agent of the type `name`; `None` if there is no such type.
+    /// Creates an agent of type `name`, or returns `None` if there is no such type.
     pub fn make(&self, name: &str, setup: &mut Setup<'_>) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
         self.find(name).map(|found| (found.make)(setup))
     }
 
-    /// How a service of the type `name` can be divided among shards, if it can.
+    /// Returns the sharding hooks of type `name`, if it can be partitioned by key.
     pub fn division(&self, name: &str) -> Option<Division> {
         self.find(name)?.division
     }
 
-    /// How a service of the type `name` is sharded, if it has its own fronts.
+    /// Returns how type `name` is sharded, if it has its own fronts.
     pub fn own_fronts(&self, name: &str) -> Option<OwnFronts> {
         self.find(name)?.own_fronts
     }
 
-    /// The constructor of `T/front` or `T/shard`, for a type `T` with its own fronts.
+    /// Returns the constructor of `T/front` or `T/shard`, for a type `T` with its own fronts.
     pub fn part(&self, name: &str) -> Option<Make> {
         match name.strip_suffix(FRONT) {
             Some(service) => Some(self.own_fronts(service)?.front),
@@ -88,12 +89,12 @@ impl Registry {
         self.find(name).is_some()
     }
 
-    /// The current names of all types, ascending.
+    /// Returns the current names of all types, in ascending order.
     pub fn current_names(&self) -> impl Iterator<Item = &str> {
         self.types.keys().map(String::as_str)
     }
 
-    /// The names that earlier versions had for types, ascending.
+    /// Returns the type names of earlier versions, in ascending order.
     pub fn former_names(&self) -> impl Iterator<Item = &str> {
         self.former.keys().map(String::as_str).filter(|name| self.knows(name))
     }

@@ -1,7 +1,9 @@
-//! The only source of random numbers: seeded, the same on every machine, integers only.
+//! The only source of random numbers. It is seeded, uses only integer arithmetic, and gives the same results
+//! on every machine.
 //!
-//! The algorithm is part of the contract: a recorded seed has to replay the same failure later. It is xoshiro256++
-//! (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2021), seeded through `SplitMix64`.
+//! The algorithm is part of the contract, because a recorded seed must replay the same failure later. It is
+//! xoshiro256++ (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2021), seeded through
+//! `SplitMix64`.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -17,53 +19,53 @@ use thiserror::Error;
 pub struct Rng(Xoshiro256PlusPlus);
 
 impl Rng {
-    /// The stream of `seed`.
+    /// Creates a stream from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(Xoshiro256PlusPlus::seed_from_u64(seed))
     }
 
-    /// A separate stream for one part of the work, so that its draws do not change those of other parts.
+    /// Derives an independent stream, so that one component's draws do not affect another's.
     #[must_use]
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }
 
-    /// Any 64-bit number.
+    /// Returns a random 64-bit number.
     #[inline]
     pub fn number(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// A number below `limit`; zero if the limit is zero.
+    /// Returns a random number below `limit`, or zero if `limit` is zero.
     ///
-    /// The high half of a product, without rejection (Lemire, "Fast Random Integer Generation in an Interval", 2019): the bias
-    /// is at most `limit` in 2^64.
+    /// This uses the multiply-shift method without rejection (Lemire, "Fast Random Integer Generation in an
+    /// Interval", 2019), so the bias is at most `limit` in 2^64.
     #[inline]
     pub fn below(&mut self, limit: u64) -> u64 {
         let product = u128::from(self.number()) * u128::from(limit);
-        u64::try_from(product >> 64).expect("the high half of 128 bits has 64")
+        u64::try_from(product >> 64).expect("the upper half fits in 64 bits")
     }
 
-    /// An index into something that has `len` entries.
+    /// Returns a random index into a collection of length `len`.
     #[inline]
     pub fn index(&mut self, len: usize) -> usize {
         usize::try_from(self.below(len as u64)).expect("below a usize")
     }
 
-    /// A number in `range`, both ends included.
+    /// Returns a random number in the inclusive `range`.
     pub fn between(&mut self, range: RangeInclusive<u64>) -> u64 {
         let span = range.end().saturating_sub(*range.start());
-        // The size of the whole range does not fit into 64 bits.
+        // The size of the full `u64` range does not fit into 64 bits.
         if span == u64::MAX { self.number() } else { range.start() + self.below(span + 1) }
     }
 
-    /// A time between `shortest` and `longest`, both included.
+    /// Returns a random duration between `shortest` and `longest`, inclusive.
     pub fn duration(&mut self, shortest: Duration, longest: Duration) -> Duration {
         let nanoseconds = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         Duration::from_nanos(self.between(nanoseconds(shortest)..=nanoseconds(longest)))
     }
 
-    /// Whether an event of this probability happens. Nothing is drawn if the answer is certain.
+    /// Returns true with the given probability. Draws nothing from the stream if the probability is 0 or 1.
     #[inline]
     pub fn chance(&mut self, probability: Probability) -> bool {
         match probability.0 {
@@ -73,12 +75,12 @@ impl Rng {
         }
     }
 
-    /// One of `entries`; `None` if there is none.
+    /// Returns a random element of `entries`, or `None` if it is empty.
     pub fn pick<'a, T>(&mut self, entries: &'a [T]) -> Option<&'a T> {
         if entries.is_empty() { None } else { entries.get(self.index(entries.len())) }
     }
 
-    /// Shuffles `entries` (Fisher and Yates).
+    /// Shuffles `entries` with the Fisher-Yates algorithm.
     pub fn shuffle<T>(&mut self, entries: &mut [T]) {
         for last in (1..entries.len()).rev() {
             entries.swap(last, self.index(last + 1));
@@ -86,11 +88,11 @@ impl Rng {
     }
 }
 
-/// A probability in millionths: without rounding, so the same on every machine.
+/// A probability in millionths. It is an integer, so there is no rounding that could differ between machines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Probability(u32);
 
-/// A text that is not a probability.
+/// The error for a string that is not a valid probability.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("expected a probability between 0 and 1 with at most 6 decimals, such as 0.01, not {0:?}")]
 pub struct ProbabilityError(String);
@@ -102,12 +104,12 @@ impl Probability {
     /// Probability 1.
     pub const ALWAYS: Self = Self(Self::PARTS);
 
-    /// `parts` in a million; more than a million count as one.
+    /// Creates a probability of `parts` in a million, capped at 1.
     pub const fn millionths(parts: u32) -> Self {
         Self(if parts > Self::PARTS { Self::PARTS } else { parts })
     }
 
-    /// `percent` in a hundred; more than a hundred count as one.
+    /// Creates a probability of `percent` in a hundred, capped at 1.
     pub const fn percent(percent: u32) -> Self {
         Self::millionths(percent.saturating_mul(Self::PARTS / 100))
     }
@@ -148,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_seed_always_gives_the_same_numbers() {
-        // Fixed values: a change of the algorithm would make every recorded seed worthless.
+        // Golden values: changing the algorithm would invalidate every recorded seed.
         let mut rng = Rng::new(42);
         let drawn: Vec<u64> = (0..4).map(|_| rng.below(1_000_000)).collect();
         assert_eq!(drawn, GOLDEN);
@@ -157,7 +159,7 @@ mod tests {
     const GOLDEN: [u64; 4] = [814_305, 318_821, 983_894, 701_135];
 
     #[test]
-    fn certain_things_draw_nothing() {
+    fn probabilities_0_and_1_draw_nothing() {
         let (mut one, mut other) = (Rng::new(1), Rng::new(1));
         assert!(!one.chance(Probability::NEVER));
         assert!(one.chance(Probability::ALWAYS));
@@ -165,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn likely_things_happen_about_as_often_as_they_should() {
+    fn the_observed_frequency_matches_the_probability() {
         let mut rng = Rng::new(7);
         let happened = (0..100_000).filter(|_| rng.chance(Probability::percent(25))).count();
         assert!((24_000..26_000).contains(&happened), "{happened}");

@@ -1,7 +1,7 @@
-//! Throttles warnings that others can cause at will. All occurrences are counted, but few are logged, so that they
-//! cannot fill a disk.
+//! Rate-limits warnings that remote parties can trigger at will. Every occurrence is counted, but few are
+//! logged, so that the log output cannot fill a disk.
 
-/// Counts one more occurrence. Returns whether to log it: the 1st, 2nd, 4th, 8th, ...
+/// Counts an occurrence, and returns whether to log it. The 1st, 2nd, 4th, 8th and so on are logged.
 pub fn should_log(so_far: &mut u64) -> bool {
     *so_far += 1;
     so_far.is_power_of_two()
@@ -12,7 +12,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_is_logged_and_then_ever_fewer() {
+    fn occurrences_are_logged_at_powers_of_two() {
         let mut so_far = 0;
         let logged: Vec<u64> = (1..=20).filter(|_| should_log(&mut so_far)).collect();
         assert_eq!(logged, [1, 2, 4, 8, 16]);

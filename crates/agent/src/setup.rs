@@ -29,12 +29,12 @@ pub struct Mistake {
 }
 
 impl Mistake {
-    /// An error in the attribute `name`.
+    /// Creates an error for the attribute `name`.
     pub fn in_attr(name: &str, what: impl Into<String>) -> Self {
         Self { field: vec!["attrs".to_owned(), name.to_owned()], what: what.into() }
     }
 
-    /// An error in the route `name`.
+    /// Creates an error for the route `name`.
     pub fn in_route(name: &str, what: impl Into<String>) -> Self {
         Self { field: vec!["routes".to_owned(), name.to_owned()], what: what.into() }
     }
@@ -42,17 +42,17 @@ impl Mistake {
 
 /// An agent that can be created from a configuration.
 pub trait Configure: Agent + Sized + Send + 'static {
-    /// Creates the agent. It reads its attributes and routes from `setup`; those that it does not read are reported
-    /// as errors.
+    /// Creates the agent from the attributes and routes in `setup`. Any that it does not read are reported as
+    /// errors.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
-    /// How a configuration can divide the service among `shards`: `ovid::agents::shard::division` for a type
-    /// that is `Divisible`. By default it cannot.
+    /// Returns the hooks that let a configuration partition the service across `shards`. A `Divisible` type
+    /// returns `ovid::agents::shard::division`. By default, a service cannot be partitioned.
     fn division() -> Option<Division> {
         None
     }
 
-    /// The agent types of a service that routes requests to its shards itself.
+    /// Returns the agent types of a service that routes requests to its shards itself.
     #[doc(hidden)]
     fn own_fronts() -> Option<super::OwnFronts> {
         None
@@ -62,18 +62,18 @@ pub trait Configure: Agent + Sized + Send + 'static {
 /// Where an agent's log is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogKeeper {
-    /// Nowhere: the agent has no log.
+    /// The agent has no log.
     Nothing,
     /// In the memory of the agent's process.
     Memory,
-    /// On a disk of the agent's own box. The agent always leads such a log, and gets no
+    /// On a disk of the agent's own box. The agent is always the leader of such a log, and gets no
     /// [`Input::Leads`](super::Input::Leads).
     Disk,
-    /// On several boxes that agree on it.
+    /// Replicated across several boxes.
     Members,
 }
 
-/// The entry of one agent in a configuration, as the agent reads it.
+/// An agent's view of its entry in a configuration.
 pub struct Setup<'a> {
     id: &'a str,
     attrs: &'a Attrs,
@@ -89,7 +89,7 @@ pub struct Setup<'a> {
 }
 
 impl fmt::Debug for Setup<'_> {
-    /// Leaves out the secret and the record of what was read.
+    /// Omits the secret, and the bookkeeping of which fields were read.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, attrs, routes, seed, calendar, .. } = self;
         let mut shown = f.debug_struct("Setup");
@@ -99,7 +99,7 @@ impl fmt::Debug for Setup<'_> {
 }
 
 impl<'a> Setup<'a> {
-    /// The entry of agent `id`, with its attributes, the names of its routes (ascending) and its own seed.
+    /// Creates the setup of agent `id` from its attributes, its route names in ascending order, and its seed.
     pub fn new(id: &'a str, attrs: &'a Attrs, routes: &'a [String], seed: u64) -> Self {
         Self {
             id,
@@ -122,7 +122,7 @@ impl<'a> Setup<'a> {
         Self { secret, ..self }
     }
 
-    /// Sets the time at which the host's clock began, in milliseconds since 1970 (UTC).
+    /// Sets the Unix time at which the host's clock started, in milliseconds.
     #[must_use]
     pub fn begun_at_unix_ms(self, unix_ms_at_start: u64) -> Self {
         self.with_calendar(Calendar::new(unix_ms_at_start))
@@ -140,27 +140,28 @@ impl<'a> Setup<'a> {
         Self { log, ..self }
     }
 
-    /// Sets which shard of its service the agent is, counted from 0.
+    /// Sets the agent's zero-based shard number.
     #[must_use]
     pub fn with_shard(self, shard: u32) -> Self {
         Self { shard: Some(shard), ..self }
     }
 
-    /// The agent's id.
+    /// Returns the agent's ID.
     pub fn id(&self) -> &'a str {
         self.id
     }
 
-    /// The agent's own random source. A real server uses a new seed for each start; a simulation gives the same
-    /// numbers for the same seed.
+    /// Returns the agent's random number generator. A real server uses a new seed on every start. A
+    /// simulation is deterministic for a given seed.
     pub fn rng(&self) -> Rng {
         Rng::new(self.seed)
     }
 
-    /// 32 secret bytes, from which an agent makes keys. On a real server they come from the system's random source
-    /// and cannot be guessed. In a simulation they come from the agent's seed, so that runs can be repeated.
+    /// Returns 32 secret bytes from which the agent can derive keys. On a real server they come from the
+    /// system's random source and cannot be guessed. In a simulation they come from the agent's seed, so that
+    /// runs are reproducible.
     ///
-    /// [`Setup::rng`] is not good enough for keys: its seed has only 64 bits and is written to the log.
+    /// Do not use [`Setup::rng`] for keys: its seed has only 64 bits and appears in the log output.
     pub fn secret(&self) -> [u8; 32] {
         self.secret.unwrap_or_else(|| {
             let mut rng = self.rng();
@@ -172,24 +173,24 @@ impl<'a> Setup<'a> {
         })
     }
 
-    /// The time of day at [`Time::ZERO`], when the host's clock began, in milliseconds since 1970 (UTC). It is 0 if
-    /// the host has no calendar. The host may set it later, so an agent that needs the time more than once should use
-    /// the [`calendar`](Self::calendar).
+    /// Returns the Unix time in milliseconds at [`Time::ZERO`], when the host's clock started, or 0 if the
+    /// host has no calendar. The host may correct the time later, so an agent that needs it more than once
+    /// should use the [`calendar`](Self::calendar).
     pub fn unix_ms_at_start(&self) -> u64 {
         self.calendar.unix_ms(Time::ZERO)
     }
 
-    /// The host's calendar, which gives the time of day.
+    /// Returns the host's calendar, which provides wall-clock time.
     pub fn calendar(&self) -> Calendar {
         self.calendar.clone()
     }
 
-    /// Where the agent's log is kept.
+    /// Returns where the agent's log is kept.
     pub fn log(&self) -> LogKeeper {
         self.log
     }
 
-    /// Which shard of its service the agent is, counted from 0. A service that is not divided is its own first shard.
+    /// Returns the agent's zero-based shard number. An unsharded service is shard 0.
     pub fn shard(&self) -> u32 {
         self.shard.unwrap_or_default()
     }
@@ -205,24 +206,25 @@ impl<'a> Setup<'a> {
         matches!(self.log, LogKeeper::Disk | LogKeeper::Members)
     }
 
-    /// The attribute `name`, if it is set.
+    /// Returns the attribute `name`, if it is set.
     pub fn attr<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Mistake> {
         self.attrs_asked.insert(name.to_owned());
         let Some(value) = self.attrs.0.get(name) else { return Ok(None) };
         T::deserialize(value).map(Some).map_err(|error| Mistake::in_attr(name, error.to_string()))
     }
 
-    /// The attribute `name`, or `default` if it is not set.
+    /// Returns the attribute `name`, or `default` if it is not set.
     pub fn attr_or<T: DeserializeOwned>(&mut self, name: &str, default: T) -> Result<T, Mistake> {
         Ok(self.attr(name)?.unwrap_or(default))
     }
 
-    /// The attribute `name`. It is an error if it is not set.
+    /// Returns the attribute `name`, or an error if it is not set.
     pub fn need_attr<T: DeserializeOwned>(&mut self, name: &str) -> Result<T, Mistake> {
-        self.attr(name)?.ok_or_else(|| Mistake::in_attr(name, "is needed and missing"))
+        self.attr(name)?.ok_or_else(|| Mistake::in_attr(name, "is required but missing"))
     }
 
-    /// The attribute `name` in whole milliseconds, at least 1, or `default` if it is not set.
+    /// Returns the attribute `name` as a duration, or `default` if it is not set. The value must be a
+    /// positive whole number of milliseconds.
     pub fn ms_or(&mut self, name: &str, default: Duration) -> Result<Duration, Mistake> {
         match self.attr::<u64>(name)? {
             None => Ok(default),
@@ -231,24 +233,24 @@ impl<'a> Setup<'a> {
         }
     }
 
-    /// Declares that the agent sends to the route `name`. It is an error if there is no such route.
+    /// Declares that the agent sends to the route `name`. Returns an error if the route does not exist.
     pub fn need_route(&mut self, name: &str) -> Result<(), Mistake> {
-        if self.has_route(name) { Ok(()) } else { Err(Mistake::in_route(name, "is needed and missing")) }
+        if self.has_route(name) { Ok(()) } else { Err(Mistake::in_route(name, "is required but missing")) }
     }
 
-    /// Declares that the agent sends to the route `name` if there is one, and returns whether there is.
+    /// Declares that the agent sends to the optional route `name`, and returns whether the route exists.
     pub fn has_route(&mut self, name: &str) -> bool {
         self.routes_asked.insert(name.to_owned());
         self.routes.iter().any(|route| route == name)
     }
 
-    /// Declares that the agent may send to any route, and returns the names of all routes, ascending.
+    /// Declares that the agent may send to any route, and returns the names of all routes in ascending order.
     pub fn all_routes(&mut self) -> &'a [String] {
         self.any_route = true;
         self.routes
     }
 
-    /// An error for each attribute and route of the entry that the agent has not read.
+    /// Returns an error for each attribute and route that the agent has not read.
     pub fn unused(&self) -> Vec<Mistake> {
         let attrs = self.attrs.0.keys().filter(|name| !self.attrs_asked.contains(*name));
         let routes = self.routes.iter().filter(|name| !self.any_route && !self.routes_asked.contains(*name));
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_name_their_field() {
+    fn errors_name_their_field() {
         let attrs = attrs(r#"{"period_ms": "soon", "extra": 1, "wait_ms": 0}"#);
         let routes = ["peers".to_owned(), "stray".to_owned()];
         let mut setup = Setup::new("a", &attrs, &routes, 1);

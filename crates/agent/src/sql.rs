@@ -1,4 +1,4 @@
-//! Transactions in a Postgres database, which the host carries out ([`Work::Sql`](super::Work::Sql)).
+//! Postgres transactions, which the host executes on the agent's behalf ([`Work::Sql`](super::Work::Sql)).
 
 mod database;
 
@@ -7,34 +7,35 @@ use std::time::Duration;
 
 pub use self::database::Database;
 
-/// Statements that take effect together or not at all. After a failure it is unknown which of the two has happened.
+/// Statements that take effect atomically. After a failure, it is unknown whether the transaction committed.
 ///
-/// A frozen database gives no result until it goes on, so an agent needs a deadline of its own. Transactions may
-/// overtake each other.
+/// A frozen database returns no result until it resumes, so an agent needs its own timeout. Transactions may
+/// be reordered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqlTransaction {
-    /// Where the host connects to.
+    /// The database to connect to.
     pub database: Database,
-    /// They run in this order, at the isolation level "read committed".
+    /// The statements, which run in order at the isolation level "read committed".
     pub statements: Vec<SqlStatement>,
-    /// Transactions that only read have connections of their own, so that they do not delay those that write.
+    /// Whether the transaction only reads. Such transactions use separate connections, so that they do not
+    /// delay writes.
     pub read_only: bool,
-    /// How long the transaction may wait for a connection, and how long each statement may run.
+    /// The timeout for acquiring a connection, and for each statement.
     pub time_max: Duration,
 }
 
-/// One statement. Its text is fixed, so that what users write can only be a parameter.
+/// One statement. Its text is static, so user input can only be passed as a parameter.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SqlStatement {
     /// SQL, without `BEGIN` and `COMMIT`.
     pub text: &'static str,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<SqlValue>,
-    /// With this, a result without rows makes the transaction fail for this reason.
+    /// If set, the transaction fails with this error when the statement returns no rows.
     pub error_if_empty: Option<&'static str>,
 }
 
-/// A parameter, or a column of a result. Statements cast other types to these, and return no `NULL`.
+/// A parameter or a result column. Statements must cast other types to these, and must not return `NULL`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SqlValue {
     /// `bigint`
@@ -46,7 +47,7 @@ pub enum SqlValue {
 }
 
 impl SqlStatement {
-    /// A statement that may return any number of rows.
+    /// Creates a statement that may return any number of rows.
     pub fn new(text: &'static str, parameters: impl Into<Vec<SqlValue>>) -> Self {
         Self { text, parameters: parameters.into(), error_if_empty: None }
     }
@@ -59,7 +60,7 @@ impl SqlStatement {
 }
 
 impl fmt::Debug for SqlStatement {
-    /// Leaves out the parameters, which are data of users.
+    /// Omits the parameters, which contain user data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SqlStatement").field("text", &self.text).finish_non_exhaustive()
     }

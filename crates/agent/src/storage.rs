@@ -1,16 +1,16 @@
-//! The disk of an agent that implements a log.
+//! The storage interface for agents that implement a log.
 //!
-//! Most agents propose records and do not know which log stores them. An agent that *implements* a log, such as one
-//! replicated over several servers, needs more. It has to truncate its log, read parts of it, keep a few bytes beside
-//! it (a term, a vote), and know exactly what is on the disk. It sends [`Write`]s and [`Read`]s. The host carries
-//! them out in order, combines waiting writes into one disk access, and answers with [`Stored`](super::Input::Stored)
-//! and [`Found`](super::Input::Found).
+//! Most agents just propose records and do not know which log stores them. An agent that *implements* a log,
+//! such as a replicated one, needs more. It has to truncate the log, read parts of it, persist a small hard
+//! state (a term and a vote), and know exactly what is durable. Such an agent sends [`Write`]s and [`Read`]s.
+//! The host executes them in order, batches pending writes into one disk access, and responds with
+//! [`Stored`](super::Input::Stored) and [`Found`](super::Input::Found).
 //!
 //! **Guarantees.**
-//! - Writes become durable in order. `Stored { upto }` covers every write up to that number. After a crash, the disk
-//!   holds a prefix of the writes that includes all confirmed ones.
-//! - A read sees all writes before it, durable or not.
-//! - After a failure, nothing more is written until the agent is created again.
+//! - Writes become durable in order. `Stored { upto }` covers every write up to that number. After a crash,
+//!   the disk holds a prefix of the writes that includes all confirmed ones.
+//! - A read sees all earlier writes, whether or not they are durable.
+//! - After a failure, nothing more is written until the agent is restarted.
 
 use std::fmt;
 
@@ -18,15 +18,15 @@ use bytes::Bytes;
 
 use super::Index;
 
-/// The longest record that a log on disk accepts, in bytes.
+/// The maximum size of a record in an on-disk log, in bytes.
 pub const RECORD_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The number of a write. The writes of an agent are counted from 1, anew after each start.
+/// A log sequence number, which identifies a write. An agent's writes are numbered from 1 after each start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Lsn(pub u64);
 
 impl Lsn {
-    /// The number of the write after this one.
+    /// Returns the LSN of the next write.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -39,12 +39,13 @@ impl fmt::Display for Lsn {
     }
 }
 
-/// A term: at most one server leads in each (Raft, section 5.1). A log of one server stays in term 0.
+/// A term, in which at most one server is the leader (Raft, section 5.1). A single-server log stays in term
+/// 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Term(pub u64);
 
 impl Term {
-    /// The term after this one.
+    /// Returns the next term.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
@@ -68,67 +69,69 @@ pub struct Entry {
     pub record: Bytes,
 }
 
-/// One row of a log's snapshot: a key, and its value or the removal of the key.
+/// One row of a log's snapshot: a key with its value, or a deletion of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     /// The key. Scans return rows in the order of their keys.
     pub key: Bytes,
-    /// The value; `None` removes the row.
+    /// The value, or `None` to delete the row.
     pub value: Option<Bytes>,
 }
 
-/// The last entry that the rows cover. A log can continue from there without the entries before.
+/// Snapshot metadata: the last entry that the rows cover. A log can continue from there without the earlier
+/// entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The index of the last entry that the rows cover.
     pub index: Index,
     /// The term of that entry.
     pub term: Term,
-    /// Further data of the agent that belongs to the rows, such as members and sessions.
+    /// Additional data that the agent stores with the snapshot, such as members and sessions.
     pub meta: Bytes,
 }
 
-/// A write to the disk. Each write becomes durable as a whole or not at all.
+/// A write to the disk. Each write is atomic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Replaces the bytes that are kept beside the log. The disk holds several copies, so that damage to one of them
-    /// loses nothing.
+    /// Replaces the hard state that is stored with the log. The disk holds several copies, so damage to one
+    /// of them loses nothing.
     State {
-        /// The new bytes, a few dozen.
+        /// The new state, typically a few dozen bytes.
         state: Bytes,
     },
-    /// Appends an entry. Its index has to be one more than that of the last entry.
+    /// Appends an entry. Its index must directly follow the last entry's index.
     Append {
         /// The entry to append.
         entry: Entry,
     },
-    /// Removes this entry and all after it.
+    /// Removes an entry and all later entries.
     Truncate {
         /// The first entry to remove.
         from: Index,
     },
-    /// Changes rows and records which entries they now cover, in one atomic step.
+    /// Atomically updates rows and records the last entry that they now cover.
     Apply {
         /// The last entry that the rows cover after this write.
         applied: Applied,
-        /// The rows that change, each key once.
+        /// The changed rows, with each key at most once.
         rows: Vec<Row>,
     },
-    /// Stores one part of a snapshot from another server, until [`Write::Install`]. Part 0 discards the parts of an
-    /// earlier snapshot.
+    /// Stages one chunk of a snapshot from another server for a later [`Write::Install`]. Chunk 0 discards
+    /// any previously staged chunks.
     Receive {
-        /// The number of the part, counted from 0.
+        /// The zero-based chunk number.
         part: u64,
-        /// The rows of this part, all with values.
+        /// The rows in this chunk, all of which have values.
         rows: Vec<Row>,
     },
-    /// Replaces all rows by those of the received snapshot, and removes the whole log. The log continues after
+    /// Replaces all rows with the staged snapshot, and discards the whole log. The log continues after
     /// `applied`.
     Install {
         /// The last entry that the snapshot covers.
         applied: Applied,
     },
-    /// Allows the disk to delete entries up to this one, which the rows cover. It may keep some of them.
+    /// Allows the disk to delete the entries up to `upto`, which the rows must cover. It may keep some of
+    /// them.
     Compact {
         /// The last entry that may be deleted.
         upto: Index,
@@ -138,22 +141,22 @@ pub enum Write {
 /// A scan over a range of the agent's stored rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RangeScan {
-    /// Returned with the answer.
+    /// Returned with the result.
     pub token: u64,
-    /// The lower end of the range, included.
+    /// The inclusive lower bound of the range.
     pub from: Bytes,
-    /// The upper end of the range, excluded.
+    /// The exclusive upper bound of the range.
     pub until: Bytes,
-    /// Whether the rows come in descending order of their keys.
+    /// Whether to return the rows in descending key order.
     pub backwards: bool,
-    /// The most rows in the answer.
+    /// The maximum number of rows to return.
     pub rows_max: usize,
-    /// The most bytes in the answer. One row comes in any case, if the range has any.
+    /// The maximum number of bytes to return. A non-empty range always yields at least one row.
     pub bytes_max: usize,
 }
 
 impl RangeScan {
-    /// The answer to this scan, given all rows of its range in its order. For hosts.
+    /// Builds the result of this scan from all rows in its range, given in scan order. For hosts.
     pub fn gather<E>(&self, rows: impl Iterator<Item = Result<Row, E>>) -> Result<RangeRows, E> {
         let mut found = RangeRows { token: self.token, rows: Vec::new(), more: false };
         let mut bytes = 0;
@@ -175,40 +178,43 @@ impl RangeScan {
 pub struct RangeRows {
     /// The token of the scan.
     pub token: u64,
-    /// The rows, all with values, in the order of the scan.
+    /// The rows in scan order, all of which have values.
     pub rows: Vec<Row>,
-    /// Whether the range may hold more rows. This can be true even if the answer had room left. To get the others,
-    /// start a new scan after the last row.
+    /// Whether the range may contain more rows. This can be true even if the limits were not reached. To get
+    /// the remaining rows, start a new scan after the last row.
     pub more: bool,
 }
 
 /// A read from the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Read {
-    /// Scans a range of the rows, which reflect all writes before. The answer is [`Found::Looked`].
+    /// Scans a range of the rows, which reflect all earlier writes. The response is [`Found::Looked`].
     Look(RangeScan),
-    /// Reads consecutive entries. The answer is [`Found::Entries`].
+    /// Reads consecutive entries. The response is [`Found::Entries`].
     Entries {
         /// The first entry.
         from: Index,
         /// The last entry.
         upto: Index,
-        /// The most bytes in the answer's records. One entry comes in any case, if there is any.
+        /// The maximum number of record bytes to return. The first entry is returned even if it exceeds the
+        /// limit.
         bytes_max: usize,
     },
-    /// Reads one part of a snapshot of all rows. Later parts show the rows as they were when part 0 was read,
-    /// whatever has changed since. Part 0 ends an earlier reading with the same token. The answer is [`Found::Rows`].
+    /// Reads one chunk of a snapshot of all rows. Later chunks show the rows as they were when chunk 0 was
+    /// read, regardless of changes since. Reading chunk 0 ends any earlier read with the same token. The
+    /// response is [`Found::Rows`].
     Rows {
-        /// Identifies the reading; several can be open at the same time.
+        /// Identifies the snapshot read. Several can be open at the same time.
         token: u64,
-        /// The number of the part. Parts are read in order, from 0.
+        /// The chunk number. Chunks must be read in order, starting at 0.
         part: u64,
-        /// The most bytes in the part's rows. One row comes in any case, if there is any.
+        /// The maximum number of row bytes in the chunk. The first row is returned even if it exceeds the
+        /// limit.
         bytes_max: usize,
     },
-    /// Ends the reading of a snapshot. There is no answer.
+    /// Ends a snapshot read. There is no response.
     EndRows {
-        /// The token of the reading.
+        /// The token of the snapshot read.
         token: u64,
     },
 }
@@ -218,25 +224,25 @@ pub enum Read {
 pub enum Found {
     /// The rows of a range scan.
     Looked(RangeRows),
-    /// Consecutive entries. There are fewer than requested if the answer has no room for more, or if the next entry
-    /// is damaged or missing. There are none if the first one is damaged or missing.
+    /// Consecutive entries. The result stops early at the size limit or before a damaged or missing entry. It
+    /// is empty if the first entry is damaged or missing.
     Entries {
         /// The first entry requested.
         from: Index,
         /// The entries.
         entries: Vec<Entry>,
     },
-    /// One part of a snapshot.
+    /// One chunk of a snapshot.
     Rows {
-        /// The token of the reading.
+        /// The token of the snapshot read.
         token: u64,
-        /// The number of the part.
+        /// The chunk number.
         part: u64,
         /// The last entry that the snapshot covers.
         applied: Applied,
-        /// The rows, ascending by their keys.
+        /// The rows, in ascending key order.
         rows: Vec<Row>,
-        /// Whether this is the last part.
+        /// Whether this is the last chunk.
         last: bool,
     },
 }
@@ -244,20 +250,20 @@ pub enum Found {
 /// The contents of the disk when its agent is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The bytes kept beside the log ([`Write::State`]); `None` if there never were any.
+    /// The hard state ([`Write::State`]), or `None` if there is none.
     pub state: Option<Bytes>,
-    /// Whether there were such bytes and they cannot be read any more.
+    /// Whether a hard state existed but can no longer be read.
     pub state_lost: bool,
     /// The last entry that the rows cover.
     pub applied: Applied,
-    /// The first entry that the log still holds; one more than the last entry if it holds none.
+    /// The first entry that the log still holds, or `last + 1` if the log is empty.
     pub first: Index,
-    /// The last entry, even if it is damaged. If the log holds none, this is the last entry that the rows cover.
+    /// The last entry, even if it is damaged. If the log is empty, this is the last entry that the rows
+    /// cover.
     pub last: Index,
-    /// The terms of the entries: each pair gives a term and the first entry in it, ascending. The first pair is that
-    /// of the first entry.
+    /// The first index of each term in the log, in ascending order, starting with the log's first entry.
     pub terms: Vec<(Index, Term)>,
-    /// Damaged entries: the first and the last of each stretch, ascending.
+    /// The inclusive ranges of damaged entries, in ascending order.
     pub damaged: Vec<(Index, Index)>,
     /// Whether some part of the disk is damaged and its former contents are unknown.
     pub suspect: bool,

@@ -1,17 +1,19 @@
-//! Text from people and peers: decoded from any common encoding, and escaped so that it cannot control a terminal.
+//! Handling of text from users and peers: decoding from common encodings, and escaping so that it cannot
+//! control a terminal.
 //!
-//! `master/text.py` has the same rules for the Python programs. [`metrics`] writes what Prometheus reads.
+//! `master/text.py` implements the same rules for the Python programs. [`metrics`] writes the Prometheus text
+//! format.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
+mod decode;
+mod escape;
 pub mod metrics;
-mod reading;
-mod showing;
 
-pub use self::reading::{NotText, Utf8Reader, look_alike, plain};
-pub use self::showing::{Shown, printable, printable_bytes, stdout};
+pub use self::decode::{NotText, Utf8Reader, look_alike, plain};
+pub use self::escape::{Shown, printable, printable_bytes, stdout};
 
-/// The entries with commas between them; `none` if there are none.
+/// Joins the entries with commas, or returns `none` if there are none.
 pub fn listed(entries: impl IntoIterator<Item: ToString>) -> String {
     let entries: Vec<String> = entries.into_iter().map(|entry| entry.to_string()).collect();
     if entries.is_empty() { "none".to_owned() } else { entries.join(", ") }

@@ -1,11 +1,11 @@
-//! Time as nanoseconds since the host started. Nothing here reads a clock; the host passes the time in.
+//! Time as nanoseconds since the host started. This module never reads a clock. The host passes the time in.
 
 use std::ops::{Add, Sub};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A point in time, in nanoseconds since an origin that the host chose. It never runs backwards.
+/// A point in monotonic time, in nanoseconds since an origin that the host chose.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(u64);
 
@@ -13,22 +13,22 @@ impl Time {
     /// The host's origin.
     pub const ZERO: Self = Self(0);
 
-    /// The point `elapsed` after the origin; the greatest one is 584 years after it.
+    /// Returns the time `elapsed` after the origin. Saturates at about 584 years.
     pub fn since_start(elapsed: Duration) -> Self {
         Self(nanoseconds(elapsed))
     }
 
-    /// The point `nanoseconds` after the origin.
+    /// Returns the time `nanoseconds` after the origin.
     pub const fn from_nanos(nanoseconds: u64) -> Self {
         Self(nanoseconds)
     }
 
-    /// Nanoseconds since the origin.
+    /// Returns the nanoseconds since the origin.
     pub const fn as_nanos(self) -> u64 {
         self.0
     }
 
-    /// The duration since `earlier`; zero if this is not later.
+    /// Returns the duration since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -50,8 +50,8 @@ impl Sub<Duration> for Time {
     }
 }
 
-/// The calendar time, for code that may not read a clock. The machine's calendar can be corrected while the host
-/// runs. So the host calls [`Calendar::set`] before it passes on an input, and all clones see the change.
+/// Wall-clock time for code that must not read a clock. The system clock can be corrected while the host
+/// runs, so the host calls [`Calendar::set`] before it delivers an input. All clones see the change.
 #[derive(Clone, Debug, Default)]
 pub struct Calendar {
     /// The Unix time at [`Time::ZERO`], in milliseconds. Wraps around if it would be negative.
@@ -59,27 +59,28 @@ pub struct Calendar {
 }
 
 impl Calendar {
-    /// A calendar that shows this Unix time at [`Time::ZERO`], in milliseconds (UTC), and runs on from there until it
-    /// is set.
+    /// Creates a calendar that starts at the given Unix time in milliseconds at [`Time::ZERO`], and advances
+    /// from there until it is set.
     pub fn new(unix_ms_at_start: u64) -> Self {
         Self { unix_ms_at_start: Arc::new(AtomicU64::new(unix_ms_at_start)) }
     }
 
     /// Sets the Unix time at `now`, in milliseconds (UTC).
     pub fn set(&self, now: Time, unix_ms: u64) {
-        self.unix_ms_at_start.store(unix_ms.wrapping_sub(now.0 / NANOSECONDS_A_MS), Ordering::Relaxed);
+        self.unix_ms_at_start.store(unix_ms.wrapping_sub(now.0 / NANOSECONDS_PER_MS), Ordering::Relaxed);
     }
 
-    /// The Unix time at `now`, in milliseconds (UTC).
+    /// Returns the Unix time at `now`, in milliseconds (UTC).
     pub fn unix_ms(&self, now: Time) -> u64 {
-        self.unix_ms_at_start.load(Ordering::Relaxed).wrapping_add(now.0 / NANOSECONDS_A_MS)
+        self.unix_ms_at_start.load(Ordering::Relaxed).wrapping_add(now.0 / NANOSECONDS_PER_MS)
     }
 }
 
-/// The first day of December 2026, in milliseconds since 1970. A clock that shows an earlier time is wrong: machines without a battery begin in 1970.
+/// The Unix time of 1 December 2026, in milliseconds. A clock that shows an earlier time is wrong, for
+/// example because a machine without a clock battery has booted in 1970.
 pub const POSSIBLE_FROM_MS: u64 = 1_796_083_200_000;
 
-const NANOSECONDS_A_MS: u64 = 1_000_000;
+const NANOSECONDS_PER_MS: u64 = 1_000_000;
 
 fn nanoseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)

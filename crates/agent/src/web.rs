@@ -1,43 +1,46 @@
-//! Web pages: what all of them share, and how a server sends them.
+//! The assets that all web pages share, and helpers for serving pages.
 //!
-//! A page consists of the files in `web/` and those beside the module that serves it. There is no build step besides, no framework, and no call to another host.
-//! `style.css` and `script.js` are part of every page, `live.js` of those that follow a running server. The page of traces has them inside, since it is one file.
+//! A page consists of the files in `web/` and the files next to the module that serves it. There is no build
+//! step, no framework, and no request to another host. Every page includes `style.css` and `script.js`. Pages
+//! that follow a running server also include `live.js`. The trace page inlines its assets, because it is a
+//! single file.
 //!
-//! **Invariants.** A page runs only the scripts that belong to it ([`POLICY`]), and its scripts set text of users as text.
+//! **Invariants.** A page runs only its own scripts ([`POLICY`]), and those scripts insert user text only as
+//! text, never as HTML.
 
 use crate::HttpResponse;
 
-/// The style of all pages.
+/// The style sheet that all pages share.
 pub const STYLE: &str = include_str!("web/style.css");
-/// The script of all pages.
+/// The script that all pages share.
 pub const SCRIPT: &str = include_str!("web/script.js");
 
-/// The script of pages that follow a running server.
+/// The script for pages that follow a running server.
 pub const LIVE: &str = include_str!("web/live.js");
 
-/// What a page may load (Content Security Policy): its own files, and pictures that are part of it.
+/// The Content Security Policy. A page may load only its own files and inline images.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// The response with a page. Its style and its script are files of their own.
+/// Returns the response for an HTML page. Its style sheet and script are served separately.
 pub fn page(html: &'static str) -> HttpResponse {
     part("text/html; charset=utf-8", html)
         .with_header("content-security-policy", POLICY)
         .with_header("referrer-policy", "no-referrer")
 }
 
-/// The response with a page's style sheet: the shared one, then `css`.
+/// Returns the response for a page's style sheet: the shared style sheet followed by `css`.
 pub fn style(css: &str) -> HttpResponse {
     part("text/css; charset=utf-8", [STYLE, css].concat())
 }
 
-/// The response with a page's script: the shared ones, then `js`.
+/// Returns the response for a page's script: the shared scripts followed by `js`.
 pub fn script(js: &[&str]) -> HttpResponse {
     part("text/javascript; charset=utf-8", [SCRIPT, LIVE, &js.concat()].concat())
 }
 
 fn part(content_type: &str, text: impl Into<bytes::Bytes>) -> HttpResponse {
-    // Another version of this program may answer the next request.
+    // Always revalidate, because a different version of ovid may serve the next request.
     HttpResponse::new(content_type, text)
         .with_header("cache-control", "no-cache")
         .with_header("x-content-type-options", "nosniff")

@@ -1,11 +1,11 @@
-//! The wire formats between servers, and to clients: splitting streams into lines and frames, and encoding them. This
-//! module uses no sockets.
+//! The wire formats between servers and to clients: splitting streams into lines and frames, and encoding
+//! them. This module uses no sockets.
 //!
-//! The links of the chatroom lab carry two kinds of lines, in UTF-8 and ended by a newline: `ping <sender>`, a
-//! heartbeat, and `msg <sender> <contents>`, a message. The first line on a link identifies the peer.
+//! The links of the chatroom lab carry two kinds of newline-terminated UTF-8 lines: the heartbeat
+//! `ping <sender>`, and the message `msg <sender> <contents>`. The first line on a link identifies the peer.
 //!
-//! Boxes exchange frames ([`frame`]), and so do the servers of an overlay ([`LengthCutter`], or [`HyparFrame`] with nodes of
-//! `gen_hypar`).
+//! Boxes exchange frames ([`frame`]). So do the servers of an overlay, which use [`LengthCutter`], or
+//! [`HyparFrame`] when they talk to `gen_hypar` nodes.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -46,7 +46,7 @@ pub enum PeerLine<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum LineError {
     /// The line is a TLS record.
-    #[error("what comes is TLS, and links are not encrypted here")]
+    #[error("the peer uses TLS, but links are not encrypted here")]
     Encrypted,
     /// The line is not valid UTF-8.
     #[error("not UTF-8")]
@@ -74,7 +74,7 @@ impl<'a> PeerLine<'a> {
         }
     }
 
-    /// The sender that the line names.
+    /// Returns the sender that the line claims.
     pub fn sender(&self) -> ServerId {
         match self {
             Self::Ping { sender } | Self::Msg { sender, .. } => *sender,
@@ -90,23 +90,23 @@ fn parse_id(word: &str) -> Result<ServerId, LineError> {
     word.parse().map(ServerId).map_err(|_| LineError::BadSender)
 }
 
-/// The heartbeat of `sender`, newline included.
+/// Returns the heartbeat line of `sender`, including its newline.
 pub fn ping_line(sender: ServerId) -> Bytes {
     Bytes::from(format!("ping {sender}\n"))
 }
 
-/// The beginning of each message line of `sender`: `msg <sender> `.
+/// Returns the prefix of each message line from `sender`: `msg <sender> `.
 pub fn msg_prefix(sender: ServerId) -> Vec<u8> {
     format!("msg {sender} ").into_bytes()
 }
 
-/// Whether `bytes` is valid UTF-8. Nearly all data is ASCII, for which there is a check that is several times faster.
+/// Whether `bytes` is valid UTF-8. Nearly all data is ASCII, so the much faster ASCII check comes first.
 pub fn is_utf8(bytes: &[u8]) -> bool {
     bytes.is_ascii() || std::str::from_utf8(bytes).is_ok()
 }
 
-/// Whether a connection begins with a TLS record: its type, and a version whose first byte is 3. Our own lines and
-/// frames never begin like this.
+/// Whether a connection starts with a TLS record header: a content type, followed by major version 3. Our own
+/// lines and frames never start like this.
 pub fn is_tls(front: &[u8]) -> bool {
     matches!(front, [0x14..=0x17, 3, ..])
 }
@@ -119,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_message_comes_back_as_it_was_written(sender in 0u16..7000, contents in "[^\n]*") {
+        fn a_message_round_trips(sender in 0u16..7000, contents in "[^\n]*") {
             let mut line = msg_prefix(ServerId(sender));
             line.extend_from_slice(contents.as_bytes());
             let read = PeerLine::parse(&line);
@@ -127,14 +127,14 @@ mod tests {
         }
 
         #[test]
-        fn a_ping_comes_back_as_it_was_written(sender in 0u16..7000) {
+        fn a_ping_round_trips(sender in 0u16..7000) {
             let line = ping_line(ServerId(sender));
             let read = PeerLine::parse(line.strip_suffix(b"\n").expect("ends in a newline"));
             prop_assert_eq!(read, Ok(PeerLine::Ping { sender: ServerId(sender) }));
         }
 
         #[test]
-        fn any_bytes_are_answered_without_a_panic(line in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn any_bytes_are_parsed_without_a_panic(line in proptest::collection::vec(any::<u8>(), 0..200)) {
             let utf8 = std::str::from_utf8(&line).is_ok();
             prop_assert_eq!(is_utf8(&line), utf8);
             prop_assert_eq!(PeerLine::parse(&line) == Err(LineError::NotUtf8), !utf8);

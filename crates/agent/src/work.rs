@@ -1,5 +1,5 @@
-//! Work that takes too long for the event loop: computations, which the host does on a separate thread, one after the other, and commands of the
-//! host and requests to HTTP servers, several of which run at a time.
+//! Work that takes too long for the event loop. The host runs computations one at a time on a separate
+//! thread. It runs host commands and HTTP requests concurrently.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The cost of hashing a password, which also slows down an attacker who guesses (Argon2id, RFC 9106).
+/// The cost of hashing a password, which also slows down brute-force attacks (Argon2id, RFC 9106).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordCost {
     /// Memory, in KiB; at least 8.
@@ -28,10 +28,11 @@ pub struct PasswordCost {
     pub passes: u32,
 }
 
-/// A command of the host's operating system. It runs in the folder and with the environment of the host.
+/// An operating system command. It runs in the host's working directory and inherits the host's environment.
 ///
-/// Processes that it leaves in the background live on. They should not keep its output open: the host waits a second for that, and closes it then. A
-/// command that still runs when the host ends goes on as well, without a limit.
+/// Background processes that the command starts keep running. They should not hold its output open: the host
+/// waits one second for the output to close, and then closes it. A command that is still running when the
+/// host exits also keeps running, with no time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostCommand {
     /// The program and its arguments. A name without `/` is looked up in the host's `PATH`.
@@ -40,14 +41,16 @@ pub struct HostCommand {
     pub environment: BTreeMap<String, String>,
     /// The standard input.
     pub input: Bytes,
-    /// After this time the host kills the command with its children. Without a limit the command may take as long as it likes.
+    /// The timeout after which the host kills the command and its children. `None` means no limit.
     pub time_max: Option<Duration>,
-    /// How much of the output is returned, in bytes. The end of it is kept, since that is where errors are.
+    /// The maximum number of output bytes to return. The end of the output is kept, because errors usually
+    /// appear there.
     pub output_bytes_max: usize,
 }
 
 impl HostCommand {
-    /// Runs a program with arguments, without input, for at most 30 s. Returns up to 4 KiB of output.
+    /// Creates a command from a program and its arguments, with no input, a 30 s timeout and a 4 KiB output
+    /// limit.
     pub fn new(words: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             words: words.into_iter().map(Into::into).collect(),
@@ -58,7 +61,7 @@ impl HostCommand {
         }
     }
 
-    /// Runs a line of the shell, with the same limits as [`new`](Self::new).
+    /// Creates a command that runs `line` in the shell, with the same limits as [`new`](Self::new).
     pub fn shell(line: impl Into<String>) -> Self {
         Self::new(["/bin/sh".to_owned(), "-c".to_owned(), line.into()])
     }
@@ -67,30 +70,31 @@ impl HostCommand {
 /// The result of a [`HostCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandResult {
-    /// How it has ended.
+    /// How the command exited.
     pub exit: CommandExit,
-    /// What it has written to its standard output and its standard error, in the order of writing, or the end of that.
+    /// The command's interleaved standard output and standard error, or their tail if they exceeded the
+    /// limit.
     pub output: Bytes,
-    /// How much it has written, in bytes.
+    /// The total size of the output in bytes, before truncation.
     pub output_bytes: u64,
 }
 
 impl CommandResult {
-    /// A command that has exited with this status after it has written `output`.
+    /// Creates the result of a command that wrote `output` and exited with `status`.
     pub fn exited(status: i32, output: impl Into<Bytes>) -> Self {
         let output = output.into();
         Self { exit: CommandExit::Status(status), output_bytes: output.len() as u64, output }
     }
 }
 
-/// How a command has ended.
+/// How a command exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandExit {
-    /// It has exited with this status.
+    /// The command exited with this status.
     Status(i32),
-    /// This signal has killed it.
+    /// The command was killed by this signal.
     Signal(i32),
-    /// It took too long, and the host has killed it.
+    /// The command timed out, and the host killed it.
     TimedOut,
 }
 
@@ -104,7 +108,7 @@ impl fmt::Display for CommandExit {
     }
 }
 
-/// Work for the host. The same computation gives the same result everywhere; a command or a request need not.
+/// Work for the host to run. Computations are deterministic, but commands and requests need not be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Hash a password. The result is a string in PHC format, which includes the salt and the cost.
@@ -123,16 +127,16 @@ pub enum Work {
         /// The result of [`Work::HashPassword`].
         hash: String,
     },
-    /// Run a command of the host.
+    /// Run an operating system command.
     Run(HostCommand),
     /// Send a request to an HTTP server.
     Fetch(Box<Fetch>),
-    /// Carry out a transaction in a Postgres database.
+    /// Execute a transaction in a Postgres database.
     #[cfg(feature = "full")]
     Sql(Box<super::SqlTransaction>),
 }
 
-/// The result of a work.
+/// The result of a [`Work`] item.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Done {
     /// A password's hash.
@@ -141,11 +145,11 @@ pub enum Done {
     Matches(bool),
     /// The result of a command.
     Ran(CommandResult),
-    /// The response of an HTTP server. Trailers follow its headers.
+    /// The response from an HTTP server. Any trailers are appended to its headers.
     Fetched(HttpResponse),
-    /// A transaction has committed. These are the rows that its statements have returned, in order.
+    /// The rows that a committed transaction's statements returned, in order.
     #[cfg(feature = "full")]
     Selected(Vec<Vec<super::SqlValue>>),
-    /// The computation failed, the command could not be started, or there was no response, for this reason.
+    /// The reason why the computation failed, the command could not be started, or there was no response.
     Failed(String),
 }

@@ -1,4 +1,4 @@
-//! The macro that makes an encoding from a table. [`codec`](super) shows how to use it.
+//! The macro that generates an encoding from a table. See [`codec`](super) for its syntax.
 
 /// Implements [`Encoded`](super::Encoded) for a struct or an enum.
 #[doc(hidden)]
@@ -59,7 +59,7 @@ macro_rules! encoded {
         }
     };
 
-    // With a name behind each tag.
+    // An enum with a name after each tag.
     (enum $type:ident $(<$param:ident: $bound:ident>)? {$(
         $tag:tt $name:literal => $variant:ident $( ($($items:tt)*) )? $( {$($fields:tt)*} )?
     ),* $(,)?}) => {
@@ -68,7 +68,7 @@ macro_rules! encoded {
         }
 
         impl $(<$param: $bound>)? $type $(<$param>)? {
-            /// The kind in one word.
+            /// Returns the variant's one-word name.
             pub fn kind_name(&self) -> &'static str {
                 #[allow(unreachable_patterns, reason = "a variant can have several tags")]
                 match self {$( Self::$variant { .. } => $name, )*}

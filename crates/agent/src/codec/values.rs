@@ -1,4 +1,4 @@
-//! The encodings of simple values, texts and collections.
+//! The encodings of primitive types, strings and collections.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{Encoded, Encoding, Reader, encoded};
 use crate::{Applied, Index, Key, Row, Term, WireError, wire};
 
-/// One to ten bytes; small numbers are short.
+/// Encoded as a varint of 1 to 10 bytes.
 impl Encoded for u64 {
     #[inline]
     fn put(&self, bytes: &mut Vec<u8>) {
@@ -22,7 +22,7 @@ impl Encoded for u64 {
     }
 }
 
-/// As `u64`. A number that is too great for this machine becomes the greatest one.
+/// Encoded like `u64`. Decoding saturates at `usize::MAX`.
 impl Encoded for usize {
     fn put(&self, bytes: &mut Vec<u8>) {
         (*self as u64).put(bytes);
@@ -36,7 +36,7 @@ impl Encoded for usize {
 encoded! { struct Index(number) }
 encoded! { struct Term(number) }
 
-/// One byte.
+/// Encoded as one byte.
 impl Encoded for u8 {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.push(*self);
@@ -47,7 +47,7 @@ impl Encoded for u8 {
     }
 }
 
-/// Four bytes, the most significant one first.
+/// Encoded as four big-endian bytes.
 impl Encoded for u32 {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.to_be_bytes());
@@ -58,7 +58,7 @@ impl Encoded for u32 {
     }
 }
 
-/// One byte, 0 or 1.
+/// Encoded as one byte, 0 or 1.
 impl Encoded for bool {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.push(u8::from(*self));
@@ -73,7 +73,7 @@ impl Encoded for bool {
     }
 }
 
-/// The bytes alone.
+/// Encoded without a length prefix.
 impl<const LEN: usize> Encoded for [u8; LEN] {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(self);
@@ -84,7 +84,7 @@ impl<const LEN: usize> Encoded for [u8; LEN] {
     }
 }
 
-/// The length, and the bytes.
+/// Encoded with a length prefix.
 impl Encoded for Bytes {
     #[inline]
     fn put(&self, bytes: &mut Vec<u8>) {
@@ -97,7 +97,7 @@ impl Encoded for Bytes {
     }
 }
 
-/// The length in bytes, and the text in UTF-8.
+/// Encoded as UTF-8, prefixed with its length in bytes.
 impl Encoded for String {
     fn put(&self, bytes: &mut Vec<u8>) {
         put_item(self.as_bytes(), bytes);
@@ -108,7 +108,7 @@ impl Encoded for String {
     }
 }
 
-/// As `String`.
+/// Encoded like `String`.
 impl Encoded for Arc<str> {
     fn put(&self, bytes: &mut Vec<u8>) {
         put_item(self.as_bytes(), bytes);
@@ -124,7 +124,7 @@ fn put_item(item: &[u8], bytes: &mut Vec<u8>) {
     bytes.extend_from_slice(item);
 }
 
-/// Whether there is a value, and the value.
+/// Encoded as a presence flag, followed by the value if there is one.
 impl<T: Encoded> Encoded for Option<T> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.is_some().put(bytes);
@@ -138,7 +138,7 @@ impl<T: Encoded> Encoded for Option<T> {
     }
 }
 
-/// The number of items, and the items.
+/// Encoded as the item count, followed by the items.
 impl<T: Encoded> Encoded for Vec<T> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.len().put(bytes);
@@ -152,7 +152,7 @@ impl<T: Encoded> Encoded for Vec<T> {
     }
 }
 
-/// As `Vec`.
+/// Encoded like `Vec`.
 impl<T: Encoded> Encoded for VecDeque<T> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.len().put(bytes);
@@ -166,7 +166,7 @@ impl<T: Encoded> Encoded for VecDeque<T> {
     }
 }
 
-/// As a `Vec` of pairs.
+/// Encoded like a `Vec` of pairs.
 impl<K: Encoded + Ord, V: Encoded> Encoded for BTreeMap<K, V> {
     fn put(&self, bytes: &mut Vec<u8>) {
         self.len().put(bytes);
@@ -185,7 +185,7 @@ encoded! { struct Applied { index, term, meta } }
 encoded! { struct Row { key, value as Present } }
 encoded! { struct Key(hash as Fixed) }
 
-/// A value that is always there: the rows of a snapshot remove nothing.
+/// Encodes a row's value without a presence flag, because a snapshot contains no deletions.
 struct Present;
 
 impl Encoding<Option<Bytes>> for Present {
@@ -201,7 +201,7 @@ impl Encoding<Option<Bytes>> for Present {
     }
 }
 
-/// The family (4 or 6), the address and the port.
+/// Encoded as the address family (4 or 6), the IP address and the port.
 impl Encoded for SocketAddr {
     fn put(&self, bytes: &mut Vec<u8>) {
         match self {
@@ -221,7 +221,7 @@ impl Encoded for SocketAddr {
         let ip: IpAddr = match reader.byte()? {
             4 => reader.array::<4>()?.into(),
             6 => reader.array::<16>()?.into(),
-            family => return Err(WireError::new(format!("no addresses of the family {family}"))),
+            family => return Err(WireError::new(format!("unknown address family {family}"))),
         };
         Ok(Self::new(ip, u16::from_be_bytes(reader.array()?)))
     }
@@ -241,7 +241,7 @@ impl<const N: usize> Encoded for Box<[u32; N]> {
     }
 }
 
-/// One value after the other.
+/// Encodes a tuple as the concatenation of its elements.
 macro_rules! tuple {
     ($($type:ident $value:ident),*) => {
         impl<$($type: Encoded),*> Encoded for ($($type),*) {
@@ -261,7 +261,7 @@ tuple!(A a, B b);
 tuple!(A a, B b, C c);
 tuple!(A a, B b, C c, D d);
 
-/// Eight bytes, the most significant one first: for numbers that use all of their bits.
+/// Encodes a `u64` as eight big-endian bytes. Use it for numbers that use all their bits, such as hashes.
 pub struct Fixed;
 
 impl Encoding<u64> for Fixed {
@@ -274,7 +274,7 @@ impl Encoding<u64> for Fixed {
     }
 }
 
-/// The last field of a message, without its length: it extends to the end.
+/// Encodes the last field of a message without a length prefix. The field extends to the end of the message.
 pub struct Rest;
 
 impl Encoding<Bytes> for Rest {
@@ -289,7 +289,7 @@ impl Encoding<Bytes> for Rest {
     }
 }
 
-/// An optional value without a tag, at the end of a message.
+/// Encodes an optional value at the end of a message, without a presence flag.
 pub struct ToEnd;
 
 impl<T: Encoded> Encoding<Option<T>> for ToEnd {

@@ -9,11 +9,11 @@ use thiserror::Error;
 
 use super::hosts;
 
-/// The address on which a box listens for other boxes, which also identifies it. It is canonical: an IPv4 address
-/// written as an IPv6 one becomes the IPv4 address, and an IPv6 address has one spelling. Of two boxes the one with
-/// the larger address dials.
+/// The address on which a box listens for other boxes. It also identifies the box. The address is canonical:
+/// an IPv4-mapped IPv6 address becomes the IPv4 address, and an IPv6 address has a single spelling. Of each
+/// pair of boxes, the one with the higher address dials.
 ///
-/// The host may be a name ([`BoxAddress::read`]). Then the address is a placeholder for it ([`hosts`]), and is
+/// The host may be a name ([`BoxAddress::read`]). The IP address is then a placeholder ([`hosts`]), which is
 /// displayed as the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BoxAddress {
@@ -21,28 +21,28 @@ pub struct BoxAddress {
     port: u16,
 }
 
-/// Why a text is not the address of a box.
+/// The reason why a string is not a valid box address.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum BoxAddressError {
-    /// Not an address and a port.
+    /// The string is not an address with a port.
     #[error("expected an address and a port, such as 127.0.0.1:4000 or [::1]:4000, not {0:?}")]
     NotAnAddress(String),
     /// Port 0 cannot be dialled.
-    #[error("port 0 in {0:?} is no port on which a box can be found")]
+    #[error("port 0 in {0:?} is invalid: other boxes need a fixed port to connect to")]
     PortZero(String),
     /// `0.0.0.0` or `::` does not identify a machine.
-    #[error("{0:?} means every address of a machine and names no box")]
+    #[error("{0:?} means every address of a machine, so it cannot identify a box: use a specific address")]
     Unspecified(String),
 }
 
 impl BoxAddress {
-    /// The canonical form of a socket's address.
+    /// Canonicalizes a socket address.
     pub fn new(address: SocketAddr) -> Self {
         Self { ip: address.ip().to_canonical(), port: address.port() }
     }
 
-    /// Parses `host:port`, where the host is an address or a name. Only user input may contain names; the network
-    /// protocol uses addresses.
+    /// Parses `host:port`, where the host is an address or a name. Only user input may contain names; the
+    /// network protocol uses addresses.
     pub fn read(text: &str) -> Result<Self, BoxAddressError> {
         match hosts::socket_of(text) {
             Some(address) if hosts::name_of(address.ip()).is_some() && address.port() != 0 => {
@@ -58,17 +58,17 @@ impl BoxAddress {
         hosts::name_of(self.ip).is_some()
     }
 
-    /// The address for a socket; a placeholder if the host is given by name.
+    /// Returns the socket address, which contains a placeholder if the host is given by name.
     pub fn socket(self) -> SocketAddr {
         SocketAddr::new(self.ip, self.port)
     }
 
-    /// The address of the host.
+    /// Returns the host's IP address.
     pub fn ip(self) -> IpAddr {
         self.ip
     }
 
-    /// The port for other boxes.
+    /// Returns the port on which the box listens for other boxes.
     pub fn port(self) -> u16 {
         self.port
     }

@@ -1,8 +1,8 @@
-//! Host names where an IP address is expected.
+//! Support for host names in places that expect an IP address.
 //!
-//! Each name has a placeholder address below `100::/64`, a range that no machine uses (RFC 6666). It is a hash of the
-//! name, so it is the same in every process. The name is resolved for each connection (`reactor/names.rs`). So a name
-//! can be used before it is resolved, and its address may change at any time.
+//! Each name maps to a placeholder address in `100::/64`, the discard-only prefix (RFC 6666). The placeholder
+//! is a hash of the name, so it is the same in every process. The name is resolved anew for each connection
+//! (`reactor/names.rs`). So a name can be used before it resolves, and its address may change at any time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -10,18 +10,18 @@ use std::sync::{Arc, RwLock};
 
 use crate::hash::fnv;
 
-/// The longest name of a host, in bytes.
+/// The maximum length of a host name, in bytes.
 const NAME_BYTES_MAX: usize = 253;
-/// The most names of a process: none is ever removed.
+/// The maximum number of names in one process. Names are never removed.
 const NAMES_MAX: usize = 65_536;
-/// The first half of all placeholder addresses.
+/// The upper 64 bits of every placeholder address.
 const PREFIX: u64 = 0x0100 << 48;
 
-/// All names in use, by the second half of their placeholder address.
+/// All names in use, keyed by the lower 64 bits of their placeholder address.
 static NAMES: RwLock<BTreeMap<u64, Arc<str>>> = RwLock::new(BTreeMap::new());
 
-/// The placeholder address of the host `name`, or the address itself if `name` is one. `None` if it is not a valid
-/// host name.
+/// Returns the placeholder address for the host `name`, or the address itself if `name` is an IP address.
+/// Returns `None` if `name` is not a valid host name.
 pub fn address_of(name: &str) -> Option<IpAddr> {
     if let Ok(ip) = name.parse::<IpAddr>() {
         return Some(ip.to_canonical());
@@ -32,7 +32,7 @@ pub fn address_of(name: &str) -> Option<IpAddr> {
     }
     let mut names = NAMES.write().unwrap_or_else(std::sync::PoisonError::into_inner);
     let mut number = fnv(&name);
-    // If two names have the same hash, which is very unlikely, the later one gets the next number.
+    // Resolve the very unlikely hash collision by linear probing.
     while let Some(taken) = names.get(&number) {
         if **taken == *name {
             return Some(ip_of(number));
@@ -46,7 +46,7 @@ pub fn address_of(name: &str) -> Option<IpAddr> {
     Some(ip_of(number))
 }
 
-/// The name behind a placeholder address; `None` for any other address.
+/// Returns the name that a placeholder address stands for, or `None` for any other address.
 pub fn name_of(ip: IpAddr) -> Option<Arc<str>> {
     let IpAddr::V6(ip) = ip else { return None };
     let [prefix, number] = [ip.to_bits() >> 64, ip.to_bits() & u128::from(u64::MAX)];
@@ -67,7 +67,7 @@ pub fn socket_of(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port.parse().ok()?))
 }
 
-/// The address for display: with the name instead of a placeholder.
+/// Formats an address for display, replacing a placeholder with its name.
 pub fn shown(address: SocketAddr) -> String {
     match name_of(address.ip()) {
         Some(name) => format!("{name}:{}", address.port()),
@@ -84,15 +84,15 @@ fn ip_of(number: u64) -> IpAddr {
     Ipv6Addr::from_bits(u128::from(PREFIX) << 64 | u128::from(number)).into()
 }
 
-/// Whether `name` consists of letters, digits, `-` and `_`, in parts between dots. The last part must not be a
-/// number, since the name would look like an incomplete address.
+/// Whether `name` consists of dot-separated labels of letters, digits, `-` and `_`. The last label must not
+/// be numeric, because the name would then look like an incomplete IP address.
 fn is_name(name: &str) -> bool {
     let parts = || name.strip_suffix('.').unwrap_or(name).split('.');
     let fits = |part: &str| {
         (1..=63).contains(&part.len())
-            && part.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter))
+            && part.chars().all(|character| character.is_ascii_alphanumeric() || "-_".contains(character))
     };
-    let is_number = |part: &str| part.chars().all(|letter| letter.is_ascii_digit());
+    let is_number = |part: &str| part.chars().all(|character| character.is_ascii_digit());
     name.len() <= NAME_BYTES_MAX && parts().all(fits) && !parts().next_back().is_none_or(is_number)
 }
 
@@ -109,7 +109,7 @@ mod tests {
         assert!(ip.to_string().starts_with("100::"), "{ip}");
         let plain: IpAddr = [10, 0, 0, 1].into();
         assert_eq!((address_of("10.0.0.1"), name_of(plain)), (Some(plain), None));
-        assert_eq!(name_of("100::1".parse().expect("an address")), None, "nobody has named it");
+        assert_eq!(name_of("100::1".parse().expect("an address")), None, "no name maps to this address");
     }
 
     #[test]

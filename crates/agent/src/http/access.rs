@@ -1,9 +1,10 @@
-//! Who may send requests to an HTTP port. All hosts ask here, so that the rules are the same in a simulation.
+//! Access control for HTTP ports. All hosts use this module, so the rules are the same in simulation.
 //!
-//! **Foreign origins.** A page of another site that a user has open can send requests to this port, with the user's network access
-//! and stored password. So a request is refused if its browser says that it comes from another site, unless the user has followed
-//! a link. On a loopback address the request also has to name this machine. Otherwise another site could let its own name lead here,
-//! and would count as the same origin.
+//! **Cross-site requests.** Any page that a user has open can send requests to this port, using the user's
+//! network access and stored password (CSRF). So a request is rejected if the browser reports that it comes
+//! from another site, unless the user followed a link. On a loopback address, the `Host` header must also
+//! name this machine. Otherwise another site could point its own name at this address and count as the same
+//! origin (DNS rebinding).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,13 +23,13 @@ pub struct HttpAccess {
     pub users: BTreeMap<String, String>,
     /// Tokens for programs (Bearer authentication).
     pub tokens: Vec<String>,
-    /// Other sites whose pages may send requests, such as `https://example.org`. The address of a proxy in front of this port
-    /// belongs here as well.
+    /// Other origins whose pages may send requests, such as `https://example.org`. If there is a proxy in
+    /// front of this port, list its origin too.
     pub origins: Vec<String>,
 }
 
 impl fmt::Debug for HttpAccess {
-    /// Leaves out passwords and tokens.
+    /// Omits passwords and tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { users, tokens, origins } = self;
         let mut shown = f.debug_struct("HttpAccess");
@@ -44,17 +45,19 @@ impl HttpAccess {
 }
 
 impl HttpSettings {
-    /// Checks whether a request may be answered that came in at the address `at` of this machine. Its body is not needed. Returns
-    /// the name of the user, if there is one. An error is the response for the client.
+    /// Authorizes a request that arrived at the local address `at`. The body is not needed. Returns the
+    /// user's name, if there is one. The error is the response to send to the client.
     ///
-    /// Hosts call this before an agent gets the request.
+    /// Hosts call this before they pass a request to an agent.
     pub fn admit(&self, request: &HttpRequest, at: SocketAddr) -> Result<Option<String>, HttpResponse> {
         let Self { access, .. } = self;
         if at.ip().to_canonical().is_loopback()
             && let Some(host) = request.header("host")
             && !access.names_this_machine(host)
         {
-            let why = format!("{host} is no name of this machine; add its address to the origins if it is");
+            let why = format!(
+                "{host} is not a known name of this machine; to allow it, add its address to the origins"
+            );
             return Err(HttpResponse::error(403, why));
         }
         if access.is_foreign(request) {
@@ -73,9 +76,10 @@ impl HttpSettings {
     }
 }
 
-/// What all hosts answer in the same way.
+/// Behaviour that all hosts share.
 impl HttpSettings {
-    /// The request as the agent gets it, for hosts that have the whole of it at once. An error is the response for the client.
+    /// Validates a request and converts it to the form that the agent receives. For hosts that have the whole
+    /// request up front. The error is the response to send to the client.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {
@@ -83,19 +87,19 @@ impl HttpSettings {
         if request.body.len() > self.body_bytes_max {
             return Err(self.body_too_long());
         }
-        // The host leaves out the body of the response.
+        // For `HEAD`, the host omits the response body.
         let method = if request.method == "HEAD" { "GET" } else { &request.method };
         Ok(HttpRequest { user, method: method.to_owned(), ..request.clone() })
     }
 
-    /// The response to a request whose body is longer than the agent accepts.
+    /// Returns the response for a request whose body exceeds the limit.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn body_too_long(&self) -> HttpResponse {
         HttpResponse::error(413, format!("the body is longer than {} bytes", self.body_bytes_max))
     }
 
-    /// The response to a request that the agent has not answered in time.
+    /// Returns the response for a request that the agent has not answered in time.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn too_late() -> HttpResponse {
@@ -104,7 +108,7 @@ impl HttpSettings {
 }
 
 impl HttpAccess {
-    /// Whether a `Host` header names this machine by an address, as `localhost`, or as one of the permitted origins.
+    /// Whether a `Host` header is an IP address, `localhost`, or the host of a permitted origin.
     #[doc(hidden)]
     pub fn names_this_machine(&self, host: &str) -> bool {
         let name = host.rsplit_once(':').filter(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
@@ -115,19 +119,20 @@ impl HttpAccess {
             || self.origins.iter().any(|origin| authority_of(origin).eq_ignore_ascii_case(host))
     }
 
-    /// Whether a page of another site has sent the request, as its browser says.
+    /// Whether the browser reports that the request comes from another site's page.
     fn is_foreign(&self, request: &HttpRequest) -> bool {
         if let Some(origin) = request.header("origin") {
             let is_own =
                 request.header("host").is_some_and(|host| authority_of(origin).eq_ignore_ascii_case(host));
             return !is_own && !self.origins.iter().any(|known| known.trim_end_matches('/') == origin);
         }
-        // Browsers leave out the origin of simple requests, but then they say this.
+        // Browsers omit `Origin` for simple requests, but still send the `Sec-Fetch` headers.
         let is_link = request.header("sec-fetch-mode") == Some("navigate") && request.method == "GET";
         request.header("sec-fetch-site") == Some("cross-site") && !is_link
     }
 
-    /// The user whose password the request has, or an empty name for a token. `None` if it has neither.
+    /// Authenticates a request. Returns the user's name, an empty name for a valid token, or `None` if the
+    /// credentials are missing or wrong.
     fn user_of(&self, request: &HttpRequest) -> Option<String> {
         if let Some(given) = request.credentials("bearer") {
             return self.tokens.iter().any(|token| is_same_secret(token, given)).then(String::new);
@@ -139,13 +144,13 @@ impl HttpAccess {
 }
 
 impl HttpRequest {
-    /// What the header `authorization` says after this scheme.
+    /// Returns the credentials in the `Authorization` header, if it uses `scheme`.
     fn credentials(&self, scheme: &str) -> Option<&str> {
         let (given, credentials) = self.header("authorization")?.split_once(' ')?;
         given.eq_ignore_ascii_case(scheme).then(|| credentials.trim())
     }
 
-    /// The name and the password of Basic authentication. Nobody has checked them.
+    /// Returns the unverified user name and password from Basic authentication.
     #[doc(hidden)]
     pub fn user_and_password(&self) -> Option<(String, String)> {
         let pair = STANDARD.decode(self.credentials("basic")?).ok()?;
@@ -154,13 +159,13 @@ impl HttpRequest {
     }
 }
 
-/// The host and port of an origin.
+/// Returns the host and port of an origin.
 fn authority_of(origin: &str) -> &str {
     let authority = origin.split_once("://").map_or(origin, |(_, authority)| authority);
     authority.trim_end_matches('/')
 }
 
-/// Compares two secrets. How long it takes says nothing about them, since only their hashes are compared.
+/// Compares two secrets without leaking them through timing, by comparing only their hashes.
 pub fn is_same_secret(known: &str, given: &str) -> bool {
     Sha256::digest(known) == Sha256::digest(given)
 }
@@ -204,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_leads_to_this_machine_is_no_origin_of_its_own() {
+    fn dns_rebinding_is_rejected() {
         let rebound = get(&[("host", "evil.example:8080"), ("origin", "http://evil.example:8080")]);
         assert_eq!(status(&HttpSettings::default(), &rebound), Err(403));
         for host in ["localhost", "LOCALHOST:80", "[::1]:8080", "127.0.0.1"] {

@@ -1,12 +1,12 @@
-//! Requests of agents to HTTP servers.
+//! Outgoing HTTP requests from agents.
 
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-/// A request to an HTTP server, which the host carries out ([`Work::Fetch`](crate::Work::Fetch)). Redirections
-/// are not followed: the agent gets them as any other response.
+/// An HTTP request that the host sends on the agent's behalf ([`Work::Fetch`](crate::Work::Fetch)). Redirects
+/// are not followed, so the agent receives them like any other response.
 ///
 /// ```
 /// # mod ovid { pub use ovid_agent::{self as agent, time}; }
@@ -20,36 +20,36 @@ use bytes::Bytes;
 pub struct Fetch {
     /// The method, such as `GET`.
     pub method: String,
-    /// The whole address, beginning with `http://` or `https://`, without a user name.
+    /// The absolute URL, starting with `http://` or `https://`. It must not contain a user name.
     pub url: String,
-    /// The headers, in order. The host adds those that concern the connection, and `Host`.
+    /// The headers, in order. The host adds `Host` and the connection-level headers.
     pub headers: Vec<(String, String)>,
     /// The body of the request.
     pub body: Bytes,
-    /// Whether the server understands HTTP/2 for sure, as those of gRPC do. Otherwise both sides agree on a version.
+    /// Whether to use HTTP/2 with prior knowledge, as for gRPC servers. Otherwise the version is negotiated.
     pub http2: bool,
-    /// What an encrypted connection accepts as the certificate of the server.
+    /// Which server certificates a TLS connection accepts.
     pub certificate: ServerCertificate,
-    /// After this time the host gives up.
+    /// The request timeout.
     pub time_max: Duration,
-    /// How much of the response's body is returned, in bytes. The rest is not read.
+    /// The maximum number of response body bytes to return. The rest is not read.
     pub body_bytes_max: usize,
 }
 
-/// The certificate that an encrypted connection accepts.
+/// Which server certificates a TLS connection accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ServerCertificate {
-    /// One for the host in the address, from an authority that the system trusts.
+    /// A certificate for the URL's host, issued by an authority that the system trusts.
     #[default]
     OfHost,
-    /// One for this name, from an authority that the system trusts.
+    /// A certificate for this name, issued by an authority that the system trusts.
     OfName(String),
-    /// Any certificate. An attacker who controls the network can read and change what is sent.
+    /// Any certificate. An attacker who controls the network can then read and modify the traffic.
     Any,
 }
 
 impl Fetch {
-    /// A request without headers and body. It may take 10 s, and up to 64 KiB of the response's body are returned.
+    /// Creates a request without headers or body, with a timeout of 10 s and a response body limit of 64 KiB.
     pub fn new(method: impl Into<String>, url: impl Into<String>) -> Self {
         Self {
             method: method.into(),
@@ -65,7 +65,7 @@ impl Fetch {
 }
 
 impl fmt::Debug for Fetch {
-    /// Leaves out the headers, which may have passwords.
+    /// Omits the headers, which may contain passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { method, url, body, time_max, .. } = self;
         let mut shown = f.debug_struct("Fetch");

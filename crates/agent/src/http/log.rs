@@ -7,36 +7,37 @@ use serde::{Deserialize, Serialize};
 use super::{Exchange, HttpRequest};
 use crate::{Index, Input, NetworkEvent, Outbox};
 
-/// An HTTP request that an agent has to carry out and answer now ([`Outbox::due_request`]).
+/// An HTTP request that the agent must execute and answer now ([`Outbox::due_request`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DueRequest {
-    /// The number of the request, for the answer.
+    /// The request's ID, for the response.
     pub exchange: Exchange,
-    /// The request. If it comes from the log, it has no headers.
+    /// The request. It has no headers if it comes from the log.
     pub request: HttpRequest,
-    /// The index of its record in the log; 0 if the request only reads.
+    /// The index of the request's record in the log, or 0 for a read-only request.
     pub index: Index,
 }
 
 impl<M> Outbox<M> {
-    /// Passes the HTTP requests of an agent through its log. Call it with every input, and carry out and answer each request
-    /// that it returns.
+    /// Routes an agent's HTTP requests through its log. Call this with every input, then execute and answer
+    /// each request that it returns.
     ///
-    /// A `GET` only reads, and is returned at once. Any other is proposed as a record, and returned when that is
-    /// committed. So nothing is answered that a crash could undo. After a restart the agent gets all these requests again, in the
-    /// same order, and has its former state when it has carried them out; their clients are gone, and the host drops the
-    /// answers. If the log refuses a record, its client gets an error.
+    /// A `GET` is read-only and is returned immediately. Any other request is proposed as a record and
+    /// returned when that record is committed, so a crash cannot undo an acknowledged request. After a
+    /// restart, all committed requests are returned again in the same order, which rebuilds the agent's
+    /// state. Their clients are gone, so the host drops the responses. If the log refuses a record, the
+    /// client gets an error.
     ///
-    /// The agent has to carry out a request of the log in the same way each time: from its state, the request and the index alone.
-    /// If several servers share the log, each carries out all changes, and one that is behind may answer reads from an
-    /// older state.
+    /// The agent must execute logged requests deterministically, using only its state, the request and the
+    /// index. If several servers share the log, each executes every write, and a lagging server may serve
+    /// stale reads.
     ///
     /// ```
     /// # mod ovid { pub use ovid_agent::{self as agent, time}; }
     /// use ovid::agent::{Agent, HttpResponse, HttpSettings, Input, NoMessage, Outbox, PortId};
     /// use ovid::time::Time;
     ///
-    /// /// Counts the requests that are no `GET`, also over crashes.
+    /// /// Counts all requests other than `GET`. The count survives crashes.
     /// struct Visits(u64);
     ///
     /// impl Agent for Visits {
@@ -44,7 +45,8 @@ impl<M> Outbox<M> {
     ///
     ///     fn handle(&mut self, _: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
     ///         if let Input::Start = input {
-    ///             out.serve(PortId(1), "127.0.0.1:8080".parse().expect("an address"), HttpSettings::default());
+    ///             let address = "127.0.0.1:8080".parse().expect("an address");
+    ///             out.serve(PortId(1), address, HttpSettings::default());
     ///         }
     ///         if let Some(due) = out.due_request(&input) {
     ///             self.0 += u64::from(due.request.method != "GET");
@@ -76,7 +78,7 @@ impl<M> Outbox<M> {
     }
 }
 
-/// The first line of a record, as JSON. The body follows as it is.
+/// The first line of a record, encoded as JSON. The raw body follows it.
 #[derive(Serialize, Deserialize)]
 struct Head {
     http: u64,
@@ -89,8 +91,8 @@ struct Head {
 }
 
 impl HttpRequest {
-    /// The request as a record for the agent's log, with the number by which it is answered. Headers are left out: they may have
-    /// passwords. [`Outbox::due_request`] does this for agents whose log consists of requests.
+    /// Encodes the request and its ID as a log record. Headers are omitted, because they may contain
+    /// passwords. [`Outbox::due_request`] calls this for agents whose log consists of requests.
     pub fn to_record(&self, exchange: Exchange) -> Vec<u8> {
         let Self { method, path, query, user, .. } = self.clone();
         let mut record = super::json_of(&Head { http: exchange.0, method, path, query, user });
@@ -99,7 +101,7 @@ impl HttpRequest {
         record
     }
 
-    /// Reads a record that [`HttpRequest::to_record`] made. `None` for any other record.
+    /// Decodes a record created by [`HttpRequest::to_record`]. Returns `None` for any other record.
     pub fn of_record(record: &[u8]) -> Option<(Exchange, Self)> {
         let (head, body) = record.split_at(memchr(b'\n', record)?);
         let Head { http, method, path, query, user } = serde_json::from_slice(head).ok()?;
@@ -117,7 +119,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_request_comes_back_from_its_record(
+        fn a_request_round_trips_through_its_record(
             exchange: u64, path: String, query: String, body: Vec<u8>, user: Option<String>,
         ) {
             let request = HttpRequest { path, query, user, ..HttpRequest::new("PUT", "/").with_body(body) };
@@ -132,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_due_when_it_is_committed_and_a_question_at_once() {
+    fn a_write_is_due_when_it_is_committed_and_a_read_immediately() {
         let (mut out, exchange) = (Outbox::<()>::default(), Exchange(7));
         let ask = |method: &str, out: &mut Outbox<()>| {
             let request = HttpRequest::new(method, "/x").with_body("text");

@@ -1,11 +1,12 @@
-//! The URL of a Postgres database. No part of it is ever shown: in a mistyped one, any part may be the password.
+//! The URL of a Postgres database. No part of it is ever displayed, because in a mistyped URL any part may be
+//! the password.
 
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A URL such as `postgres://user:password@host:5432/name?sslmode=verify-full`. A transaction fails if the driver
-/// does not support one of its parameters.
+/// A URL such as `postgres://user:password@host:5432/name?sslmode=verify-full`. A transaction fails if the
+/// driver does not support one of its parameters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Database(Arc<str>);
 
@@ -13,7 +14,7 @@ impl Database {
     #[doc(hidden)]
     pub const FORM: &str = "expected a URL such as postgres://user:password@host:5432/database";
 
-    /// The URL, for the driver. Never log it.
+    /// Returns the URL for the driver. Never log it.
     #[doc(hidden)]
     pub fn url(&self) -> &str {
         &self.0

@@ -1,4 +1,4 @@
-//! Metrics in the text format of Prometheus (version 0.0.4).
+//! Metrics in the Prometheus text format (version 0.0.4).
 
 use std::fmt::{Display, Write as _};
 
@@ -15,12 +15,12 @@ pub enum Kind {
     Untyped,
 }
 
-/// The text of all metrics.
+/// A page of metrics under construction.
 #[derive(Default)]
 pub struct Page(String);
 
 impl Page {
-    /// Adds a metric with all its samples; nothing if there are none.
+    /// Adds a metric family with its samples. A family without samples is omitted.
     pub fn family<'a, V: Display>(
         &mut self,
         name: &str,
@@ -50,7 +50,7 @@ impl Page {
     }
 }
 
-/// A text as the format wants it: on one line, and in labels without a quote that would end it.
+/// Escapes backslashes and newlines, and also double quotes in a label value.
 fn escaped(text: &str, in_label: bool) -> String {
     let text = text.replace('\\', "\\\\").replace('\n', "\\n");
     if in_label { text.replace('"', "\\\"") } else { text }

@@ -1,9 +1,9 @@
-// What the pages of running servers share.
+// Helpers shared by the pages that follow a running server.
 
 const byName = (find) => (one, other) => NAMES.compare(find(one), find(other));
 const NAMES = new Intl.Collator("en", { numeric: true });
 
-/** A time span with its two greatest units. */
+/** Formats a duration using its two largest units. */
 function duration(ms) {
   const s = Math.floor(ms / 1000);
   if (s < 60) return `${s} s`;
@@ -12,14 +12,14 @@ function duration(ms) {
   return `${Math.floor(s / 86_400)} d ${Math.floor((s % 86_400) / 3600)} h`;
 }
 
-// Changing as little as possible, so that a selection, the focus and the place on the page stay
+// Minimal DOM updates, which preserve the selection, the focus and the scroll position
 
-/** Makes the children of `parent` those of `entries`, each known by its key. */
+/** Reconciles the children of `parent` with `entries`, matching them by key. */
 function fill(parent, entries, keyOf, create, update) {
   const keys = entries.map((entry) => String(keyOf(entry)));
   const wanted = new Set(keys);
   const old = new Map();
-  // What has gone leaves first, so that what stays need not move.
+  // Remove obsolete children first, so that the remaining ones need not move.
   for (const child of [...parent.children]) {
     if (wanted.delete(child.entryKey)) old.set(child.entryKey, child);
     else child.remove();
@@ -34,7 +34,7 @@ function fill(parent, entries, keyOf, create, update) {
   });
 }
 
-/** Whether an element was last shown with the same entries; from now on, it counts as shown with these. */
+/** Returns whether `element` was last rendered with the same entries, and remembers them for the next call. */
 function isShownAs(element, entries) {
   const before = element.shownEntries;
   element.shownEntries = entries;
@@ -52,7 +52,7 @@ function setState(element, level, word) {
 
 const COLOURS = { good: "#1a7f37", warn: "#d29922", bad: "#cf222e" };
 
-/** A disc in the colour of the worst problem, for tabs that are not in front. */
+/** Sets the favicon to a disc in the colour of the worst problem, so that background tabs show it too. */
 function setIcon(level) {
   const picture = `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 16 16"><circle cx="8" cy="8" r="7" fill="${COLOURS[level]}"/></svg>`;
   const address = `data:image/svg+xml,${encodeURIComponent(picture)}`;
@@ -61,28 +61,29 @@ function setIcon(level) {
 
 // Live pages
 
-/** Without news for this long, the connection counts as lost. */
+/** The connection counts as lost after this long without an event. */
 const SILENCE_MS_MAX = 3500;
-/** A connection without news is replaced after this long. A browser does not notice that a machine has vanished. */
+/** A silent connection is reopened after this long, because browsers do not detect a vanished machine. */
 const RETRY_MS = 5000;
-/** The page says for this long that the connection is back. */
+/** How long the page shows that it has reconnected. */
 const BACK_MS = 5000;
 
 /**
- * Receives server-sent events for as long as the page is open, and shows whether they still come. `sender` is what the page calls its
- * server. `listeners` are functions by the type of the event, which get its data and the event. If events come seldom, `silence` is how long there may
- * be none, and `onBreak` is called whenever a connection breaks off. The address may be a function.
+ * Receives server-sent events while the page is open, and shows the connection status. `address` is a URL or a
+ * function that returns one. `sender` is the server's display name. `listeners` maps each event type to a function
+ * of the data and the event. For infrequent events, set `silence` (the longest expected gap, in milliseconds) and
+ * `onBreak` (called whenever the connection breaks).
  */
 function follow(address, sender, listeners, { silence = SILENCE_MS_MAX, onBreak = null } = {}) {
   let source = null;
-  /** Whether the connection has broken off, and nothing has come since. */
+  /** Whether the connection has broken and no event has arrived since. */
   let isBroken = false;
   let connectingSince = 0;
   let receivedAt = -Infinity;
-  /** The time of day when the connection was lost, while it is. */
+  /** The time of day at which the connection was lost, or null while connected. */
   let lostSince = null;
   let backAt = -Infinity;
-  /** The icon of the page before that. */
+  /** The page's icon from before the connection was lost. */
   let icon = "";
 
   function connect() {
@@ -123,9 +124,9 @@ function follow(address, sender, listeners, { silence = SILENCE_MS_MAX, onBreak 
     byId("lost").classList.toggle("back", isBack);
     if (isBack) setText(byId("lost"), `Connected to ${sender} again.`);
     if (!isLost) return;
-    // The text stays the same, so that screen readers say it once.
-    const since = lostSince ? ` since ${lostSince}. What you see is as old as that` : "";
-    setText(byId("lost"), `No connection to ${sender}${since}. It has ended or is frozen, or the network is cut. This page goes on trying.`);
+    // The text stays the same, so that screen readers announce it only once.
+    const since = lostSince ? ` since ${lostSince}. The data shown is from that time` : "";
+    setText(byId("lost"), `No connection to ${sender}${since}. It has stopped or is frozen, or the network is down. This page keeps retrying.`);
     if (lostSince) setIcon("bad");
   }
 

@@ -1,10 +1,10 @@
-// What all pages share. Text of users and programs is only ever set as text.
+// Helpers shared by all pages. Text from users and programs is only ever inserted as text, never as HTML.
 
 function byId(id) {
   return document.getElementById(id);
 }
 
-/** An element with properties and children; strings become text. */
+/** Creates an element with properties and children. String children become text nodes. */
 function make(tag, properties = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(properties)) {
@@ -19,7 +19,7 @@ function plural(count, one, many = `${one}s`) {
   return `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 }
 
-/** Lets the button `theme` switch between light and dark. Calls `onChange` now, and whenever the colours have changed. */
+/** Makes the `theme` button toggle light and dark mode. Calls `onChange` now and whenever the colours change. */
 function offerThemes(onChange = () => {}) {
   const system = window.matchMedia("(prefers-color-scheme: dark)");
   const isDark = () => (document.documentElement.dataset.theme ?? (system.matches ? "dark" : "light")) === "dark";

@@ -1,8 +1,8 @@
-//! The frames between the boxes of a configuration, and their heartbeats.
+//! The frames and heartbeats between the boxes of a configuration.
 //!
-//! A heartbeat is a line `ping <box>`. A frame is a line `frame <sender> <destination> <port> <length>`, followed by
-//! `length` bytes. Sender and destination are ids of agents. After an invalid header it is unknown where the next one
-//! begins, so the link has to be closed.
+//! A heartbeat is the line `ping <box>`. A frame is the line `frame <sender> <destination> <port> <length>`,
+//! followed by `length` bytes. The sender and destination are agent IDs. After an invalid header, the start
+//! of the next frame is unknown, so the link must be closed.
 
 use bytes::Bytes;
 use memchr::memchr;
@@ -10,12 +10,12 @@ use thiserror::Error;
 
 use crate::grid::{BoxAddress, BoxAddressError, Port};
 
-/// The longest header line with its newline. This is several times the length of the verb, two ids and two numbers.
+/// The maximum length of a header line, including its newline. It is several times what a valid header needs.
 const HEADER_BYTES_MAX: usize = 1024;
-/// The most memory that an empty buffer keeps for the next unfinished frame.
+/// The capacity that the reassembly buffer retains between frames.
 const PARTIAL_BYTES_KEPT: usize = 64 * 1024;
 
-/// A message from one agent to another, as it is transmitted.
+/// A message from one agent to another, in its wire form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// The id of the agent that sent it.
@@ -44,40 +44,42 @@ pub enum FrameError {
     },
 }
 
-/// The front of a stream.
+/// The result of parsing the start of a stream.
 enum Front<'a> {
-    /// Nothing complete yet.
+    /// More bytes are needed.
     Unfinished,
-    /// A heartbeat with this many bytes.
+    /// A heartbeat, with its length in bytes.
     Ping(usize),
-    /// A frame with this many bytes, header included.
+    /// A frame, with its length in bytes including the header.
     Frame(Frame<'a>, usize),
 }
 
 /// Splits one stream into frames. Pass each read to [`FrameCutter::cut`], in order.
 #[derive(Debug)]
 pub struct FrameCutter {
-    /// The beginning of an unfinished frame. Its first `used` bytes are a frame that was returned by the last call.
+    /// The buffered prefix of an incomplete frame. The first `used` bytes are the frame that the last call
+    /// returned.
     partial: Vec<u8>,
     used: usize,
     body_bytes_max: usize,
 }
 
 impl FrameCutter {
-    /// A cutter that accepts frames of at most `body_bytes_max` bytes.
+    /// Creates a cutter that accepts frame bodies of at most `body_bytes_max` bytes.
     pub fn new(body_bytes_max: usize) -> Self {
         Self { partial: Vec::new(), used: 0, body_bytes_max }
     }
 
-    /// Takes the next frame from the front of `bytes`, and skips heartbeats. Call it repeatedly until it returns
-    /// `None`: then `bytes` is empty.
+    /// Takes the next frame from `bytes`, skipping heartbeats. Call this repeatedly until it returns `None`,
+    /// at which point `bytes` is empty.
     pub fn cut<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<Option<Frame<'s>>, FrameError> {
         self.partial.drain(..std::mem::take(&mut self.used));
         if self.partial.is_empty() {
             self.partial.shrink_to(PARTIAL_BYTES_KEPT);
             return self.cut_whole(bytes);
         }
-        // The buffer takes only the bytes that its frame needs, so that the next frames can be read without a copy.
+        // Buffer only the bytes that the current frame needs, so that later frames can be read without
+        // copying.
         while !bytes.is_empty() {
             let missing = self.missing()?.min(bytes.len());
             let (more, rest) = bytes.split_at(missing);
@@ -99,12 +101,12 @@ impl FrameCutter {
         Ok(None)
     }
 
-    /// The number of bytes stored of an unfinished frame.
+    /// Returns the number of buffered bytes of an incomplete frame.
     pub fn pending_bytes(&self) -> usize {
         self.partial.len() - self.used
     }
 
-    /// As `cut`, when nothing is stored from earlier reads.
+    /// The fast path of `cut`, for when nothing is buffered from earlier reads.
     fn cut_whole<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<Option<Frame<'s>>, FrameError> {
         loop {
             match front(bytes, self.body_bytes_max)? {
@@ -122,7 +124,7 @@ impl FrameCutter {
         }
     }
 
-    /// The number of bytes missing from the stored frame if its header is known, otherwise one.
+    /// Returns the number of bytes that the buffered frame still needs, or 1 if its header is incomplete.
     fn missing(&self) -> Result<usize, FrameError> {
         let Some(end) = memchr(b'\n', &self.partial) else { return Ok(1) };
         let header = Header::parse(&self.partial[..end], self.body_bytes_max)?;
@@ -131,7 +133,7 @@ impl FrameCutter {
     }
 }
 
-/// Parses the front of `bytes`.
+/// Parses the frame or heartbeat at the start of `bytes`.
 fn front(bytes: &[u8], body_bytes_max: usize) -> Result<Front<'_>, FrameError> {
     let Some(end) = memchr(b'\n', &bytes[..bytes.len().min(HEADER_BYTES_MAX)]) else {
         if bytes.len() >= HEADER_BYTES_MAX {
@@ -159,7 +161,7 @@ struct Header<'a> {
 }
 
 impl<'a> Header<'a> {
-    /// Parses a line without its newline; `None` for a heartbeat.
+    /// Parses a line without its newline. Returns `None` for a heartbeat.
     fn parse(line: &'a [u8], body_bytes_max: usize) -> Result<Option<Self>, FrameError> {
         let error = || bad_header(line);
         let text = std::str::from_utf8(line).map_err(|_| error())?;
@@ -194,7 +196,7 @@ fn bad_header(line: &[u8]) -> FrameError {
     FrameError::BadHeader(String::from_utf8_lossy(shown).into_owned())
 }
 
-/// The most bytes of an invalid header in an error message.
+/// The maximum number of bytes of an invalid header to quote in an error message.
 const SHOWN_BYTES_MAX: usize = 60;
 
 /// Encodes a frame.
@@ -206,13 +208,14 @@ pub fn frame(sender: &str, destination: &str, port: Port, body: &[u8]) -> Bytes 
     Bytes::from(bytes)
 }
 
-/// The heartbeat of a box, newline included. As the first line of a link it identifies the peer.
+/// Returns a box's heartbeat line, including its newline. As the first line on a link, it identifies the
+/// sender.
 pub fn box_ping_line(sender: BoxAddress) -> Bytes {
     Bytes::from(format!("ping {sender}\n"))
 }
 
-/// The box that the first line of a connection names. The line is given without its newline. After an error, the peer
-/// is not a box of any configuration.
+/// Parses the box address in a connection's first line, given without its newline. An error means that the
+/// peer is not a box.
 pub fn box_of_first_line(line: &[u8]) -> Result<BoxAddress, BoxAddressError> {
     let text = String::from_utf8_lossy(&line[..line.len().min(HEADER_BYTES_MAX)]);
     let name = text.strip_prefix("ping ").ok_or_else(|| BoxAddressError::NotAnAddress(text.to_string()))?;
@@ -259,7 +262,7 @@ mod tests {
                     break;
                 }
                 let (piece, after) = rest.split_at(rest.len().min(*cut));
-                got.extend(read(&mut cutter, piece).expect("sound frames"));
+                got.extend(read(&mut cutter, piece).expect("valid frames"));
                 rest = after;
             }
             prop_assert_eq!(got, frames);
@@ -267,7 +270,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic_and_little_is_kept(
+        fn any_bytes_are_read_without_a_panic_and_buffering_is_bounded(
             pieces in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..200), 0..20),
         ) {
             let mut cutter = FrameCutter::new(100);
@@ -307,9 +310,6 @@ mod tests {
         assert_eq!(&line[..], b"ping [::1]:4000\n");
         assert_eq!(box_of_first_line(line.strip_suffix(b"\n").expect("a newline")), Ok(address));
         assert!(box_of_first_line(b"ping 3").is_err());
-        assert!(
-            box_of_first_line(b"[::1]:4000").is_err(),
-            "no link comes up that cannot be read any further"
-        );
+        assert!(box_of_first_line(b"[::1]:4000").is_err(), "the first line must be a ping");
     }
 }

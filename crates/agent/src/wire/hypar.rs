@@ -1,12 +1,12 @@
-//! The frames of `gen_hypar`, an implementation of the overlay in Erlang from 2012.
+//! The frames of `gen_hypar`, an Erlang implementation of the overlay from 2012.
 //!
-//! The node that opens a connection sends `hypar` and then a frame that gives the purpose of the connection, and
-//! mostly the id of the node. After that the connection is a link, and both sides send frames. A frame consists of
-//! the length of its body (four bytes, network order), a tag, and the fields. The id of a node is the IPv4 address
-//! and the port on which it listens, in six bytes.
+//! The node that opens a connection sends `hypar`, followed by a frame that states the connection's purpose
+//! and usually the node's ID. After that, the connection is a link on which both sides send frames. A frame
+//! consists of the length of its body (four bytes in network order), a tag, and the fields. A node's ID is
+//! six bytes: the IPv4 address and the port on which it listens.
 //!
-//! The meaning of a frame depends on its position. The answer to a `NEIGHBOUR` is a body of one byte, 1 or 0, but 1
-//! is also the tag of a message. So a [`HyparCutter`] keeps track of the state of its connection.
+//! The meaning of a frame depends on its position. The reply to `NEIGHBOUR` is a one-byte body, 1 or 0, but 1
+//! is also the tag of `MESSAGE`. So a [`HyparCutter`] tracks the state of its connection.
 
 mod cutter;
 
@@ -19,17 +19,17 @@ pub use self::cutter::HyparCutter;
 /// The first bytes of every connection.
 pub const HYPAR_OPENER: &[u8; 5] = b"hypar";
 
-/// The most ids accepted in one frame. By default nodes send eight.
+/// The maximum number of IDs accepted in one frame. By default, nodes send eight.
 const IDS_MAX: usize = 256;
-/// The length of the length field.
+/// The size of the length prefix.
 const LENGTH_BYTES: usize = 4;
-/// The length of a node's id.
+/// The size of a node ID.
 const ID_BYTES: usize = 6;
 
-/// One frame, without its length.
+/// One frame, without its length prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HyparFrame<'a> {
-    /// 1 `MESSAGE`: a message of the layer above.
+    /// 1 `MESSAGE`: a payload for the layer above.
     Message(&'a [u8]),
     /// 2 `JOIN`: the sender joins the overlay. Never answered.
     Join(SocketAddrV4),
@@ -40,7 +40,7 @@ pub enum HyparFrame<'a> {
         /// The number of hops left.
         ttl: u8,
     },
-    /// 4 `JOINREPLY`: the forward join of the receiver has ended at the sender. Never answered.
+    /// 4 `JOINREPLY`: the receiver's forward join has ended at the sender. Never answered.
     JoinReply(SocketAddrV4),
     /// 5 and 6 `NEIGHBOUR`: the sender asks to become a neighbour.
     Neighbour {
@@ -49,22 +49,22 @@ pub enum HyparFrame<'a> {
         /// Whether the request has high priority, because the sender has no neighbours.
         high: bool,
     },
-    /// The answer to `NEIGHBOUR`: one byte, without a tag.
+    /// The reply to `NEIGHBOUR`: one byte, without a tag.
     Answer {
         /// Whether the two nodes are neighbours now.
         accept: bool,
     },
     /// 7 `SHUFFLE`: a sample of the origin's views.
     Shuffle {
-        /// The node that has begun the shuffle.
+        /// The node that started the shuffle.
         origin: SocketAddrV4,
         /// The number of hops left.
         ttl: u8,
         /// The sample. The Erlang node puts the origin first.
         ids: Vec<SocketAddrV4>,
     },
-    /// 8 `SHUFFLEREPLY`: the answer to the origin of a shuffle. It has a connection of its own, and does not name its
-    /// sender.
+    /// 8 `SHUFFLEREPLY`: the reply to the origin of a shuffle. It uses its own connection and does not name
+    /// its sender.
     ShuffleReply {
         /// The sample.
         ids: Vec<SocketAddrV4>,
@@ -119,7 +119,7 @@ mod tag {
     pub(super) const SHUFFLE_REPLY: u8 = 8;
     pub(super) const DISCONNECT: u8 = 9;
     pub(super) const KEEP_ALIVE: u8 = 10;
-    /// The tags below stand for a whole answer.
+    /// The tags below are the entire body of a `NEIGHBOUR` reply.
     pub(super) const DECLINE: u8 = 0;
     pub(super) const ACCEPT: u8 = 1;
 }
@@ -127,19 +127,19 @@ mod tag {
 /// The frame that is expected next on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expected {
-    /// `hypar`.
+    /// The opening bytes `hypar`.
     Opener,
-    /// The frame that gives the purpose of the connection.
+    /// The frame that states the connection's purpose.
     First,
-    /// The answer to our `NEIGHBOUR`.
+    /// The reply to our `NEIGHBOUR`.
     Answer,
-    /// A frame of a link.
+    /// Any frame that is allowed on an established link.
     Link,
-    /// Nothing: the connection was opened for one frame.
+    /// No more frames, because the connection was opened for a single frame.
     End,
 }
 
-/// Parses one frame, which is given without its length and is not empty, and advances the state.
+/// Parses one non-empty frame, given without its length prefix, and advances the state.
 fn parse<'a>(expected: &mut Expected, frame: &'a [u8]) -> Result<HyparFrame<'a>, HyparError> {
     let (tag, mut rest) = (frame[0], &frame[1..]);
     if !expected.allows(tag) {
@@ -157,7 +157,7 @@ fn parse<'a>(expected: &mut Expected, frame: &'a [u8]) -> Result<HyparFrame<'a>,
     Ok(frame)
 }
 
-/// Parses the fields of a frame from the front of `rest`; `None` if they are incomplete.
+/// Parses a frame's fields from `rest`. Returns `None` if they are incomplete.
 fn fields<'a>(tag: u8, rest: &mut &'a [u8]) -> Option<HyparFrame<'a>> {
     Some(match tag {
         tag::MESSAGE => HyparFrame::Message(std::mem::take(rest)),
@@ -188,7 +188,7 @@ impl Expected {
         tags.contains(&tag)
     }
 
-    /// The position, in words.
+    /// Describes this position for error messages.
     fn name(self) -> &'static str {
         match self {
             Self::Opener => "before the opener",
@@ -225,7 +225,7 @@ fn ids(bytes: &mut &[u8]) -> Option<Vec<SocketAddrV4>> {
 }
 
 impl HyparFrame<'_> {
-    /// Appends the frame to `bytes`, with its length in front.
+    /// Appends the frame to `bytes`, with its length prefix.
     pub fn encode(&self, bytes: &mut Vec<u8>) {
         let start = bytes.len();
         bytes.extend([0; LENGTH_BYTES]);
@@ -256,7 +256,7 @@ impl HyparFrame<'_> {
             Self::KeepAlive => bytes.push(tag::KEEP_ALIVE),
         }
         let length =
-            u32::try_from(bytes.len() - start - LENGTH_BYTES).expect("frames are limited to far less");
+            u32::try_from(bytes.len() - start - LENGTH_BYTES).expect("frames are far smaller than 4 GiB");
         bytes[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     }
 }
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_those_of_the_erlang_node() {
+    fn the_encoding_matches_the_erlang_node() {
         let id = "10.0.0.7:3001".parse().expect("valid");
         let other = "10.0.0.8:258".parse().expect("valid");
         let name = [10, 0, 0, 7, 0x0b, 0xb9];

@@ -1,4 +1,4 @@
-//! Frames with a length field of four bytes in network order, which services and their clients exchange.
+//! Frames with a four-byte length prefix in network order, as exchanged between services and their clients.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -7,32 +7,32 @@ use thiserror::Error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{}", self.what())]
 pub struct FrameTooLong {
-    /// The length in its length field.
+    /// The length according to the frame's prefix.
     pub bytes: usize,
     /// The limit.
     pub bytes_max: usize,
 }
 
 impl FrameTooLong {
-    /// The error message.
+    /// Returns the error message.
     fn what(&self) -> String {
         let Self { bytes, bytes_max } = self;
         if u32::try_from(*bytes).is_ok_and(|bytes| super::is_tls(&bytes.to_be_bytes())) {
-            return "what comes is TLS, and here nothing is encrypted".to_owned();
+            return "the peer uses TLS, but this connection is not encrypted".to_owned();
         }
         format!("a frame of {bytes} bytes is longer than {bytes_max}")
     }
 }
 
-/// Consecutive whole frames, borrowed.
+/// A borrowed run of consecutive complete frames.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LengthFrames<'a> {
     whole: &'a [u8],
 }
 
 impl<'a> LengthFrames<'a> {
-    /// Splits `bytes` into the whole frames at the front and the rest. It stops before a frame that is too long, and
-    /// returns an error if that one is the first.
+    /// Splits `bytes` into its leading complete frames and the remainder. Stops before an oversized frame,
+    /// and returns an error if the first frame is oversized.
     pub fn split(bytes: &'a [u8], frame_bytes_max: usize) -> Result<(Self, &'a [u8]), FrameTooLong> {
         let mut end = 0;
         while let Some(length) = length_at(&bytes[end..]) {
@@ -60,7 +60,7 @@ impl<'a> LengthFrames<'a> {
 impl<'a> Iterator for LengthFrames<'a> {
     type Item = &'a [u8];
 
-    /// The next frame, without its length field.
+    /// Returns the next frame, without its length prefix.
     fn next(&mut self) -> Option<&'a [u8]> {
         let length = length_at(self.whole)?;
         let (frame, rest) = self.whole[LENGTH_BYTES..].split_at(length);
@@ -72,27 +72,27 @@ impl<'a> Iterator for LengthFrames<'a> {
 /// Splits one stream into frames. Pass each read to [`LengthCutter::cut`], in order.
 #[derive(Debug)]
 pub struct LengthCutter {
-    /// The beginning of an unfinished frame. If `used` is set, it is a whole frame that was returned by the last
-    /// call.
+    /// The buffered prefix of an incomplete frame. If `used` is set, it is the complete frame that the last
+    /// call returned.
     partial: Vec<u8>,
     used: bool,
     frame_bytes_max: usize,
 }
 
 impl LengthCutter {
-    /// A cutter that accepts frames of at most `frame_bytes_max` bytes.
+    /// Creates a cutter that accepts frames of at most `frame_bytes_max` bytes.
     pub fn new(frame_bytes_max: usize) -> Self {
         Self { partial: Vec::new(), used: false, frame_bytes_max }
     }
 
-    /// Takes the whole frames from the front of `bytes`. Call it repeatedly until `bytes` is empty.
+    /// Takes the complete frames from `bytes`. Call this repeatedly until `bytes` is empty.
     pub fn cut<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<LengthFrames<'s>, FrameTooLong> {
         self.forget_used();
         if self.partial.is_empty() {
             let (frames, rest) = LengthFrames::split(bytes, self.frame_bytes_max)?;
             if length_at(rest).is_some_and(|length| length > self.frame_bytes_max) {
-                // The next call reports the frame that is too long. So the frames before it are read regardless of
-                // how the stream was split.
+                // Leave the oversized frame for the next call to report, so that the earlier frames are
+                // delivered however the stream was split.
                 *bytes = rest;
                 return Ok(frames);
             }
@@ -106,8 +106,9 @@ impl LengthCutter {
         Ok(frames)
     }
 
-    /// Takes the next frame from the front of `bytes`, without its length field. Call it repeatedly until it returns
-    /// `None`: then `bytes` is empty. Between two frames the limit can change ([`LengthCutter::limit`]).
+    /// Takes the next frame from `bytes`, without its length prefix. Call this repeatedly until it returns
+    /// `None`, at which point `bytes` is empty. The limit may be changed between frames
+    /// ([`LengthCutter::limit`]).
     pub fn cut_one<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<Option<&'s [u8]>, FrameTooLong> {
         self.forget_used();
         if self.partial.is_empty() {
@@ -128,12 +129,12 @@ impl LengthCutter {
         Ok(self.used.then(|| &self.partial[LENGTH_BYTES..]))
     }
 
-    /// From now on frames may have up to `frame_bytes_max` bytes.
+    /// Sets the maximum size of subsequent frames.
     pub fn limit(&mut self, frame_bytes_max: usize) {
         self.frame_bytes_max = frame_bytes_max;
     }
 
-    /// Forgets the frame that the last call has returned.
+    /// Discards the frame that the last call returned.
     fn forget_used(&mut self) {
         if std::mem::take(&mut self.used) {
             self.partial.clear();
@@ -141,8 +142,8 @@ impl LengthCutter {
         }
     }
 
-    /// Adds to the unfinished frame. The buffer takes only the bytes that its frame needs, so that the next frames can be
-    /// read without a copy.
+    /// Extends the incomplete frame. Buffers only the bytes that this frame needs, so that later frames can
+    /// be read without copying.
     fn complete(&mut self, bytes: &mut &[u8]) -> Result<(), FrameTooLong> {
         for _ in 0..2 {
             let wanted = length_at(&self.partial).map_or(LENGTH_BYTES, |length| LENGTH_BYTES + length);
@@ -163,13 +164,13 @@ impl LengthCutter {
         }
     }
 
-    /// The number of bytes stored of an unfinished frame.
+    /// Returns the number of buffered bytes of an incomplete frame.
     pub fn pending_bytes(&self) -> usize {
         if self.used { 0 } else { self.partial.len() }
     }
 }
 
-/// A frame with what `write` adds.
+/// Builds a length-prefixed frame whose body is the bytes that `write` appends.
 pub fn length_frame(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     let mut bytes = vec![0; LENGTH_BYTES];
     write(&mut bytes);
@@ -178,14 +179,14 @@ pub fn length_frame(write: impl FnOnce(&mut Vec<u8>)) -> Bytes {
     bytes.into()
 }
 
-/// The value of the length field at the front of `bytes`, if it is complete.
+/// Returns the length prefix at the start of `bytes`, if it is complete.
 fn length_at(bytes: &[u8]) -> Option<usize> {
     let length = u32::from_be_bytes(*bytes.first_chunk()?);
     Some(usize::try_from(length).unwrap_or(usize::MAX))
 }
 
 const LENGTH_BYTES: usize = 4;
-/// The most memory that an empty buffer keeps for the next unfinished frame.
+/// The capacity that the reassembly buffer retains between frames.
 const PARTIAL_BYTES_KEPT: usize = 64 * 1024;
 
 #[cfg(test)]
@@ -200,9 +201,9 @@ mod tests {
             let mut cutter = LengthCutter::new(1 << 20);
             cutter.cut(&mut &front[..]).expect_err("too long").to_string()
         };
-        // An alert of TLS 1.2, and the first record of a client.
+        // A TLS 1.2 alert, and a client's first record.
         for front in [[0x15, 3, 3, 0], [0x16, 3, 1, 2]] {
-            assert!(sent(front).contains("what comes is TLS"), "{front:?}");
+            assert!(sent(front).contains("the peer uses TLS"), "{front:?}");
         }
         assert_eq!(sent([0x16, 0, 0, 0]), "a frame of 369098752 bytes is longer than 1048576");
     }

@@ -1,39 +1,39 @@
-//! Splits a stream of bytes into lines.
+//! Splits a byte stream into lines.
 //!
-//! A read usually yields many whole lines and the beginning of another one. The whole lines are returned as one slice
-//! of the read, without a copy. Only the beginning of the unfinished line is stored. Its length is limited: a line
-//! that is too long is dropped as it arrives, up to its newline, and reported once.
+//! A read usually yields many complete lines and the start of another. The complete lines are returned as one
+//! slice of the read, without copying. Only the incomplete line is buffered, and its length is limited: an
+//! oversized line is reported once and discarded as it arrives, up to its newline.
 
 use memchr::{memchr, memrchr};
 
 /// Splits one stream into lines. Pass each read to [`LineCutter::cut`], in order.
 #[derive(Debug)]
 pub struct LineCutter {
-    /// The beginning of an unfinished line. If `finished` is set, it is a whole line that was returned by the last
-    /// call.
+    /// The buffered prefix of an incomplete line. If `finished` is set, it is the complete line that the last
+    /// call returned.
     partial: Vec<u8>,
     finished: bool,
-    /// Set inside a line that is too long: everything up to the next newline is dropped.
+    /// Set while discarding an oversized line, up to the next newline.
     skipping: bool,
-    /// The beginning of the last line that was too long.
+    /// The start of the last oversized line.
     dropped: Vec<u8>,
     line_bytes_max: usize,
-    /// Whether a line that is too long is dropped even if it arrived within one read.
+    /// Whether to drop an oversized line even if it arrived within one read.
     strict: bool,
 }
 
 /// The result of [`LineCutter::cut`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Cut<'a> {
-    /// One or more whole lines with their newlines. Unless the cutter is [strict](LineCutter::strict), a line among them
-    /// may be longer than the limit if it arrived within one read.
+    /// One or more complete lines with their newlines. Unless the cutter is [strict](LineCutter::strict), a
+    /// line that arrived within one read may exceed the limit.
     Lines(&'a [u8]),
     /// A line is longer than the limit and was dropped. This is reported once for each line.
     TooLong,
 }
 
 impl LineCutter {
-    /// A cutter that stores at most `line_bytes_max` bytes of an unfinished line.
+    /// Creates a cutter that buffers at most `line_bytes_max` bytes of an incomplete line.
     pub fn new(line_bytes_max: usize) -> Self {
         Self {
             partial: Vec::new(),
@@ -45,13 +45,13 @@ impl LineCutter {
         }
     }
 
-    /// A cutter that drops every line of more than `line_bytes_max` bytes, its newline not counted.
+    /// Creates a cutter that drops every line longer than `line_bytes_max` bytes, excluding the newline.
     pub fn strict(line_bytes_max: usize) -> Self {
         Self { strict: true, ..Self::new(line_bytes_max) }
     }
 
-    /// Takes the next lines from the front of `bytes`. Call it repeatedly until it returns `None`: then `bytes` is
-    /// empty.
+    /// Takes the next lines from `bytes`. Call this repeatedly until it returns `None`, at which point
+    /// `bytes` is empty.
     pub fn cut<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Option<Cut<'s>> {
         if self.finished {
             self.finished = false;
@@ -85,7 +85,7 @@ impl LineCutter {
         self.keep(bytes)
     }
 
-    /// Takes the whole lines before the first one that is too long, or only that one if `bytes` begins with it.
+    /// Takes the complete lines before the first oversized line, or drops that line if it comes first.
     fn cut_strictly<'b>(&mut self, bytes: &mut &'b [u8]) -> Cut<'b> {
         let mut end = 0;
         while let Some(length) = memchr(b'\n', &bytes[end..]) {
@@ -105,17 +105,17 @@ impl LineCutter {
         Cut::Lines(lines)
     }
 
-    /// The first 32 bytes of the last line that was [too long](Cut::TooLong).
+    /// Returns the first 32 bytes of the last line that was [too long](Cut::TooLong).
     pub fn dropped(&self) -> &[u8] {
         &self.dropped
     }
 
-    /// The number of bytes stored of an unfinished line.
+    /// Returns the number of buffered bytes of an incomplete line.
     pub fn pending_bytes(&self) -> usize {
         if self.finished { 0 } else { self.partial.len() }
     }
 
-    /// Continues the unfinished line with the front of `bytes`.
+    /// Continues the incomplete line with the start of `bytes`.
     fn finish_partial<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Option<Cut<'s>> {
         let Some(end) = memchr(b'\n', bytes) else { return self.keep(bytes) };
         let (last, rest) = bytes.split_at(end + 1);
@@ -131,7 +131,7 @@ impl LineCutter {
         Some(Cut::Lines(&self.partial))
     }
 
-    /// There is no newline in `bytes`: stores them, or begins to drop the line.
+    /// Buffers `bytes`, which contain no newline, or starts discarding the line if it is too long.
     fn keep(&mut self, bytes: &mut &[u8]) -> Option<Cut<'static>> {
         let added = std::mem::take(bytes);
         if self.partial.len() + added.len() > self.line_bytes_max {
@@ -149,10 +149,10 @@ impl LineCutter {
     }
 }
 
-/// The number of bytes that are kept of a line that is too long, for the log.
+/// The number of bytes of an oversized line that are kept for log output.
 const DROPPED_BYTES_SHOWN: usize = 32;
 
-/// The most memory that an empty buffer keeps for the next unfinished line.
+/// The capacity that the reassembly buffer retains between lines.
 const PARTIAL_BYTES_KEPT: usize = 4096;
 
 #[cfg(test)]
@@ -161,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    /// All lines of a stream that arrives in `reads`, and the number of lines that were too long.
+    /// Returns all lines of a stream that arrives in `reads`, and the number of oversized lines.
     fn lines_of(reads: &[&[u8]], line_bytes_max: usize) -> (Vec<Vec<u8>>, usize) {
         let mut cutter = LineCutter::new(line_bytes_max);
         let (mut lines, mut too_long) = (Vec::new(), 0);
@@ -178,7 +178,7 @@ mod tests {
                     Cut::TooLong => too_long += 1,
                 }
             }
-            assert!(cutter.pending_bytes() <= line_bytes_max, "more kept than allowed");
+            assert!(cutter.pending_bytes() <= line_bytes_max, "the buffer exceeds the limit");
         }
         (lines, too_long)
     }
@@ -207,7 +207,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_kept_is_bounded_and_short_lines_survive_long_ones(
+        fn buffering_is_bounded_and_short_lines_survive_long_ones(
             lengths in proptest::collection::vec(0usize..40, 1..20),
             read_bytes in 1usize..9,
         ) {
@@ -218,7 +218,7 @@ mod tests {
             let reads: Vec<&[u8]> = stream.chunks(read_bytes).collect();
             let (lines, too_long) = lines_of(&reads, 16);
             let short = lengths.iter().filter(|length| **length <= 16).count();
-            // A line that fits a single read may be longer than the limit; reads here are shorter than it.
+            // A line within a single read may exceed the limit, but these reads are shorter than the limit.
             prop_assert_eq!(lines.len(), short);
             prop_assert_eq!(too_long, lengths.len() - short);
         }

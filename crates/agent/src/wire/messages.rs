@@ -1,4 +1,4 @@
-//! The messages among the lines of a link in the chatroom lab.
+//! Extracts the messages from the lines of a link in the chatroom lab.
 
 use std::fmt;
 
@@ -9,8 +9,8 @@ use super::{PeerLine, is_utf8};
 use crate::grid::ServerId;
 use crate::seldom;
 
-/// An iterator over the messages in a region of whole lines. It skips heartbeats. Invalid lines are dropped and
-/// counted.
+/// An iterator over the messages in a region of whole lines. It skips heartbeats. Invalid lines are dropped
+/// and counted.
 pub struct Messages<'a> {
     rest: &'a [u8],
     peer: ServerId,
@@ -20,14 +20,15 @@ pub struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
-    /// The messages of `peer` in `region`, which consists of whole lines with their newlines. Its messages begin with
-    /// `msg_prefix`. Invalid lines are counted in `bad_lines`.
+    /// Iterates over the messages from `peer` in `region`, which must consist of complete lines with their
+    /// newlines. The peer's messages start with `msg_prefix`. Invalid lines are counted in `bad_lines`.
     pub fn new(region: &'a [u8], peer: ServerId, msg_prefix: &'a [u8], bad_lines: &'a mut u64) -> Self {
-        // The whole region is checked at once. Nearly always it is valid, and then no line needs a check of its own.
+        // Validate UTF-8 for the whole region at once. It is nearly always valid, which saves a check per
+        // line.
         Self { rest: region, peer, msg_prefix, utf8: is_utf8(region), bad_lines }
     }
 
-    /// The contents of all remaining messages. The messages are not taken, and invalid lines are not counted.
+    /// Returns the contents of all remaining messages, without consuming them or counting invalid lines.
     pub fn peek_all(&self) -> impl Iterator<Item = &'a [u8]> {
         let peer = self.peer;
         self.rest.split(|byte| *byte == b'\n').filter_map(move |line| match PeerLine::parse(line) {
@@ -36,15 +37,15 @@ impl<'a> Messages<'a> {
         })
     }
 
-    /// Handles a line that does not begin with the usual prefix. Returns the contents if it is a message of the peer
-    /// after all.
+    /// Handles a line that lacks the usual prefix. Returns its contents if it is still a valid message from
+    /// the peer.
     #[cold]
     fn other_line(&mut self, line: &'a [u8]) -> Option<&'a [u8]> {
         match PeerLine::parse(line) {
             Ok(PeerLine::Ping { sender }) if sender == self.peer => None,
             Ok(PeerLine::Msg { sender, contents }) if sender == self.peer => Some(contents.as_bytes()),
             Ok(other) => {
-                let what = format!("speaks for server {}", other.sender());
+                let what = format!("claims to be from server {}", other.sender());
                 note_bad_line(self.bad_lines, self.peer, &what);
                 None
             }
@@ -83,7 +84,7 @@ impl fmt::Debug for Messages<'_> {
     }
 }
 
-/// Counts a dropped line, and logs a warning now and then.
+/// Counts a dropped line, and logs a rate-limited warning.
 pub fn note_bad_line(bad_lines: &mut u64, peer: ServerId, what: &str) {
     if seldom::should_log(bad_lines) {
         warn!("link: bad line dropped peer={peer} what=\"{what}\" so_far={bad_lines}");

@@ -1,5 +1,5 @@
-//! Variable-length integers (LEB128). Each byte holds seven bits, the lowest first, and its high bit is set if
-//! another byte follows. So small numbers are short.
+//! Variable-length integers (LEB128). Each byte holds seven bits, the lowest first, and its high bit is set
+//! if another byte follows. So small numbers are short.
 
 use thiserror::Error;
 
@@ -9,7 +9,7 @@ pub const NUMBER_BYTES_MAX: usize = 10;
 /// Why some bytes could not be decoded as a number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum NumberError {
-    /// The bytes end before the number does.
+    /// The input ends in the middle of the number.
     #[error("cut off")]
     CutOff,
     /// The number does not fit into 64 bits.
@@ -26,7 +26,7 @@ pub fn put_number(mut number: u64, mut put: impl FnMut(u8)) {
     put(low_bits(number));
 }
 
-/// Decodes a number from the front of `bytes`. After an error, some of its bytes may have been removed.
+/// Decodes a number from the start of `bytes`. After an error, `bytes` may have been partly consumed.
 #[inline]
 pub fn take_number(bytes: &mut &[u8]) -> Result<u64, NumberError> {
     let mut number = 0;

@@ -1,4 +1,4 @@
-//! The framings of connections with programs outside of the grid.
+//! The framing of connections to programs outside the grid.
 
 use memchr::memchr;
 
@@ -7,21 +7,21 @@ use super::{Cut, FrameTooLong, LengthCutter, LengthFrames, LineCutter};
 /// How the bytes of a connection are split before an agent gets them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// They are not split. The agent gets the bytes of each read.
+    /// No framing. The agent gets the bytes of each read.
     Raw,
-    /// Into lines that end with a newline. A carriage return before the newline is removed as well.
+    /// Newline-terminated lines. A carriage return before the newline is stripped too.
     Lines {
-        /// The longest line accepted, in bytes, without its newline. A longer line is dropped and reported.
+        /// The maximum line length in bytes, excluding the newline. A longer line is dropped and reported.
         line_bytes_max: usize,
     },
-    /// Into frames: a length of four bytes in network order, then that many bytes.
+    /// Length-prefixed frames: a four-byte length in network order, followed by that many bytes.
     Lengths {
-        /// The longest frame accepted, in bytes, without its length field. Nothing can be read after a longer one.
+        /// The maximum frame size in bytes, excluding the prefix. Nothing can be read after a larger frame.
         frame_bytes_max: usize,
     },
 }
 
-/// What one read has completed, borrowed.
+/// The data that one read has completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pieces<'a> {
     /// Bytes ([`Framing::Raw`]).
@@ -30,15 +30,15 @@ pub enum Pieces<'a> {
     Lines(StreamLines<'a>),
     /// Frames ([`Framing::Lengths`]).
     Frames(LengthFrames<'a>),
-    /// A line that was too long, and was dropped. The next lines can be read.
+    /// An oversized line was dropped. Later lines can still be read.
     LineTooLong {
-        /// The longest line accepted.
+        /// The maximum line length.
         bytes_max: usize,
     },
 }
 
 impl Pieces<'_> {
-    /// The number of lines or frames; 1 for raw bytes.
+    /// Returns the number of lines or frames, or 1 for raw bytes.
     pub fn count(&self) -> usize {
         match self {
             Self::Lines(lines) => lines.clone().count(),
@@ -48,7 +48,7 @@ impl Pieces<'_> {
     }
 }
 
-/// Consecutive whole lines, borrowed.
+/// A borrowed run of consecutive complete lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamLines<'a> {
     rest: &'a [u8],
@@ -57,7 +57,7 @@ pub struct StreamLines<'a> {
 impl<'a> Iterator for StreamLines<'a> {
     type Item = &'a [u8];
 
-    /// The next line, without its newline and without a carriage return before that.
+    /// Returns the next line, without its newline or trailing carriage return.
     fn next(&mut self) -> Option<&'a [u8]> {
         let end = memchr(b'\n', self.rest)?;
         let (line, rest) = self.rest.split_at(end);
@@ -66,7 +66,7 @@ impl<'a> Iterator for StreamLines<'a> {
     }
 }
 
-/// Splits one stream as its [`Framing`] says. Pass each read to [`StreamCutter::cut`], in order.
+/// Splits one stream according to its [`Framing`]. Pass each read to [`StreamCutter::cut`], in order.
 #[derive(Debug)]
 pub struct StreamCutter(Cutter);
 
@@ -78,7 +78,7 @@ enum Cutter {
 }
 
 impl StreamCutter {
-    /// A cutter for one direction of a connection.
+    /// Creates a cutter for one direction of a connection.
     pub fn new(framing: Framing) -> Self {
         Self(match framing {
             Framing::Raw => Cutter::Raw,
@@ -89,8 +89,8 @@ impl StreamCutter {
         })
     }
 
-    /// Takes what is complete from the front of `bytes`. Call it repeatedly until `bytes` is empty. `None` if nothing is
-    /// complete. After an error the stream cannot be read any further.
+    /// Takes the next complete pieces from `bytes`, or returns `None` if there are none yet. Call this
+    /// repeatedly until `bytes` is empty. After an error, the stream cannot be read any further.
     pub fn cut<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<Option<Pieces<'s>>, FrameTooLong> {
         Ok(match &mut self.0 {
             Cutter::Raw => Some(std::mem::take(bytes)).filter(|bytes| !bytes.is_empty()).map(Pieces::Bytes),
@@ -104,7 +104,7 @@ impl StreamCutter {
         })
     }
 
-    /// The number of bytes stored of an unfinished line or frame.
+    /// Returns the number of buffered bytes of an incomplete line or frame.
     pub fn pending_bytes(&self) -> usize {
         match &self.0 {
             Cutter::Raw => 0,
@@ -120,7 +120,8 @@ mod tests {
 
     use super::*;
 
-    /// The lines of a stream that arrives in reads of these lengths, in order; `None` stands for one that was too long.
+    /// Returns the lines of a stream that arrives in reads of the given lengths. `None` represents an
+    /// oversized line.
     fn lines_of(stream: &[u8], reads: &[usize], line_bytes_max: usize) -> Vec<Option<Vec<u8>>> {
         let (mut cutter, mut lines) = (StreamCutter::new(Framing::Lines { line_bytes_max }), Vec::new());
         let (mut rest, mut lengths) = (stream, reads.iter().cycle());

@@ -221,7 +221,7 @@ mod tests {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": "127.0.0.1:4001"}"#).expect("an object");
         let settings = Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect("right");
         assert_eq!((settings.advertise, settings.limits), (None, Limits::default()));
-        assert_eq!(mistake("{}"), "attrs.clients: is needed and missing");
+        assert_eq!(mistake("{}"), "attrs.clients: is required but missing");
         assert!(mistake(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
         assert!(mistake(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));
         assert!(mistake(r#"{"clients": "127.0.0.1:1", "password": {"passes": 0}}"#).contains("1 pass"));

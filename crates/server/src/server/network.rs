@@ -180,7 +180,7 @@ impl<R: Role> Core<R> {
         let why = if name.starts_with(b"ping ") {
             "it speaks lines, as servers without --overlay do, and those of older versions"
         } else if is_tls(&name) {
-            "what comes is TLS, and here nothing is encrypted"
+            "the peer uses TLS, but this connection is not encrypted"
         } else {
             "no port at this address has the name with which it begins"
         };

@@ -6,32 +6,33 @@ use super::{Expected, HYPAR_OPENER, HyparError, HyparFrame, ID_BYTES, IDS_MAX, L
 #[derive(Debug)]
 pub struct HyparCutter {
     expected: Expected,
-    /// The beginning of an unfinished frame. Its first `used` bytes are a frame that was returned by the last call.
+    /// The buffered prefix of an incomplete frame. The first `used` bytes are the frame that the last call
+    /// returned.
     partial: Vec<u8>,
     used: usize,
     frame_bytes_max: usize,
 }
 
 impl HyparCutter {
-    /// A cutter for a connection that the peer has opened. It accepts frames of at most `frame_bytes_max` bytes,
-    /// without the length field.
+    /// Creates a cutter for a connection that the peer opened. It accepts frames of at most `frame_bytes_max`
+    /// bytes, excluding the length prefix.
     pub fn accepted(frame_bytes_max: usize) -> Self {
         Self { expected: Expected::Opener, partial: Vec::new(), used: 0, frame_bytes_max }
     }
 
-    /// A cutter for a connection that this node has opened.
+    /// Creates a cutter for a connection that this node opened.
     pub fn dialled(frame_bytes_max: usize) -> Self {
         Self { expected: Expected::Link, ..Self::accepted(frame_bytes_max) }
     }
 
-    /// This node has opened the connection for a `NEIGHBOUR`, so the next frame is the answer. Call this before the
-    /// first `cut`.
+    /// Makes the cutter expect a `NEIGHBOUR` reply first. Call this before the first `cut` if this node
+    /// opened the connection to send `NEIGHBOUR`.
     pub fn expect_answer(&mut self) {
         self.expected = Expected::Answer;
     }
 
-    /// Takes the next frame from the front of `bytes`. Call it repeatedly until it returns `None`: then `bytes` is
-    /// empty. After an error no more frames can be read.
+    /// Takes the next frame from `bytes`. Call this repeatedly until it returns `None`, at which point
+    /// `bytes` is empty. After an error, no more frames can be read.
     pub fn cut<'s, 'b: 's>(&'s mut self, bytes: &mut &'b [u8]) -> Result<Option<HyparFrame<'s>>, HyparError> {
         self.partial.drain(..std::mem::take(&mut self.used));
         if self.expected == Expected::Opener && !self.pass_opener(bytes)? {
@@ -48,7 +49,8 @@ impl HyparCutter {
             *bytes = rest;
             return parse(&mut self.expected, &frame[LENGTH_BYTES..]).map(Some);
         }
-        // The buffer takes only the bytes that its frame needs, so that the next frames can be read without a copy.
+        // Buffer only the bytes that the current frame needs, so that later frames can be read without
+        // copying.
         while !bytes.is_empty() {
             let missing = self.length_of(&self.partial)? - self.partial.len();
             self.keep(bytes, missing);
@@ -60,12 +62,12 @@ impl HyparCutter {
         Ok(None)
     }
 
-    /// The number of bytes stored of an unfinished frame.
+    /// Returns the number of buffered bytes of an incomplete frame.
     pub fn pending_bytes(&self) -> usize {
         self.partial.len() - self.used
     }
 
-    /// Removes the opener. Returns whether it was complete.
+    /// Consumes the opening bytes `hypar`, and returns whether they were complete.
     fn pass_opener(&mut self, bytes: &mut &[u8]) -> Result<bool, HyparError> {
         self.keep(bytes, HYPAR_OPENER.len() - self.partial.len());
         if !HYPAR_OPENER.starts_with(&self.partial) {
@@ -79,16 +81,15 @@ impl HyparCutter {
         Ok(whole)
     }
 
-    /// Stores the front of `bytes`, at most `missing` of them.
+    /// Moves at most `missing` bytes from `bytes` into the buffer.
     fn keep(&mut self, bytes: &mut &[u8], missing: usize) {
         let (more, rest) = bytes.split_at(missing.min(bytes.len()));
         self.partial.extend_from_slice(more);
         *bytes = rest;
     }
 
-    /// The length of the frame at the front, with its length field. If the length field is incomplete, the length of
-    /// that field. So the result is either greater than the number of available bytes, or the length of a whole
-    /// frame.
+    /// Returns the length of the first frame including its prefix, or the size of the prefix if that is
+    /// incomplete. So the result either exceeds the available bytes or is the length of a complete frame.
     fn length_of(&self, front: &[u8]) -> Result<usize, HyparError> {
         let Some(length) = front.first_chunk() else { return Ok(LENGTH_BYTES) };
         let bytes_max = match self.expected {
@@ -103,9 +104,9 @@ impl HyparCutter {
     }
 }
 
-/// The longest first frame. Little memory is used for a peer that is not identified yet.
+/// The maximum size of the first frame, which limits the memory that an unidentified peer can use.
 const FIRST_BYTES_MAX: usize = 1 + IDS_MAX * ID_BYTES;
-/// The most memory that an empty buffer keeps for the next unfinished frame.
+/// The capacity that the reassembly buffer retains between frames.
 const PARTIAL_BYTES_KEPT: usize = 4096;
 
 #[cfg(test)]
@@ -118,7 +119,8 @@ mod tests {
 
     const BYTES_MAX: usize = 2000;
 
-    /// Splits `stream` into pieces whose lengths repeat those in `cuts`. Returns all frames, encoded again.
+    /// Feeds `stream` to the cutter in pieces whose lengths cycle through `cuts`. Returns all frames,
+    /// re-encoded.
     fn read(cutter: &mut HyparCutter, mut stream: &[u8], cuts: &[usize]) -> Result<Vec<Vec<u8>>, HyparError> {
         let mut frames = Vec::new();
         for cut in cuts.iter().cycle() {
@@ -157,7 +159,7 @@ mod tests {
         ]
     }
 
-    fn of_a_link() -> impl Strategy<Value = Vec<u8>> {
+    fn link_frame() -> impl Strategy<Value = Vec<u8>> {
         prop_oneof![
             proptest::collection::vec(any::<u8>(), 0..100)
                 .prop_map(|message| bytes_of(&HyparFrame::Message(&message))),
@@ -174,7 +176,7 @@ mod tests {
         #[test]
         fn any_split_of_a_connection_gives_the_same_frames(
             first in opening(),
-            others in proptest::collection::vec(of_a_link(), 0..20),
+            others in proptest::collection::vec(link_frame(), 0..20),
             cuts in proptest::collection::vec(1usize..40, 1..40),
         ) {
             let frames: Vec<Vec<u8>> = std::iter::once(first).chain(others).collect();
@@ -185,7 +187,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_without_a_panic_and_little_is_kept(
+        fn any_bytes_are_read_without_a_panic_and_buffering_is_bounded(
             opened: bool,
             asked: bool,
             reads in proptest::collection::vec(proptest::collection::vec(0u8..12, 0..200), 0..20),
@@ -240,7 +242,7 @@ mod tests {
         assert_eq!(read(b"ping 127"), Err(HyparError::NotHypar));
         assert_eq!(read(b"hypar\0\0\0\0"), Err(HyparError::Empty));
         let too_long = HyparError::TooLong { bytes: 1538, bytes_max: FIRST_BYTES_MAX };
-        assert_eq!(read(b"hypar\0\0\x06\x02"), Err(too_long), "before a byte of it is kept");
+        assert_eq!(read(b"hypar\0\0\x06\x02"), Err(too_long), "rejected before any of it is buffered");
         assert_eq!(read(b"hypar\0\0\0\x02\x02x"), Err(HyparError::BadLength { tag: 2, bytes: 1 }));
         assert_eq!(read(b"hypar\0\0\0\x08\x02address"), Err(HyparError::BadLength { tag: 2, bytes: 7 }));
         assert_eq!(read(b"hypar\0\0\0\x03\x08ab"), Err(HyparError::BadLength { tag: 8, bytes: 2 }));

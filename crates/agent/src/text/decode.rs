@@ -1,25 +1,26 @@
-//! Decodes text as editors, shells and other systems save it.
+//! Decodes text files in the encodings and line endings that common editors, shells and operating systems
+//! produce.
 
 use std::io::{self, Cursor, Read};
 use std::mem;
 
 use thiserror::Error;
 
-/// A byte that is not valid text, in a file that has to be text.
+/// The error for an invalid byte in a file that must be text.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("line {line} has {what}; save the file as UTF-8")]
 pub struct NotText {
-    /// The line, counted from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The byte, for people.
+    /// A human-readable description of the byte.
     pub what: String,
 }
 
-/// Decodes the text of a whole file. Removes byte order marks, and converts all line ends to newlines.
+/// Decodes a whole text file. Removes byte order marks, and converts all line endings to newlines.
 pub fn plain(bytes: &[u8]) -> Result<String, NotText> {
     let mut utf8 = Vec::with_capacity(bytes.len());
-    Utf8Reader::new(bytes).read_to_end(&mut utf8).expect("memory can be read");
-    // A text without any newline has the line ends of old Macs.
+    Utf8Reader::new(bytes).read_to_end(&mut utf8).expect("reading from memory cannot fail");
+    // A file without any newline is assumed to use classic Mac OS line endings.
     let line_end = if utf8.contains(&b'\n') { b'\n' } else { b'\r' };
     let not_text = |bytes: &[u8], at: usize, what: String| {
         let line = bytes[..at].split(|byte| *byte == line_end).count();
@@ -54,19 +55,20 @@ fn described(byte: u8) -> String {
 /// The characters of Windows-1252 in the range where Latin-1 has control characters.
 const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
 
-/// The first character of a line that is invisible, or looks like an ASCII character of a configuration.
+/// Returns the first character in `line` that is invisible or could be mistaken for ASCII configuration
+/// syntax.
 pub fn look_alike(line: &str) -> Option<char> {
-    // Blanks, dashes and quotes of word processors, and the wide forms of plain characters.
-    let misleads = |letter: &char| {
-        matches!(letter, '\u{a0}' | '\u{ad}' | '«' | '»' | '\u{2000}'..='\u{200b}' | '\u{200e}'..='\u{2015}')
-            || matches!(letter, '\u{2018}'..='\u{201f}' | '\u{2028}'..='\u{202f}' | '‹' | '›' | '\u{205f}'..='\u{206f}')
-            || matches!(letter, '−' | '\u{3000}' | '\u{feff}' | '\u{ff01}'..='\u{ff5e}')
+    // Spaces, dashes and quotes from word processors, and the fullwidth forms of ASCII characters.
+    let misleads = |character: &char| {
+        matches!(character, '\u{a0}' | '\u{ad}' | '«' | '»' | '\u{2000}'..='\u{200b}' | '\u{200e}'..='\u{2015}')
+            || matches!(character, '\u{2018}'..='\u{201f}' | '\u{2028}'..='\u{202f}' | '‹' | '›' | '\u{205f}'..='\u{206f}')
+            || matches!(character, '−' | '\u{3000}' | '\u{feff}' | '\u{ff01}'..='\u{ff5e}')
     };
     line.chars().find(misleads)
 }
 
-/// Converts UTF-16 with a byte order mark into UTF-8 while reading. A byte order mark of UTF-8 is removed; all other
-/// bytes stay unchanged.
+/// A reader that converts UTF-16 with a byte order mark to UTF-8. It removes a UTF-8 byte order mark, and
+/// passes all other input through unchanged.
 #[derive(Debug)]
 pub struct Utf8Reader<R> {
     from: R,
@@ -91,7 +93,7 @@ const MARKS: [(&[u8], Encoding); 3] = [
 ];
 
 impl<R: Read> Utf8Reader<R> {
-    /// Reads from `from`.
+    /// Wraps the reader `from`.
     pub fn new(from: R) -> Self {
         Self { from, encoding: Encoding::Unknown, raw: Vec::new(), ready: Cursor::default() }
     }
@@ -118,14 +120,14 @@ impl<R: Read> Utf8Reader<R> {
     fn decode_utf16(&mut self, unit: fn([u8; 2]) -> u16, is_last: bool) -> String {
         let mut units: Vec<u16> = self.raw.chunks_exact(2).map(|bytes| unit([bytes[0], bytes[1]])).collect();
         if !is_last {
-            // The second half of a surrogate pair follows with the next bytes.
+            // Hold back a trailing high surrogate until the rest of the pair arrives.
             units.pop_if(|last| (0xd800..0xdc00).contains(last));
         }
         self.raw.drain(..units.len() * 2);
         let is_broken = is_last && !mem::take(&mut self.raw).is_empty();
         let broken = is_broken.then_some(Ok(char::REPLACEMENT_CHARACTER));
-        let letters = char::decode_utf16(units).chain(broken);
-        letters.map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
+        let characters = char::decode_utf16(units).chain(broken);
+        characters.map(|character| character.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
     }
 }
 
@@ -164,16 +166,16 @@ mod tests {
         format!("\u{feff}{text}").encode_utf16().flat_map(unit).collect()
     }
 
-    /// The text as various editors and systems save it.
+    /// Returns `text` as various editors and systems would save it.
     fn forms(text: &str) -> Vec<Vec<u8>> {
         let windows = text.replace('\n', "\r\n");
         vec![
             text.into(),
             format!("\u{feff}{text}").into(),
             windows.clone().into(),
-            // Converted twice.
+            // Converted to CRLF twice.
             text.replace('\n', "\r\r\n").into(),
-            // Old Macs.
+            // Classic Mac OS.
             text.replace('\n', "\r").into(),
             utf16(&windows, u16::to_le_bytes),
             utf16(text, u16::to_be_bytes),
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_is_the_same_text() {
+    fn every_encoding_decodes_to_the_same_text() {
         for (number, form) in forms(TEXT).iter().enumerate() {
             assert_eq!(plain(form).as_deref(), Ok(TEXT), "form {number}");
         }

@@ -5,30 +5,30 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::str;
 
-/// `text` as one line that is safe for a terminal. Characters that would control the terminal, or reorder or hide
-/// text, are replaced by escapes such as `\u{1b}`.
+/// Returns `text` as a single line that is safe for a terminal. Characters that would control the terminal,
+/// or reorder or hide text, are replaced with escapes such as `\u{1b}`.
 ///
-/// Characters in `keep` stay unchanged: pass a newline for text of several lines.
+/// Characters in `keep` stay unchanged. Pass a newline to allow several lines.
 pub fn printable<'t>(text: &'t str, keep: &str) -> Cow<'t, str> {
-    let stays = |letter: char| is_harmless(letter) || keep.contains(letter);
+    let stays = |character: char| is_harmless(character) || keep.contains(character);
     if text.chars().all(stays) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
-    for letter in text.chars() {
-        match letter {
-            letter if stays(letter) => shown.push(letter),
+    for character in text.chars() {
+        match character {
+            character if stays(character) => shown.push(character),
             '\t' => shown.push('→'),
             '\r' => shown.push('␍'),
             '\n' => shown.push('␤'),
             '\u{200b}' | '\u{feff}' => shown.push('⍽'),
-            letter => drop(write!(shown, "\\u{{{:x}}}", u32::from(letter))),
+            character => drop(write!(shown, "\\u{{{:x}}}", u32::from(character))),
         }
     }
     Cow::Owned(shown)
 }
 
-/// As [`printable`]; bytes that are not UTF-8 become escapes such as `\xfc`.
+/// Like [`printable`], but bytes that are not UTF-8 become escapes such as `\xfc`.
 pub fn printable_bytes(bytes: &[u8], keep: &str) -> String {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -41,16 +41,17 @@ pub fn printable_bytes(bytes: &[u8], keep: &str) -> String {
 }
 
 /// Whether a terminal displays the character in place, without any other effect.
-fn is_harmless(letter: char) -> bool {
-    // These two are invisible, but needed in Persian and Indian scripts and in composed emoji.
-    let joins = matches!(letter, '\u{200c}' | '\u{200d}');
-    joins || !(letter.is_control() || is_format(letter) || is_noncharacter(letter))
+fn is_harmless(character: char) -> bool {
+    // The zero-width non-joiner and joiner are invisible, but Persian and Indic scripts and composed emoji
+    // need them.
+    let joins = matches!(character, '\u{200c}' | '\u{200d}');
+    joins || !(character.is_control() || is_format(character) || is_noncharacter(character))
 }
 
 /// Whether the character is in Unicode's category Cf, or separates lines or paragraphs.
-fn is_format(letter: char) -> bool {
+fn is_format(character: char) -> bool {
     matches!(
-        letter,
+        character,
         '\u{ad}'
             | '\u{600}'..='\u{605}'
             | '\u{61c}'
@@ -76,11 +77,12 @@ fn is_format(letter: char) -> bool {
 }
 
 /// Whether the character is a noncharacter, which no text may contain.
-fn is_noncharacter(letter: char) -> bool {
-    matches!(letter, '\u{fdd0}'..='\u{fdef}') || u32::from(letter) & 0xfffe == 0xfffe
+fn is_noncharacter(character: char) -> bool {
+    matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe
 }
 
-/// Standard output for untrusted text. In a pipe or a file all bytes stay unchanged.
+/// Returns a standard output writer for untrusted text. It escapes only for a terminal, not for a pipe or a
+/// file.
 pub fn stdout() -> Shown<io::Stdout> {
     let stdout = io::stdout();
     let is_terminal = stdout.is_terminal();
@@ -97,7 +99,7 @@ pub struct Shown<W> {
 }
 
 impl<W: Write> Shown<W> {
-    /// Writes to `out`.
+    /// Wraps the writer `out`.
     pub fn new(out: W, is_terminal: bool) -> Self {
         Self { out, is_terminal, incomplete: Vec::new() }
     }
@@ -120,7 +122,7 @@ impl<W: Write> Write for Shown<W> {
     }
 }
 
-/// How many bytes precede an incomplete character at the end.
+/// Returns the length of `text`, excluding an incomplete character at its end.
 fn whole_bytes(text: &[u8]) -> usize {
     let last = text.utf8_chunks().last().map_or(&[][..], |chunk| chunk.invalid());
     let is_begun = str::from_utf8(last).is_err_and(|error| error.error_len().is_none());
@@ -152,7 +154,7 @@ mod tests {
     fn written(parts: &[&[u8]], is_terminal: bool) -> Vec<u8> {
         let mut shown = Shown::new(Vec::new(), is_terminal);
         for part in parts {
-            shown.write_all(part).expect("a vector takes everything");
+            shown.write_all(part).expect("writing to a vector cannot fail");
         }
         shown.out
     }

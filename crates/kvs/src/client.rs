@@ -137,7 +137,7 @@ impl Configure for Client {
             return Err(Mistake::in_route(stray, "unknown route; known are kvs, kvs-<anything> and tty"));
         }
         if client.stores.is_empty() {
-            return Err(Mistake::in_route(STORE, "is needed and missing"));
+            return Err(Mistake::in_route(STORE, "is required but missing"));
         }
         Ok(client)
     }

@@ -220,7 +220,7 @@ mod tests {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": "127.0.0.1:4001"}"#).expect("an object");
         let settings = Settings::configure(&mut Setup::new("m", &attrs, &[], 1)).expect("valid settings");
         assert_eq!((settings.advertise, settings.limits), (None, Limits::default()));
-        assert_eq!(error("{}"), "attrs.clients: is needed and missing");
+        assert_eq!(error("{}"), "attrs.clients: is required but missing");
         assert!(error(r#"{"clients": "here"}"#).contains("such as 127.0.0.1:4001"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "advertise": "chat"}"#).contains("host:port"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "password": {"passes": 0}}"#).contains("1 pass"));

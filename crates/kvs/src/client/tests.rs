@@ -249,7 +249,7 @@ fn mistakes_in_a_configuration_are_found() {
         Client::configure(&mut setup).map(|_| setup.unused()).map_err(|mistake| mistake.to_string())
     };
     assert_eq!(made(r#"{"retry_ms": 5}"#, &["kvs", "kvs-2", "tty"]), Ok(vec![]));
-    assert_eq!(made("{}", &["tty"]), Err("routes.kvs: is needed and missing".to_owned()));
+    assert_eq!(made("{}", &["tty"]), Err("routes.kvs: is required but missing".to_owned()));
     let stray = "routes.store: unknown route; known are kvs, kvs-<anything> and tty";
     assert_eq!(made("{}", &["kvs", "store"]), Err(stray.to_owned()));
 }

@@ -186,7 +186,7 @@ impl<R: Role> Core<R> {
         let why = if name.starts_with(b"ping ") {
             "the peer uses the line protocol: it runs without --overlay or is an older version"
         } else if is_tls(&name) {
-            "the peer uses TLS, but this port does not"
+            "the peer uses TLS, but this connection is not encrypted"
         } else {
             "the connection names a port that does not exist at this address"
         };

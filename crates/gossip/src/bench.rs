@@ -1,8 +1,8 @@
-//! The gossip daemon beside Serf: joining, detecting a dead member, spreading an event, and the bytes that all this costs.
+//! Benchmarks the gossip daemon against Serf: join time, failure detection time, event latency and bandwidth.
 //!
-//! All members run on this machine, in a network namespace of their own, where member `i` has the address `127.0.0.(i + 1)`. So the counter of the
-//! loopback interface has exactly the bytes that members send each other. What a member knows is read from its log, which both programs write at
-//! once.
+//! All members run on this machine in a dedicated network namespace, where member `i` has the address
+//! `127.0.0.(i + 1)`. The loopback interface therefore counts exactly the bytes that members send each other.
+//! Each member's view is read from its log output, which both programs write unbuffered.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -19,28 +19,28 @@ use ovid_testbed::bench::report::{Progress, Report, spread};
 use ovid_testbed::bench::{Setup, require, wait_for};
 use serde_json::json;
 
-/// What is measured.
+/// Benchmark parameters.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub members: Vec<usize>,
-    /// How many members are killed, one after the other.
+    /// How many members to kill, one at a time.
     pub kills: usize,
-    /// How many events are published.
+    /// How many events to publish.
     pub events: usize,
-    /// How long the bytes of idle members are counted, and false deaths are watched for.
+    /// How long to measure the idle cluster's bandwidth and false positives.
     pub idle: Duration,
-    /// The program of Serf, to be measured as well.
+    /// The Serf executable, if Serf is to be measured too.
     pub serf: Option<PathBuf>,
 }
 
-/// One of the programs.
+/// The implementation under test.
 #[derive(Clone, Debug)]
 enum Program {
     Ovid(PathBuf),
     Serf(PathBuf),
 }
 
-/// The members of one overlay, with their logs.
+/// The member processes of one cluster, with their log files.
 struct Overlay {
     program: Program,
     folder: Folder,
@@ -53,7 +53,7 @@ struct Member {
     text: String,
 }
 
-/// One run.
+/// The measurements of one run.
 #[derive(Debug, Default)]
 struct Sample {
     joined: f64,
@@ -63,25 +63,25 @@ struct Sample {
     false_deaths: usize,
 }
 
-/// The longest wait for anything.
+/// The timeout for every wait.
 const LIMIT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(5);
-/// Members start one after another.
+/// The delay between starting one member and the next.
 const START_PAUSE: Duration = Duration::from_millis(10);
-/// Serf exchanges the whole state every 30 s for the first time; that is not counted.
+/// Serf's first push/pull state sync happens after 30 s. Wait for it, so that it is not counted.
 const SETTLING: Duration = Duration::from_secs(35);
-/// A new key of an overlay, in base64.
+/// The cluster's encryption key, in base64.
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
 
-/// Measures overlays of each size, with ours first.
+/// Measures each cluster size, first with ovid and then with Serf.
 pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = [
         "members",
         "program",
         "joined s",
-        "B/s a member",
-        "killed one known dead by all, s",
-        "event at all, ms",
+        "B/s per member",
+        "failure detected by all, s",
+        "event received by all, ms",
         "false deaths",
     ];
     let facts = json!({"members": options.members, "kills": options.kills, "events": options.events});
@@ -95,8 +95,8 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     programs.extend(options.serf.clone().map(Program::Serf));
     let progress = Progress::new(options.members.len() * programs.len());
     for &members in &options.members {
-        require(members >= options.kills + 2, "at least two members have to be left after the last kill")?;
-        require(members < 250, "at most 249 members have addresses of their own here")?;
+        require(members >= options.kills + 2, "at least two members must survive the last kill")?;
+        require(members < 250, "the benchmark supports at most 249 members")?;
         for program in &programs {
             progress.say(format!("{members} members, {}", program.name()));
             let sample = measure(program, members, options)?;
@@ -119,8 +119,8 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     }
     let idle = options.idle.as_secs();
     report.note(format!(
-        "joined: from the start of the second member until the first one lists all; B/s: IP bytes that each member sends while \
-         nothing happens, over {idle} s, in which false deaths are counted, too; an event: from the start of the command that publishes it"
+        "joined: from the start of the second member until the first one lists all; B/s: IP bytes sent by each \
+         idle member over {idle} s, during which false deaths are also counted; event: from the start of the publishing command"
     ));
     Ok(())
 }
@@ -176,7 +176,7 @@ impl Program {
         }
     }
 
-    /// The command that starts a member. All but the first one join through that.
+    /// The command that starts a member. All other members join through member 0.
     fn member(&self, member: usize, folder: &Path) -> Command {
         let (ip, name) = (ip_of(member), format!("m{member}"));
         let join = (member > 0).then(|| ["--join".to_owned(), ip_of(0)]);
@@ -227,7 +227,7 @@ impl Program {
         }
     }
 
-    /// What the log says of each member that joins, and how many members it does not mention.
+    /// The log text that marks a join, and the number of members whose join is not logged.
     fn joined(&self) -> (&'static str, usize) {
         match self {
             Self::Ovid(_) => ("member joined name=m", 1),
@@ -235,7 +235,7 @@ impl Program {
         }
     }
 
-    /// What the log says before the name of a member that has failed.
+    /// The log text that precedes the name of a failed member.
     fn failed(&self) -> &'static str {
         match self {
             Self::Ovid(_) => "member failed name=",
@@ -269,10 +269,10 @@ impl Overlay {
 
     fn publish(&self, name: &str) -> anyhow::Result<()> {
         let output = self.program.publish(name).output()?;
-        require(output.status.success(), format!("no event: {}", String::from_utf8_lossy(&output.stderr)))
+        require(output.status.success(), format!("cannot publish the event: {}", String::from_utf8_lossy(&output.stderr)))
     }
 
-    /// How often the log of a member has a text.
+    /// How many times `pattern` appears in a member's log.
     fn count(&mut self, member: usize, sign: &str) -> anyhow::Result<usize> {
         let Some(member) = &mut self.members[member] else { return Ok(0) };
         let mut new = Vec::new();
@@ -281,7 +281,7 @@ impl Overlay {
         Ok(member.text.matches(sign).count())
     }
 
-    /// Whether the logs of all running members have a text, which ends there.
+    /// Whether `pattern` appears in the log of every running member.
     fn all(&mut self, sign: &str) -> anyhow::Result<bool> {
         for member in 0..self.members.len() {
             if self.members[member].is_some() && self.count(member, sign)? == 0 {

@@ -1,12 +1,17 @@
-//! Fault injection into an overlay of real gossip daemons, while programs on their hosts register services and publish events.
+//! Injects faults into a cluster of real gossip daemons while client programs on their hosts register
+//! services and publish events.
 //!
-//! Several daemons fail at the same time: they are killed, frozen, cut off and moved to other addresses ([`faults`]).
+//! Several daemons fail at the same time: they are killed, frozen, partitioned and moved to other addresses
+//! ([`faults`]).
 //!
-//! **What is checked.**
-//! - *agreement*: [`SETTLE_LIMIT`] after the last fault, all daemons know the same members and services, and that is the truth ([`agreement`]).
-//! - *the living*: no daemon misses a living member that it reaches for longer than [`findings::MISSING_MAX`].
-//! - *the dead*: a member that is gone is noticed within [`findings::NOTICE_MAX`].
-//! - *events*: an acknowledged event arrives at each member that its publisher reaches for [`findings::DUE_AFTER`], and nowhere twice.
+//! **Checks.**
+//! - *Agreement*: within [`SETTLE_LIMIT`] of the last fault, every daemon lists exactly the members and
+//!   services that exist ([`agreement`]).
+//! - *Accuracy*: no daemon treats a live, reachable member as dead or unknown for longer than
+//!   [`findings::MISSING_MAX`].
+//! - *Completeness*: a failed member is detected within [`findings::NOTICE_MAX`].
+//! - *Events*: an acknowledged event is delivered to every member that stays reachable from its publisher for
+//!   [`findings::DUE_AFTER`], and no member delivers it twice.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -43,25 +48,25 @@ use self::programs::{Counts, Ledger, Programs};
 pub struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// How long programs were active.
+    /// How long the client programs ran.
     pub elapsed: Duration,
     pub counts: Counts,
-    /// How long after the last fault all daemons agreed.
+    /// The time from the last fault until all daemons agreed.
     pub agreed: Option<Duration>,
     pub findings: Findings,
 }
 
-/// When all daemons have to agree after the last fault. Members that have lost each other greet each other after 15 s at the latest.
+/// The daemons must agree within this time after the last fault. Members that have lost contact try to
+/// reconnect at least every 15 s.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(30);
-/// The time limit for the start of all daemons.
+/// The timeout for all daemons to start and discover each other.
 const START_LIMIT: Duration = Duration::from_secs(60);
-/// The time limit for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(2);
 const STEP: Duration = Duration::from_millis(200);
-/// Gives the programs other random numbers than the faults.
+/// Mixed into the seed so that the client programs and the faults use different random streams.
 const PROGRAMS_SEED: u64 = 0x6055_1b00;
 
-/// Runs an overlay under faults. An error means that the run has no result.
+/// Runs a cluster under fault injection. An error means that the run was inconclusive.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
@@ -69,11 +74,11 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     let mut daemons = Members::new(options, &journal, Daemons::new(options.seed, &ledger))?;
     let hosts = Arc::clone(daemons.hosts());
     let logs = LogReader::start(&journal, daemons.logs())?;
-    progress(Duration::ZERO, "the daemons start");
+    progress(Duration::ZERO, "starting the daemons");
     daemons.start_all()?;
     let (_, missing) = settle(&daemons, &ledger, START_LIMIT)?;
     if let Some(first) = missing.first() {
-        bail!("the daemons have not found each other within {} s: {first}", START_LIMIT.as_secs());
+        bail!("the daemons did not discover each other within {} s: {first}", START_LIMIT.as_secs());
     }
     let begun = Instant::now();
     let seed = Rng::new(options.seed ^ PROGRAMS_SEED);
@@ -83,13 +88,13 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     let programs = programs.finish();
     let (faults, elapsed) = (faults?, begun.elapsed());
     programs?;
-    progress(options.duration, "all daemons run again, and have to agree");
+    progress(options.duration, "all daemons are running again; waiting for them to agree");
     let (agreed, differences) = settle(&daemons, &ledger, SETTLE_LIMIT)?;
-    // The last events have their time as well.
+    // Give the last events time to be delivered.
     thread::sleep(DUE_AFTER.saturating_sub(agreed.unwrap_or(DUE_AFTER)));
     logs.close()?;
     let end = journal.now();
-    // The daemons are killed, and write no longer.
+    // Kill the daemons so that they stop writing.
     drop(daemons);
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
     let mut findings = Findings::new(options.servers, &records, &ledger.events(), end);
@@ -98,7 +103,8 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     Ok(Report { faults, elapsed, counts: ledger.counts(), agreed, findings })
 }
 
-/// Waits until all daemons know the truth. Returns how long that took, or the differences that are left after the time limit.
+/// Waits until every daemon's view matches the expected state. Returns the time taken, or the differences
+/// that remain after `limit`.
 fn settle(
     daemons: &Members<Daemons>,
     ledger: &Ledger,
@@ -121,7 +127,7 @@ fn settle(
     }
 }
 
-/// What each daemon knows now.
+/// Fetches every daemon's current view.
 fn ask_all(hosts: &Hosts) -> Vec<Option<Known>> {
     on_each(hosts.count(), |member| ask(hosts, member)).into_iter().map(Result::ok).collect()
 }

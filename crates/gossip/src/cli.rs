@@ -1,4 +1,4 @@
-//! `ovid gossip`: runs a gossip daemon, and talks to one.
+//! `ovid gossip`: runs a gossip daemon, or sends commands to a running daemon.
 
 pub mod bench;
 pub mod chaos;
@@ -17,28 +17,28 @@ use ovid_agent::Registry;
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum GossipCommand {
-    /// Run the daemon of this host
+    /// Run the gossip daemon on this host
     Serve(Box<serve::ServeArgs>),
-    /// List the members of the overlay
+    /// List the members of the cluster
     Members(commands::MembersArgs),
     /// List the services of all members with their health
     Services(commands::ServicesArgs),
-    /// Register the services of a file with the daemon of this host, also for later starts
+    /// Register services from a file with the local daemon; they persist across restarts
     Register(commands::RegisterArgs),
-    /// Publish an event, which each member gets once
+    /// Publish an event, which is delivered once to each member
     Event(commands::EventArgs),
-    /// Ask the members something, and print their answers
+    /// Send a query to the members and print their responses
     Query(commands::QueryArgs),
-    /// Show what happens in the overlay, until Ctrl-C
+    /// Stream cluster changes until Ctrl-C
     Monitor(monitor::MonitorArgs),
-    /// Show or change the keys of the overlay
+    /// List, rotate or remove the cluster's encryption keys
     #[command(subcommand)]
     Keys(commands::KeysCommand),
-    /// Make the daemon join through further members
+    /// Tell the daemon to join through additional members
     Join(commands::JoinArgs),
-    /// Let the daemon leave all its overlays in order, and end it
+    /// Gracefully leave all clusters and stop the daemon
     Leave(commands::LeaveArgs),
-    /// Remove a member that has failed and does not come back
+    /// Remove a failed member that will not come back
     ForceLeave(commands::ForceLeaveArgs),
 }
 

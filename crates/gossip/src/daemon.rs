@@ -1,14 +1,17 @@
-//! The gossip daemon: the members of an overlay find each other's services, check them, and send each other events, without a server.
+//! The gossip daemon. The members of a cluster discover and health-check each other's services and exchange
+//! events, without a central server.
 //!
-//! **Parts.** Each is a state machine of its own, and knows only the types of [`model`].
-//! - [`cluster`]: which members there are and what each of them tells, in sealed packets.
-//! - [`directory`]: what all members have told, for [`consul`] (HTTP), [`dns`], [`prometheus`] and [`page`].
-//! - [`checks`] and [`handlers`]: the checks of this host, and commands that run when something happens.
-//! - [`gossiperl`]: the protocol of the daemon that this one replaces, for its clients and daemons.
-//! - [`overlay`] connects them. A daemon can have several overlays, each with its own port and key.
+//! **Components.** Each is a separate state machine that shares only the types in [`model`] with the others.
+//! - [`cluster`]: membership and the items that each member publishes, over encrypted packets.
+//! - [`directory`]: the catalog of members, services and checks, which [`consul`] (HTTP), [`dns`],
+//!   [`prometheus`] and [`page`] serve.
+//! - [`checks`] and [`handlers`]: this host's health checks and event handlers.
+//! - [`gossiperl`]: compatibility with the clients and daemons of gossiperl, which this daemon replaces.
+//! - [`overlay`] connects these components for one cluster. A daemon can belong to several clusters (called
+//!   overlays in flags and settings), each with its own port and key.
 //!
-//! **This module** has what is kept over a restart ([`kept`]). A client that registers a service gets its answer when that is on the disk.
-//! [`requests`] has the ports for clients.
+//! **This module** manages the state that survives a restart ([`persistent`]). A service registration is
+//! acknowledged only after it is on disk. [`requests`] serves the client ports.
 
 mod api;
 pub mod checks;
@@ -68,17 +71,17 @@ pub struct Gossip {
     kept: Kept,
     overlays: Vec<Overlay>,
     dns: Option<Dns>,
-    /// Connections with questions for DNS.
+    /// Open DNS-over-TCP connections.
     resolvers: BTreeMap<Conn, Questions>,
     originals: Option<Originals>,
-    /// Clients that wait until a change is stored, by its token.
+    /// Client requests waiting for their change to be persisted, by the change's token.
     waiting: BTreeMap<u64, Pending>,
     changes: u64,
-    /// When the addresses of members are stored next.
+    /// When member addresses are next persisted.
     remember_at: Time,
 }
 
-/// What to do when a change is stored.
+/// A command to execute, and the response to send, once the change is persisted.
 struct Pending {
     exchange: Exchange,
     overlay: usize,
@@ -86,19 +89,19 @@ struct Pending {
     response: HttpResponse,
 }
 
-/// The key of the overlays that clients of gossiperl have added.
+/// The storage key for the overlays that gossiperl clients have added.
 const ORIGINALS: &str = "gossiperl";
 const DNS_DATAGRAMS: PortId = PortId(1);
 const DNS_STREAMS: PortId = PortId(2);
-/// The first HTTP port. Those of overlays have greater numbers ([`Ports`]).
+/// The id of the first HTTP port. Cluster ports have higher ids ([`Ports`]).
 const HTTP: PortId = PortId(4);
 const HTTP_PORTS_MAX: usize = 12;
-/// The longest wait of a client, with what the API adds to it.
+/// The longest blocking query, plus a margin.
 const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
-/// Programs that wait for changes keep a connection each.
+/// Each blocking query holds a connection open.
 const HTTP_CONNECTIONS_MAX: usize = 4096;
 const REMEMBER_PERIOD: Duration = Duration::from_secs(60);
-/// How many members are remembered for the next start.
+/// How many member addresses are persisted for the next start.
 const REMEMBERED: usize = 8;
 
 impl fmt::Debug for Gossip {
@@ -157,7 +160,7 @@ impl Agent for Gossip {
         self.settle_originals(now, out);
         self.keep_changes(out);
         if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
-            error!("gossip: the member at {by} has the name {:?}: choose another one", self.settings.name);
+            error!("gossip: the member at {by} already has the name {:?}: choose another name", self.settings.name);
             out.stop();
         }
     }
@@ -194,18 +197,18 @@ impl Agent for Gossip {
 }
 
 impl Gossip {
-    /// What this member knows about the first overlay, once it has started.
+    /// The directory of the first cluster, or `None` before the daemon has started.
     pub fn directory(&self) -> Option<&Directory> {
         self.overlays.first().map(|overlay| &overlay.directory)
     }
 
-    /// How many members of the first overlay are alive, and a digest of all that this one knows.
+    /// The number of live members in the first cluster, and the digest of this member's view of it.
     pub fn view(&self) -> (usize, u32) {
         self.overlays.first().map_or((0, 0), |overlay| (overlay.cluster.alive(), overlay.cluster.digest()))
     }
 }
 
-/// The beginning, and what is kept.
+/// Startup, shutdown and persistence.
 impl Gossip {
     fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         for (index, settings) in self.settings.overlays.clone().into_iter().enumerate() {
@@ -241,7 +244,7 @@ impl Gossip {
         self.remember_at = now + REMEMBER_PERIOD / 4;
         for (port, at) in (HTTP.0..).zip(self.settings.http.clone()) {
             let http = HttpSettings {
-                // The commands of this host speak plain HTTP.
+                // Local `ovid gossip` commands use plain HTTP.
                 tls: self.settings.tls && !at.ip().is_loopback(),
                 time_max: HTTP_TIME_MAX,
                 connections_max: HTTP_CONNECTIONS_MAX,
@@ -271,18 +274,18 @@ impl Gossip {
         self.overlays.iter_mut().for_each(act);
     }
 
-    /// Leaves all overlays in order, since the daemon ends.
+    /// Leaves all clusters gracefully because the daemon is shutting down.
     fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.each_overlay(|overlay| overlay.leave(now, out));
         if let Some(originals) = &mut self.originals {
             originals.leave(now);
         }
-        // `stop` may follow, and then nothing else leaves.
+        // Flush now: if `stop` follows, nothing more is sent.
         self.settle_originals(now, out);
         self.keep_changes(out);
     }
 
-    /// Stores the addresses of some members, so that this one finds them after a restart.
+    /// Persists the addresses of a few members, so that this member can rejoin after a restart.
     fn remember_members(&mut self, out: &mut Outbox<NoMessage>) {
         let mut values = Vec::new();
         for OverlaySettings { name, .. } in &self.settings.overlays {
@@ -290,7 +293,8 @@ impl Gossip {
             let own = self.overlays.iter().find(|overlay| overlay.name() == name);
             let originals = || self.originals.as_ref().map(|originals| originals.living_members(name));
             let others = own.map(Overlay::living_members).or_else(originals).unwrap_or_default();
-            // Those that are known and alive stay, so that nothing is written as long as nothing changes.
+            // Keep the stored members that are still alive, so that nothing is written while membership is
+            // stable.
             let mut known: Vec<SocketAddr> =
                 former.iter().copied().filter(|at| others.contains(at)).collect();
             known.extend(others.iter().filter(|at| !former.contains(at)));
@@ -302,13 +306,13 @@ impl Gossip {
         self.propose(0, values, out);
     }
 
-    /// The addresses of members of an overlay that were stored.
+    /// The persisted member addresses of a cluster.
     fn known_members(&self, overlay: &str) -> Vec<SocketAddr> {
         let known = self.kept.get(&members_key(overlay));
         known.and_then(|known| serde_json::from_slice(known).ok()).unwrap_or_default()
     }
 
-    /// Stores what the overlays have changed by themselves.
+    /// Persists the changes that the clusters made without a client request.
     fn keep_changes(&mut self, out: &mut Outbox<NoMessage>) {
         let mut values = Vec::new();
         for overlay in &mut self.overlays {
@@ -338,7 +342,7 @@ impl Gossip {
         let token = Change::token_of(record);
         match token.and_then(|token| self.waiting.remove(&token)) {
             Some(pending) => out.respond(pending.exchange, why),
-            None => error!("gossip: not stored why=\"{why}\""),
+            None => error!("gossip: cannot persist a change why=\"{why}\""),
         }
     }
 
@@ -355,7 +359,7 @@ impl Gossip {
         }
     }
 
-    /// Carries out a command at once, or when it is stored if it has to outlast a restart.
+    /// Executes a command. A command whose effect must survive a restart is persisted first.
     fn command(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
         let overlay = &self.overlays[pending.overlay];
         if let Err(why) = overlay.validate(&pending.command) {
@@ -372,7 +376,7 @@ impl Gossip {
     }
 }
 
-/// The clients and daemons of gossiperl.
+/// Support for gossiperl clients and daemons.
 impl Gossip {
     fn start_originals(&mut self, now: Time) {
         let host =
@@ -422,7 +426,7 @@ impl Gossip {
                     }
                 }
                 Wanted::Save(saved) => {
-                    let saved = serde_json::to_vec(&saved).expect("texts and numbers");
+                    let saved = serde_json::to_vec(&saved).expect("strings and numbers serialize");
                     values.push((ORIGINALS.to_owned(), Some(saved.into())));
                 }
             }
@@ -431,7 +435,7 @@ impl Gossip {
     }
 }
 
-/// Where the addresses of members are kept.
+/// The storage key for a cluster's member addresses.
 fn members_key(overlay: &str) -> String {
     format!("members/{overlay}")
 }
@@ -442,6 +446,6 @@ fn refused(status: u16, why: impl Into<String>) -> HttpResponse {
 
 fn report(result: Result<(), String>) {
     if let Err(why) = result {
-        error!("gossip: a service is not registered why=\"{why}\"");
+        error!("gossip: cannot register a service why=\"{why}\"");
     }
 }

@@ -1,10 +1,11 @@
-//! The scenario `gossip-daemon`: gossip daemons with services and event handlers, and programs on their hosts that register services,
-//! publish events and ask where services are.
+//! The `gossip-daemon` scenario: daemons with services and event handlers, and client programs that register
+//! services, publish events and look up services.
 //!
-//! Rules:
-//! - *once*: from its start until it crashes, a daemon runs its event handler at most once for each event.
-//! - *agree*: within 60 s of simulated time after all faults have ended, all daemons know the same members, all alive, and the same services.
-//! - *kept*: a service whose registration was acknowledged is there until a program deregisters it.
+//! Checked properties:
+//! - *once*: between a start and the next crash, a daemon runs its event handler at most once per event.
+//! - *agree*: within 60 s of simulated time after the last fault, all daemons list the same members, all
+//!   alive, and the same services.
+//! - *kept*: an acknowledged service registration persists until a program deregisters the service.
 
 pub(crate) mod experiments;
 
@@ -24,10 +25,10 @@ use serde_json::{Value, json};
 
 use crate::daemon::{Gossip, Key};
 
-/// The port of the daemons among themselves, and that of their clients.
+/// The gossip port and the client port.
 const PORT: u16 = 7946;
 const HTTP: u16 = 8080;
-/// Services have one of so many names, so that programs often change the same ones.
+/// The number of distinct service names. It is small so that programs often change the same service.
 const NAMES: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,7 +63,7 @@ impl Scenario for GossipDaemon {
     }
 }
 
-/// The programs that use the daemons.
+/// The scenario's workload.
 #[derive(Default)]
 struct Daemons {
     members: u32,
@@ -70,12 +71,12 @@ struct Daemons {
     handled: Arc<Mutex<Handled>>,
 }
 
-/// What the handlers have got.
+/// The handler invocations so far.
 #[derive(Default)]
 struct Handled {
     /// How often each daemon has started.
     starts: BTreeMap<Peer, u64>,
-    /// The daemon, which of its lives it was, and the number of the event.
+    /// Each handled event as (daemon, life, event number).
     events: BTreeSet<(Peer, u64, u64)>,
     repeated: Option<(Peer, u64)>,
 }
@@ -101,7 +102,7 @@ impl Service for Daemons {
         let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
         let starts = handled.starts.entry(peer).or_default();
         *starts += 1;
-        // The clock of a host may be behind after a restart.
+        // A host's clock may be behind after a restart.
         let calendar = Calendar::new(1_700_000_000_000 - *starts % 3 * 1000);
         let id = peer.to_string();
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);
@@ -172,12 +173,12 @@ impl Service for Daemons {
     }
 }
 
-/// The number of the event that a handler gets.
+/// The event number in a handler's input.
 fn event_of(command: &HostCommand) -> Option<u64> {
     std::str::from_utf8(&command.input).ok()?.trim().parse().ok()
 }
 
-/// The rule *once*.
+/// Checks the property *once*.
 struct Once(Arc<Mutex<Handled>>);
 
 impl Checker<Gossip> for Once {
@@ -193,20 +194,20 @@ impl Checker<Gossip> for Once {
     }
 }
 
-/// The rule *kept*.
+/// Checks the property *kept*.
 #[derive(Default)]
 struct Kept {
     services: BTreeMap<(Peer, String), Registration>,
 }
 
-/// What programs know about a service.
+/// The client programs' knowledge of one service.
 #[derive(Default)]
 struct Registration {
-    /// How many changes are not answered yet.
+    /// The number of changes that have no response yet.
     open: usize,
-    /// Whether changes were sent at the same time, so that nobody knows which was the last one.
+    /// Whether changes overlapped, so that their order is unknown.
     ambiguous: bool,
-    /// The port after the last change, if that is known.
+    /// The port after the last change, if known.
     port: Option<Value>,
 }
 
@@ -228,7 +229,7 @@ impl Checker<Gossip> for Kept {
             let service = self.services.entry((reply.to.to, name)).or_default();
             service.open = service.open.saturating_sub(1);
             let is_done = reply.response().is_some_and(|response| response.status == 200);
-            // An unanswered request may still have changed it.
+            // A request without a successful response may still have taken effect.
             service.ambiguous |= !is_done;
             service.port = (is_done && service.open == 0 && !service.ambiguous).then_some(port);
         }
@@ -250,7 +251,7 @@ impl Checker<Gossip> for Kept {
     }
 }
 
-/// The service that a request changes, and its port afterwards; null if it deregisters the service.
+/// The name of the service that a request changes, and its new port, which is null for a deregistration.
 fn change_of(request: &HttpRequest) -> Option<(String, Value)> {
     if let Some(name) = request.path.strip_prefix("/v1/agent/service/deregister/") {
         return Some((name.to_owned(), Value::Null));
@@ -260,7 +261,7 @@ fn change_of(request: &HttpRequest) -> Option<(String, Value)> {
     Some((service["Name"].as_str()?.to_owned(), service["Port"].clone()))
 }
 
-/// The rule *agree*.
+/// Checks the property *agree*.
 struct Agree;
 
 impl Checker<Gossip> for Agree {
@@ -275,13 +276,13 @@ impl Checker<Gossip> for Agree {
             let Some(daemon) = world.agent(peer) else { continue };
             let (alive, digest) = daemon.view();
             if alive != members {
-                return Err(format!("daemon {peer} knows {alive} living members instead of {members}"));
+                return Err(format!("daemon {peer} lists {alive} live members instead of {members}"));
             }
             digests.entry(digest).or_insert(peer);
         }
         match digests.len() {
             0 | 1 => Ok(()),
-            _ => Err(format!("daemons {:?} know different things", digests.values())),
+            _ => Err(format!("daemons {:?} have different views", digests.values())),
         }
     }
 }

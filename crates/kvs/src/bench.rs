@@ -1,4 +1,5 @@
-//! What replicas and shards of the key-value store cost and bring on one machine, and how fast its data moves.
+//! Measures how replication and sharding affect the store's throughput on one machine, and how fast shards
+//! migrate.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -20,13 +21,13 @@ use self::store::{Shape, Store};
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The numbers of shards to measure with, each of three replicas on the same three boxes.
+    /// The shard counts to measure. Every shard has three replicas on the same three boxes.
     pub shards: Vec<u32>,
-    /// Each client has one request in flight.
+    /// The number of clients, each with one request in flight.
     pub clients: usize,
     pub duration: Duration,
     pub repeats: usize,
-    /// The size of the shard that is moved; 0 for none.
+    /// The size of the shard to migrate, in MiB. 0 skips the migration.
     pub move_mib: u64,
     pub data: PathBuf,
 }
@@ -65,7 +66,7 @@ fn measure(options: &Options, ports: Ports, report: &mut Report) -> anyhow::Resu
     Ok(())
 }
 
-/// Puts a second, after one round to warm up.
+/// Measures puts per second, after one warm-up round.
 fn rate(store: &mut Store, duration: Duration) -> anyhow::Result<f64> {
     store.put(0..PUTS_A_ROUND, VALUE_BYTES)?;
     let (begun, mut puts) = (Instant::now(), 0);
@@ -75,7 +76,7 @@ fn rate(store: &mut Store, duration: Duration) -> anyhow::Result<f64> {
     Ok(as_f64(puts) / begun.elapsed().as_secs_f64())
 }
 
-/// Fills one shard, moves one of its replicas to another box, and then half of its keys to another shard.
+/// Fills one shard, then times moving one of its replicas to another box and half of its keys to a new shard.
 fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()> {
     let (begun, mut keys, mut bytes) = (Instant::now(), 0, 0);
     while bytes < mib << 20 {

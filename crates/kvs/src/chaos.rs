@@ -1,8 +1,8 @@
-//! Fault injection into the boxes of a replicated key-value store while clients use it.
+//! Injects faults into the boxes of a replicated key-value store while clients use it.
 //!
-//! **What is checked.** Each client sends one operation at a time and waits for its result, which can be "unknown". The history of each key has to be
-//! linearizable. At the end, when all servers are healthy again, every key is read once more. These reads have to succeed, which shows that no
-//! acknowledged write is lost.
+//! **Checks.** Each client sends one operation at a time and waits for its result, which may be "unknown".
+//! The history of every key must be linearizable. Once all servers are healthy again, every key is read one
+//! last time. These reads must succeed, so that the history shows whether an acknowledged write was lost.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -29,18 +29,18 @@ use crate::chaos::recorder::{Findings, Recorder};
 pub struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// How long clients were active, with the time after the last fault.
+    /// How long the clients ran, including the time after the last fault.
     pub elapsed: Duration,
-    /// What is wrong with the results that the clients observed.
+    /// The result of checking the history that the clients observed.
     pub findings: Findings,
 }
 
-/// Runs a store under faults. An error means that the run has no result.
+/// Runs a store under fault injection. An error means that the run was inconclusive.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     run_on(&mut Engine::default(), options, progress)
 }
 
-/// As [`run`], with the log on this engine.
+/// Like [`run`], with the replicated log on `engine`.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {
@@ -49,7 +49,8 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
     attack(grid, engine, None, options, progress)
 }
 
-/// As [`run`], with a store that grows from one shard to `shards` meanwhile, and whose replicas move between the servers.
+/// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
+/// servers.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     let growth = grid.growth(options.clients, shards)?;

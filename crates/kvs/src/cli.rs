@@ -1,4 +1,4 @@
-//! The store's parts of `ovid bench` and `ovid chaos`.
+//! The store's subcommands of `ovid bench` and `ovid chaos`.
 
 pub mod bench;
 pub mod chaos;

@@ -1,5 +1,5 @@
-//! The client: accepts commands from sessions and terminals, and repeats each request until it is answered or times
-//! out.
+//! The store's client. It accepts commands from sessions and terminals, and retries each request until it
+//! gets a response or times out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Peer, Request, Setup,
 use super::command::{Refused, parse};
 use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 
-/// A message to or from a client: messages of a store arrive on port 0, lines of terminals on every other port.
+/// A message to or from a client. Store messages arrive on port 0, and terminal lines on any other port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientMessage {
     /// From or to a store.
@@ -45,11 +45,12 @@ impl Wire for ClientMessage {
     }
 }
 
-/// The client: agent `client`.
+/// The `client` agent.
 ///
-/// It sends one request at a time. An unanswered request is repeated at growing intervals, each time to the next store
-/// if its routes name several. When the client gives up, it says whether the request may have been applied. If a store
-/// refuses a request, for instance because its disk is full, the client tries the next one at once.
+/// It has one request in flight at a time, and retries it with exponential backoff, moving to the next store
+/// on each retry if it has routes to several. When it gives up, it reports whether the request may have been
+/// applied. If a store rejects a request, for instance because its disk is full, the client tries the next
+/// store immediately.
 #[derive(Debug)]
 pub struct Client {
     rng: Rng,
@@ -59,22 +60,22 @@ pub struct Client {
     store: usize,
     has_tty: bool,
     session: Option<ClientSession>,
-    /// The number of the last request of this session.
+    /// The sequence number of the session's last request.
     number: u64,
     jobs: VecDeque<Job>,
-    /// The attempt at the first job, if it was sent.
+    /// The in-flight request for the first job, if any.
     attempt: Option<Attempt>,
     counts: Counts,
 }
 
-/// The retry intervals of a client.
+/// A client's retry intervals and timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {
-    /// The time until the first retry.
+    /// The delay before the first retry.
     pub first: Duration,
-    /// The longest time between retries.
+    /// The maximum delay between retries.
     pub longest: Duration,
-    /// The time until the client gives up.
+    /// The total time after which the client gives up on a request.
     pub give_up: Duration,
 }
 
@@ -85,11 +86,11 @@ struct Counts {
     given_up: u64,
 }
 
-/// A command that has not been answered.
+/// A queued command.
 #[derive(Debug)]
 struct Job {
     requester: Requester,
-    /// The operation, or an answer that needs no store and is given in turn.
+    /// The operation, or a reply that needs no store but must still be sent in order.
     work: Result<Operation, Refused>,
 }
 
@@ -99,18 +100,18 @@ enum Requester {
     Terminal(Peer),
 }
 
-/// A request that was sent and not answered.
+/// A request in flight.
 #[derive(Debug)]
 struct Attempt {
-    /// The message that is sent: to open a session, or the request itself.
+    /// Either the request to open a session or the operation itself.
     message: KvsMessage,
     pause: Duration,
     again_at: Time,
     give_up_at: Time,
-    /// The number of stores that have refused.
+    /// The number of stores that have rejected the request.
     refusals: usize,
-    /// The answer if all stores refuse. "Unknown" takes precedence: a store that may have applied the request matters
-    /// more than one that has not.
+    /// The result to report if all stores reject the request. `Unknown` takes precedence, because one store
+    /// may have applied the request even though the others did not.
     refusal: Option<Answer>,
 }
 
@@ -144,8 +145,8 @@ impl Configure for Client {
 }
 
 impl Client {
-    /// A client with these routes. `rng` needs another seed at each start, to distinguish the new sessions from earlier
-    /// ones.
+    /// Creates a client with the given routes. `rng` must be seeded differently on every start, so that new
+    /// sessions differ from earlier sessions.
     pub fn new(rng: Rng, patience: Patience, routes: &[String]) -> Self {
         let mut client = Self {
             rng,
@@ -182,7 +183,7 @@ impl Client {
         self.jobs.push_back(Job { requester, work });
     }
 
-    /// Starts the first job, unless a request is pending.
+    /// Starts the next job, unless a request is in flight.
     fn start_next(&mut self, now: Time, out: &mut Outbox<ClientMessage>) {
         while self.attempt.is_none()
             && let Some(job) = self.jobs.front()
@@ -228,7 +229,7 @@ impl Client {
         }
     }
 
-    /// Repeats the request or gives up, if that is due.
+    /// Retries the request or gives up, if either deadline has passed.
     fn timeout(&mut self, now: Time, out: &mut Outbox<ClientMessage>) {
         let Some(attempt) = &mut self.attempt else { return };
         if now >= attempt.give_up_at {
@@ -248,7 +249,7 @@ impl Client {
         if now < attempt.again_at {
             return;
         }
-        // Up to twice as long, with jitter so that clients do not retry at the same time.
+        // Back off by up to a factor of two, with jitter so that clients do not retry in lockstep.
         let longest = (attempt.pause * 2).min(self.patience.longest).max(self.patience.first);
         attempt.pause = self.rng.duration(attempt.pause.min(longest), longest);
         attempt.again_at = now + attempt.pause;
@@ -266,7 +267,7 @@ impl Client {
                 self.session = Some(session);
                 self.number = 1;
                 let Some(Job { work: Ok(operation), .. }) = self.jobs.front() else {
-                    unreachable!("a session is opened for the job that comes first");
+                    unreachable!("a session is opened only for the first job");
                 };
                 let ask = Ask { session, number: self.number, operation: operation.clone() };
                 self.send_request(now, KvsMessage::Ask(ask), give_up_at, out);
@@ -284,12 +285,12 @@ impl Client {
                 }
                 self.accept_or_try_next(now, answer, out);
             }
-            // An answer to an earlier request.
+            // Ignore a response to an earlier request.
             _ => {}
         }
     }
 
-    /// Handles the answer to the pending request. After a refusal, the next store may give a better one.
+    /// Handles the response to the in-flight request. After a rejection, the next store may still succeed.
     fn accept_or_try_next(&mut self, now: Time, answer: Answer, out: &mut Outbox<ClientMessage>) {
         let Some(attempt) = &mut self.attempt else { return };
         if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) {
@@ -308,7 +309,8 @@ impl Client {
         }
         attempt.refusal = Some(result);
         attempt.again_at = now + attempt.pause;
-        // The same request with the same number, so that it is applied once even if several stores receive it.
+        // Keep the sequence number, so that the request is applied only once even if several stores receive
+        // it.
         let message = attempt.message.clone();
         self.counts.retries += 1;
         self.next_store();
@@ -319,7 +321,7 @@ impl Client {
         self.store = (self.store + 1) % self.stores.len().max(1);
     }
 
-    /// Answers the first job.
+    /// Completes the first job with `answer`.
     fn finish(&mut self, answer: &Answer, out: &mut Outbox<ClientMessage>) {
         self.attempt = None;
         if let Some(job) = self.jobs.pop_front() {
@@ -378,11 +380,11 @@ fn is_store(name: &str) -> bool {
     name.strip_prefix(STORE).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
-/// The route to the store. Several are possible, `kvs-1`, `kvs-2` and so on, and are tried in turn.
+/// The route to the store. With several routes (`kvs-1`, `kvs-2` and so on), the client tries them in turn.
 const STORE: &str = "kvs";
-/// The route for answers to terminals.
+/// The route for replies to terminals.
 const TTY: &str = "tty";
-/// The most commands that may wait for their answers.
+/// The maximum number of queued commands.
 const JOBS_MAX: usize = 10_000;
 
 #[cfg(test)]

@@ -1,19 +1,19 @@
-//! The commands that people and programs send to a client.
+//! Parses the text commands that users and programs send to a client.
 
 use super::message::Operation;
 
 pub(super) const HELP: &str = "commands: put <key> <value>, get <key>, delete <key>, help";
 
-/// Parses one line. An error, and `help`, is a text to answer with.
+/// Parses one line. For `help` or an invalid command, returns the reply text as the error.
 pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
-    // Remove carriage returns, which belong to the line end.
+    // Strip the carriage return of a CRLF line ending.
     let line = line.trim_start().trim_end_matches('\r');
     let (verb, rest) = split(line);
     let operation = match verb {
-        // The value keeps its blanks: it is everything after the single blank behind the key.
+        // The value is everything after the first space that follows the key, including further spaces.
         "put" => match rest.split_once(char::is_whitespace) {
             None | Some(("", _) | (_, "")) => {
-                return Err(wrong("put wants a key and a value: put <key> <value>"));
+                return Err(wrong("put needs a key and a value: put <key> <value>"));
             }
             Some((key, value)) => Operation::Put { key: key.to_owned(), value: value.to_owned() },
         },
@@ -27,7 +27,7 @@ pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
     Ok(operation)
 }
 
-/// An answer that needs no store.
+/// A reply that the client gives without contacting a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refused(pub(super) String);
 
@@ -37,13 +37,13 @@ fn wrong(why: &str) -> Refused {
 
 fn only_key(verb: &str, rest: &str) -> Result<String, Refused> {
     match split(rest.trim_end()) {
-        ("", _) => Err(wrong(&format!("{verb} wants a key: {verb} <key>"))),
+        ("", _) => Err(wrong(&format!("{verb} needs a key: {verb} <key>"))),
         (key, "") => Ok(key.to_owned()),
-        (_, more) => Err(wrong(&format!("{verb} wants one key, and there is more: {more:?}"))),
+        (_, more) => Err(wrong(&format!("{verb} takes one key; unexpected {more:?}"))),
     }
 }
 
-/// The first word, and the rest without leading blanks.
+/// Splits off the first word, and trims leading whitespace from the rest.
 fn split(text: &str) -> (&str, &str) {
     let (word, rest) = text.split_once(char::is_whitespace).unwrap_or((text, ""));
     (word, rest.trim_start())
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn errors_say_what_to_type_instead() {
-        assert_eq!(error("put k "), "error put wants a key and a value: put <key> <value>");
-        assert_eq!(error("put k"), "error put wants a key and a value: put <key> <value>");
-        assert_eq!(error("get"), "error get wants a key: get <key>");
-        assert_eq!(error("get a b"), "error get wants one key, and there is more: \"b\"");
+        assert_eq!(error("put k "), "error put needs a key and a value: put <key> <value>");
+        assert_eq!(error("put k"), "error put needs a key and a value: put <key> <value>");
+        assert_eq!(error("get"), "error get needs a key: get <key>");
+        assert_eq!(error("get a b"), "error get takes one key; unexpected \"b\"");
         assert_eq!(error("fetch k"), format!("error unknown command \"fetch\"; {HELP}"));
         let long = "k".repeat(257);
         assert_eq!(error(&format!("get {long}")), "error a key has at most 256 bytes, not 257");

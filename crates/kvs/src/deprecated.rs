@@ -1,4 +1,4 @@
-//! The names that version 0.1 had for methods of this crate.
+//! Deprecated aliases for the method names of version 0.1.
 
 impl crate::chaos::recorder::Findings {
     ovid_agent::renamed_methods! { is_well = is_clean(self: &Self) -> bool; }

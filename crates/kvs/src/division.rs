@@ -1,5 +1,5 @@
-//! How a key-value store is divided among shards: where its messages have their keys, and which answer belongs to which
-//! request.
+//! Sharding support for the key-value store: extracts the key from each request, and matches responses to
+//! requests.
 
 use ovid_agent::hash::scramble;
 use ovid_agent::rng::Rng;
@@ -46,7 +46,7 @@ impl Divisible for Kvs {
 
 fn route(message: &KvsMessage) -> Routed<&str> {
     match message {
-        // All clients open their sessions at the first shard, so that these have different numbers.
+        // All sessions are opened at the first shard, so that session ids are unique.
         KvsMessage::Open { nonce } => Routed::Request { key: None, call: opening(*nonce) },
         KvsMessage::Opened { session } => {
             Routed::Answer { call: opening(session.nonce), outcome: Outcome::Final }
@@ -66,8 +66,9 @@ fn route(message: &KvsMessage) -> Routed<&str> {
     }
 }
 
-/// Reads the beginning of a request or of a final answer, as this program writes them. Any other JSON has to be decoded,
-/// which costs a front more than all else that it does.
+/// The fast path for routing: parses only the start of a request or final response, in the exact form that
+/// this program writes. Any other JSON needs a full decode, which costs more than the rest of a front's work
+/// combined.
 fn route_of_beginning(bytes: &[u8]) -> Option<Routed<&str>> {
     if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
         let (call, rest) = take_call(rest)?;
@@ -97,7 +98,8 @@ fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
-/// The number of a request to open a session. If it is refused, the answer has these numbers.
+/// The call id of a request to open a session. A rejection of that request carries index 0 and sequence
+/// number 0.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
 }
@@ -120,7 +122,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_beginning_of_a_message_has_the_route_of_the_whole(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
+        fn the_fast_path_routes_like_a_full_decode(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
             let (session, text) = (ClientSession { index, nonce }, || key.clone());
             let is_plain = !key.contains(|letter: char| letter < ' ' || letter == '"' || letter == '\\');
             let ask = |operation| (KvsMessage::Ask(Ask { session, number, operation }), is_plain);
@@ -145,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_and_its_answer_have_one_number_and_others_have_another() {
+    fn only_a_request_and_its_response_share_a_call_id() {
         let session = ClientSession { index: 3, nonce: 7 };
         let get = |number, key: &str| {
             KvsMessage::Ask(Ask { session, number, operation: Operation::Get { key: key.into() } })

@@ -1,4 +1,4 @@
-//! A front alone: where requests and answers go.
+//! Unit tests of a front, which routes requests to shards and responses back to clients.
 
 use ovid_agent::time::Time;
 use ovid_agent::{
@@ -24,7 +24,7 @@ struct Desk {
 type Sent = (Dest, KvsMessage);
 
 impl Desk {
-    /// The front of a store of two shards with three members each.
+    /// Creates the front of a store that has two shards with three members each.
     fn new() -> Self {
         let routes: Vec<String> =
             (0..2).flat_map(|shard| (0..3).map(move |member| route(Port(1), shard, member))).collect();
@@ -34,7 +34,7 @@ impl Desk {
         Self { front: front.expect("all routes"), now: Time::ZERO, replies: Vec::new() }
     }
 
-    /// The same after the first shard has said among how many shards the keys are divided.
+    /// Like `new`, after the first shard has reported that the keys are divided among `shards` shards.
     fn divided(shards: u32) -> Self {
         let mut desk = Self::new();
         desk.input(Input::Start);
@@ -87,7 +87,7 @@ fn answer(number: u64, answer: Answer) -> KvsMessage {
     KvsMessage::Answer { session: SESSION, number, answer }
 }
 
-/// A key in this of two shards.
+/// A key that belongs to `shard` when there are two shards.
 fn key_in(shard: u32) -> String {
     let mut keys = (0..).map(|number| format!("k{number}"));
     keys.find(|key| Key::of(key).shard(2) == shard).expect("both have keys")
@@ -98,7 +98,7 @@ fn to(name: &str) -> Dest {
 }
 
 #[test]
-fn a_request_follows_its_key_and_the_leader_without_a_repetition() {
+fn a_request_follows_its_key_and_the_leader_without_a_retry() {
     let (mut desk, request) = (Desk::new(), get(1, &key_in(1)));
     assert_eq!(desk.receive(CLIENT, &request), [(to("1/1.1"), request.clone())]);
     let Routed::Request { key: Some(key), call } = Kvs::route(&request).hashed() else { panic!("a request") };
@@ -135,7 +135,7 @@ fn a_repeated_request_goes_to_the_next_member() {
 }
 
 #[test]
-fn a_refusal_is_passed_on_after_all_members_have_refused_and_the_worst_one_counts() {
+fn the_worst_rejection_is_forwarded_once_all_members_have_rejected() {
     let mut desk = Desk::divided(2);
     let request = get(1, &key_in(1));
     let refused = answer(1, Answer::Refused("full".into()));

@@ -1,40 +1,43 @@
 //! A key-value store and its client.
 //!
-//! **Problem.** Clients put, get and delete values. An acknowledged operation survives every crash. Operations are
-//! linearizable (Herlihy and Wing, TOPLAS 1990): each seems to take effect at one moment between request and answer.
-//! This holds however often messages are lost, repeated or reordered, and however often the store restarts.
+//! **Problem.** Clients put, get and delete values. An acknowledged operation survives any crash. Operations
+//! are linearizable (Herlihy and Wing, TOPLAS 1990): each appears to take effect at a single instant between
+//! its request and its response. This holds even if messages are lost, duplicated or reordered, and across
+//! any number of restarts.
 //!
-//! **State.** The store's state ([`state`]) is a function of the records in its log: the values by key, and for each
-//! client the number of its last change with the answer. It changes only when a committed record arrives. The
-//! configuration decides whether the log is a single file or replicated over several servers. The store does not know
-//! which.
+//! **State.** The store's state ([`state`]) is a deterministic function of the committed records in its log.
+//! It holds the values by key and, for each client, the sequence number and result of its last write. The
+//! configuration decides whether the log is a local file or replicated across servers, and the store works
+//! the same way with both.
 //!
-//! **Messages.** A client first opens a session. This is a log record of its own, whose index names the session
-//! uniquely. The client then sends one numbered request at a time, and repeats it until it gets an answer (Ongaro,
-//! "Consensus: Bridging Theory and Practice", 2014, section 6.3). The store answers once the record is committed.
+//! **Messages.** A client first opens a session. This appends a log record, whose index becomes the session's
+//! unique id. The client then sends one numbered request at a time and retries it until it gets a response
+//! (Ongaro, "Consensus: Bridging Theory and Practice", 2014, section 6.3). The store responds once the
+//! request's record is committed.
 //!
 //! **Invariants.**
-//! - Only committed requests are answered.
-//! - A change is applied at most once. A repeated request is found in the state by its number and gets the first answer
-//!   again. The store remembers a bounded number of clients. A forgotten client can change nothing until it opens a new
-//!   session.
-//! - Reads go through the log as well. A replicated store may have been replaced without knowing it, and would answer
-//!   from outdated state. This cannot happen with a log of its own, but the store does not know which kind it has.
+//! - Only committed requests get a response.
+//! - A write is applied at most once. A duplicate is recognised by its sequence number and gets the original
+//!   response. The store keeps a bounded number of sessions. A client whose session was evicted cannot write
+//!   until it opens a new session.
+//! - Reads also go through the log, because a deposed leader would otherwise serve stale data. That cannot
+//!   happen with a local log, but the store does not know which kind of log it has.
+//! - Log corruption loses only the corrupt records: the store applies the rest and counts the missing
+//!   records. If the record that opened a session is lost, the session's later requests are still applied.
+//! - The rows (the key-value pairs of the incremental snapshot) hold the entire state, so a replicated log
+//!   can be compacted. Change tracking starts when rows are first requested. When another server's snapshot
+//!   replaces the state, pending requests get no response: they may have been applied, and their clients will
+//!   retry them.
 //!
-//! - A damaged log costs only its damaged records: the store applies the others and counts the missing ones. If the
-//!   opening of a session is lost, later requests of that client are still applied.
-//! - Its rows hold its whole state, so a replicated log can be compacted. Changes are tracked from the first request
-//!   for rows on. When rows of another server replace the state, pending requests are not answered: they may have been
-//!   applied, and the clients repeat them.
+//! **Shards.** A configuration can divide the keys among several stores ([`division`]). A client opens its
+//! session at the first shard, whose log assigns the session id. Every other shard registers a session when
+//! it first sees it. Such a shard also tracks the highest session id that it has evicted, and registers only
+//! higher ids. It therefore never mistakes an evicted session, whose requests it may have applied, for a new
+//! session. The cost is that a client which first contacts a shard late may have to open a new session. When
+//! keys migrate to a new shard, the sessions migrate with them.
 //!
-//! **Shards.** A configuration can divide the keys among several stores ([`division`]). A client opens its session at the
-//! first one, whose log gives it a number. Every other store accepts a session when it sees it first. It also remembers
-//! the greatest number of a session that it has forgotten, and accepts only greater ones. So it never mistakes a forgotten
-//! client, some of whose requests it may have applied, for a new one. The price: a client that comes to such a store late
-//! may have to open a new session. Keys that move to a new shard take the sessions along.
-//!
-//! **Where we differ.** The answers to reads are not stored: a repeated read is executed again, which is just as
-//! linearizable and needs no memory.
+//! **Differences from Ongaro.** Responses to reads are not cached. A retried read is executed again, which is
+//! still linearizable and needs no memory.
 
 pub mod bench;
 pub mod chaos;
@@ -66,16 +69,16 @@ pub use self::client::{Client, ClientMessage, Patience};
 pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
 use self::state::{Known, State};
 
-/// The store: agent `kvs`. It accepts requests on any port.
+/// The `kvs` agent: the store. It accepts requests on any port.
 #[derive(Debug)]
 pub struct Kvs {
     state: State,
-    /// The clients that wait for a proposal to be committed.
+    /// The clients that are waiting for their request to be committed.
     waiting: BTreeMap<RequestId, Peer>,
     counts: Counts,
 }
 
-/// Identifies a request of a client. To open a session, only the nonce is set.
+/// Identifies a client request. For a request to open a session, only the nonce is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RequestId {
     session: ClientSession,
@@ -106,13 +109,14 @@ impl Configure for Kvs {
 }
 
 impl Kvs {
-    /// An empty store that remembers at most `clients_max` clients.
+    /// Creates an empty store that keeps at most `clients_max` client sessions.
     pub fn new(clients_max: u32) -> Self {
         let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
         Self { state: State::new(clients_max), waiting: BTreeMap::new(), counts: Counts::default() }
     }
 
-    /// The same store as a shard other than the first. Its clients have opened their sessions at the first one.
+    /// Configures the store as a shard other than the first, so that it accepts sessions opened at the first
+    /// shard.
     #[must_use]
     pub fn of_later_shard(mut self) -> Self {
         self.state.accept_guests();
@@ -143,7 +147,7 @@ impl Kvs {
             }
         }
         if self.waiting.len() >= WAITING_MAX && !self.waiting.contains_key(&id) {
-            // The client will repeat the request.
+            // Drop the request. The client will retry.
             self.counts.refused += 1;
             return;
         }
@@ -159,7 +163,7 @@ impl Kvs {
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<KvsMessage>) {
         let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else {
             self.state.advance(index);
-            // A shard passes empty records in place of its own.
+            // A shard substitutes empty records for its own control records, so these are not errors.
             self.counts.not_understood += u64::from(!record.is_empty());
             return;
         };
@@ -178,8 +182,8 @@ impl Kvs {
 
     fn restore(&mut self, rows: &[Row], first: bool, last: Option<Index>) {
         if first {
-            // The rows may include pending proposals, which are not committed here again. A repeated request is then
-            // answered from the state, or proposed once more and applied once.
+            // The snapshot may already include pending proposals, which are then never committed here. The
+            // client's retry is either answered from the state, or proposed again and applied once.
             self.waiting.clear();
             self.state.begin_restoring();
         }
@@ -199,7 +203,7 @@ impl Kvs {
         let Some(id) = RequestId::of(&message) else { return };
         let Some(peer) = self.waiting.remove(&id) else { return };
         let answer = match why {
-            // Nothing was written, and the client will repeat the request.
+            // Nothing was written, and the client will retry.
             Refusal::Busy => return,
             Refusal::NoLog => {
                 Answer::Refused(format!("{why}: its attributes have to name one, as in \"log\": \"local\""))
@@ -256,7 +260,7 @@ impl Agent for Kvs {
 }
 
 impl RequestId {
-    /// The id of a request; `None` if a client does not send such a message.
+    /// The id of a request, or `None` if the message is not a client request.
     fn of(message: &KvsMessage) -> Option<Self> {
         match message {
             KvsMessage::Open { nonce } => {
@@ -272,9 +276,9 @@ impl RequestId {
     }
 }
 
-/// The default number of remembered clients.
+/// The default maximum number of client sessions.
 const CLIENTS_DEFAULT: u32 = 10_000;
-/// The most proposals that may wait to be committed.
+/// The maximum number of uncommitted proposals.
 const WAITING_MAX: usize = 4096;
 
 /// The agent types of this crate.
@@ -290,7 +294,7 @@ mod tests {
 
     const ANN: Peer = Peer(1);
 
-    /// A store with a log in memory. Proposals wait until the test commits them.
+    /// A store with an in-memory log. Proposals stay pending until the test commits them.
     struct Store {
         kvs: Kvs,
         log: Vec<Vec<u8>>,
@@ -419,7 +423,7 @@ mod tests {
         assert_eq!(store.log.len(), 4, "proposed again");
         store.committed = 2;
         store.commit_all();
-        assert_eq!(store.answers(), [(ANN.into(), Answer::Value("v1".into()))], "once for both");
+        assert_eq!(store.answers(), [(ANN.into(), Answer::Value("v1".into()))], "one response for both proposals");
     }
 
     #[test]
@@ -458,7 +462,7 @@ mod tests {
     #[test]
     fn a_store_that_remembers_no_client_is_refused() {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": 0}"#).expect("an object");
-        let error = Kvs::configure(&mut Setup::new("k", &attrs, &[], 1)).expect_err("useless");
+        let error = Kvs::configure(&mut Setup::new("k", &attrs, &[], 1)).expect_err("zero clients");
         assert_eq!(error.to_string(), "attrs.clients: expected at least 1 client that is remembered");
     }
 }

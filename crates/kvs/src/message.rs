@@ -1,60 +1,61 @@
-//! The messages between clients and a key-value store, and the records in the store's log.
+//! The messages between clients and the store, which also serve as the store's log records.
 
 use std::fmt;
 
 use ovid_agent::JsonMessage;
 use serde::{Deserialize, Serialize};
 
-/// The longest key, in bytes.
+/// The maximum key length, in bytes.
 pub const KEY_BYTES_MAX: usize = 256;
-/// The longest value, in bytes.
+/// The maximum value length, in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// A message. The store proposes requests unchanged as records.
+/// A protocol message. The store proposes requests to its log unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KvsMessage {
-    /// A client opens a session; answered by `Opened`.
+    /// A request to open a session. The response is `Opened`.
     Open {
-        /// A random number by which the client recognises the answer.
+        /// A random number that lets the client recognise the response.
         nonce: u64,
     },
-    /// A client requests an operation; answered by `Answer`.
+    /// A request to perform an operation. The response is `Answer`.
     Ask(Ask),
     /// The session is open.
     Opened { session: ClientSession },
-    /// The answer to a request.
+    /// The response to a request.
     Answer {
         /// The session of the request.
         session: ClientSession,
-        /// The number of the request.
+        /// The request's sequence number.
         number: u64,
         answer: Answer,
     },
-    /// Only in older logs: a store that had neither keys nor such a record began with so many shards.
+    /// Found only in older logs. If the store has no keys and no earlier `Divide` record, this sets its
+    /// initial number of shards.
     Divide { shards: u32 },
 }
 
-/// Identifies a client. The index is unique within a log. The nonce detects clients of another log, whose sessions have
-/// the same indexes.
+/// Identifies a client session. The index is unique within a log. The nonce distinguishes it from a session
+/// with the same index in another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientSession {
     /// The index of the record that opened the session.
     pub index: u64,
-    /// The random number of the client.
+    /// The random number that the client chose.
     pub nonce: u64,
 }
 
-/// A request. It may be sent any number of times and changes the store at most once.
+/// A client request. It may be sent any number of times, but is applied at most once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ask {
     pub session: ClientSession,
-    /// The number of the request, which increases with each new one.
+    /// The sequence number, which increases with each new request in the session.
     pub number: u64,
     pub operation: Operation,
 }
 
-/// An operation of the store.
+/// An operation on the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
@@ -73,12 +74,12 @@ impl Operation {
         }
     }
 
-    /// Whether the operation only reads, and so can be repeated safely.
+    /// Whether the operation is read-only, and therefore safe to execute again.
     pub fn only_reads(&self) -> bool {
         matches!(self, Self::Get { .. })
     }
 
-    /// Checks the limits of key and value. The error is a sentence for users.
+    /// Validates the key and value. The error is a user-facing message.
     pub fn check(&self) -> Result<(), String> {
         let key = self.key();
         if key.is_empty() || key.contains(char::is_whitespace) {
@@ -99,7 +100,7 @@ impl Operation {
     }
 }
 
-/// The answer to a request.
+/// The result of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
@@ -108,17 +109,17 @@ pub enum Answer {
     Value(String),
     /// The key has no value.
     Nothing,
-    /// Nothing was done, and repeating the request does not help.
+    /// The request was not applied, and retrying will not help.
     Refused(String),
     /// The operation may or may not have been applied.
     Unknown(String),
-    /// The store has forgotten this client, and cannot tell whether the request is a repetition. Nothing was done for
-    /// *this* message.
+    /// The client's session was evicted, so the store cannot tell whether the request is a duplicate. This
+    /// copy was not applied, but an earlier copy may have been.
     Forgotten,
 }
 
 impl KvsMessage {
-    /// Whether this is a request that changes the store.
+    /// Whether this is a write request.
     pub(super) fn changes_keys(&self) -> bool {
         matches!(self, Self::Ask(ask) if !ask.operation.only_reads())
     }

@@ -1,4 +1,4 @@
-//! Gives running boxes another configuration, and waits until their data has moved.
+//! Reloads running boxes with a new configuration and waits for their data to migrate.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -23,7 +23,7 @@ pub(crate) fn reload(configuration: &Configuration, on: BoxAddress) -> anyhow::R
     Ok(())
 }
 
-/// Waits until all boxes run with this configuration, and have nothing left to move.
+/// Waits until all boxes run this configuration and have finished migrating.
 pub(crate) fn settle(configuration: &Configuration, limit: Duration) -> anyhow::Result<()> {
     let until = Instant::now() + limit;
     retry(until, || configuration.boxes().into_iter().try_for_each(|on| reload(configuration, on)))?;
@@ -37,7 +37,7 @@ pub(crate) fn settle(configuration: &Configuration, limit: Duration) -> anyhow::
     })
 }
 
-/// Repeats `attempt` until it succeeds, or returns its last error.
+/// Retries `attempt` until it succeeds. After `until`, returns its last error.
 pub(crate) fn retry<T>(until: Instant, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     loop {
         match attempt() {

@@ -1,4 +1,4 @@
-//! Shards of a key-value store with logs in memory, between which the test delivers messages in any order.
+//! Tests shards with in-memory logs, delivering the messages between them in arbitrary order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Member {
         self.input(Input::Message { from: Peer(0), port: Port(1), message });
     }
 
-    /// Commits all proposals, and returns what was sent.
+    /// Commits all proposals and returns the messages sent.
     fn commit(&mut self) -> Vec<Message> {
         while let Some(record) = self.proposals.pop_front() {
             assert!(record.len() <= RECORD_BYTES_MAX);
@@ -87,7 +87,8 @@ impl Member {
     }
 }
 
-/// Carries a parcel or a receipt to its shard, and returns what that sends.
+/// Delivers a parcel (a batch of migrating keys) or its receipt to the target shard. Returns the messages
+/// that the shard sends in response.
 fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
     match message {
         Message::Control(
@@ -97,7 +98,7 @@ fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
     }
 }
 
-/// Follows a key from the first shard on.
+/// Sends a request to the first shard and follows redirects.
 fn ask(members: &mut [Member], request: &Ask) -> Option<Answer> {
     let mut at = 0;
     loop {
@@ -125,7 +126,7 @@ fn key_in(shard: u32, shards: u32) -> String {
 }
 
 #[test]
-fn repeated_requests_and_parcels_change_nothing_even_if_clients_are_forgotten() {
+fn repeated_requests_and_parcels_change_nothing_even_if_sessions_are_evicted() {
     let mut moved = 0;
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
@@ -190,7 +191,7 @@ fn repeated_requests_and_parcels_change_nothing_even_if_clients_are_forgotten() 
 }
 
 #[test]
-fn a_request_that_is_committed_behind_the_freeze_waits_and_follows_its_key() {
+fn a_request_that_is_committed_after_the_freeze_waits_and_follows_its_key() {
     let mut members = [Member::new(0, 9), Member::new(1, 9)];
     let operation = Operation::Put { key: key_in(1, 2), value: "v".into() };
     let put = Ask { session: members[0].open(), number: 1, operation };

@@ -1,9 +1,10 @@
-//! The scenarios `kvs` and `kvs-replicated`, and the rules of `kvs-sharded`. Clients put, get and delete keys of a key-value store. In `kvs`
-//! there is one store with its log on a simulated disk; in `kvs-replicated` there are three stores with a
-//! replicated log. The store is the same agent in both.
+//! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. `kvs` has one store
+//! with its log on a simulated disk. `kvs-replicated` has three stores with a replicated log. Both use the
+//! same store agent, and `kvs-sharded` reuses their checkers.
 //!
-//! Rules: the history that the clients see is linearizable, and a crash loses no committed record. After all
-//! faults have ended, every command of a running client is answered, and every client can read every key.
+//! Checked properties: the history that clients observe is linearizable, and a crash loses no committed
+//! record. After all faults have ended, every command of a running client gets a response, and every client
+//! can read every key.
 
 pub mod boxes;
 mod checkers;
@@ -76,8 +77,7 @@ impl Scenario for ReplicatedKvsScenario {
     }
 }
 
-/// Makes a store from the number of clients that it remembers, the address at which it started first, and a
-/// seed.
+/// Creates a store from its session limit, the address at which it first started, and a seed.
 type MakeStore<M> = Box<dyn Fn(u32, Peer, u64) -> Store<M>>;
 
 /// The stores and their clients.
@@ -85,26 +85,26 @@ pub struct Cluster<M = KvsMessage> {
     stores: u32,
     clients: u32,
     make_store: MakeStore<M>,
-    /// By how many millionths the clock of each store runs fast.
+    /// Each store's clock drift, in parts per million.
     drifts: Vec<i32>,
-    /// As [`Settings::forgetful_disks`].
+    /// See [`Settings::forgetful_disks`].
     forgetful_disks: bool,
     moves: Moves,
     users: Rc<RefCell<Users>>,
 }
 
-/// The state of the users, who send commands to the clients.
+/// The simulated users, who send commands to the clients.
 #[derive(Default)]
 struct Users {
-    /// The clients whose user waits for an answer. Users send one command at a time: with many pending
-    /// commands there would be too many possible orders to check.
+    /// The clients whose user is waiting for a response. Each user has one command in flight, because more
+    /// concurrency would make the linearizability check too expensive.
     waiting: BTreeSet<Peer>,
-    /// Whether all faults have ended and the last commands are sent.
+    /// Whether all faults have ended and the final commands have been sent.
     closing: bool,
 }
 
 impl Users {
-    /// About half of the users who wait for nothing send a command.
+    /// Makes each idle user send a command with a probability of 50%.
     fn act<M: ServiceMessage>(
         &mut self,
         world: &mut World<Node<M>>,
@@ -129,21 +129,21 @@ impl Users {
     }
 }
 
-/// The first store, or the only one. The other stores follow it, then the clients.
+/// The first or only store. It is followed by the other stores and then the clients.
 const STORE: Peer = Peer(0);
 /// The number of stores with a replicated log.
 const STORES: u32 = 3;
 /// The port at which a store receives requests.
 const REQUESTS: Port = Port(1);
-/// The number of keys. It is small, so that clients access the same ones.
+/// The number of keys. It is small so that clients contend for them.
 const KEYS: u64 = 4;
 /// The session of a client's user.
 const USER: Session = Session(1);
-/// The largest clock drift of a store, in millionths.
+/// The maximum clock drift of a store, in parts per million.
 const DRIFT_PPM_MAX: i32 = 24_000;
 
 impl Cluster {
-    /// One store with a log of its own.
+    /// One store with a local log.
     fn new(plan: &Plan, make_store: fn(u32) -> Store) -> Self {
         Self::with(plan, 1, Box::new(move |clients, _, _| make_store(clients)))
     }
@@ -155,7 +155,7 @@ impl Cluster<ReplicatedMessage<Message, KvsMessage>> {
         Self::replicated_of(plan, Kvs::new)
     }
 
-    /// The same with stores that `make_kvs` makes.
+    /// Like [`Self::replicated`], with stores created by `make_kvs`.
     pub fn replicated_of<A: Agent<Msg = KvsMessage> + 'static>(plan: &Plan, make_kvs: fn(u32) -> A) -> Self {
         let options = options(plan.seed);
         let greets = (plan.carrier == Carrier::Datagram).then_some((Duration::from_millis(100), 2));
@@ -177,8 +177,8 @@ impl Cluster<ReplicatedMessage<Message, KvsMessage>> {
     }
 }
 
-/// In two thirds of the runs the logs are so short that a store which was down for a while must copy the rows
-/// of another one.
+/// Picks the Raft options. In two thirds of the runs, logs are compacted so early that a store which was down
+/// for a while must install another store's snapshot.
 fn options(seed: u64) -> Options {
     let mut rng = Rng::new(seed ^ OPTIONS);
     Options {
@@ -194,13 +194,13 @@ fn store_name(number: u32) -> String {
     format!("store-{}", number + 1)
 }
 
-/// An arbitrary number that seeds are unlikely to be close to.
+/// An arbitrary constant that gives clock drifts their own random stream.
 const DRIFTS: u64 = 0x6472_6966_7473_0000;
-/// Another such number.
+/// An arbitrary constant that gives the Raft options their own random stream.
 const OPTIONS: u64 = 0x6f70_7469_6f6e_7300;
 
 impl<M: ServiceMessage> Cluster<M> {
-    /// Only the stores, for users who need no clients.
+    /// Omits the clients, for workloads that talk to the stores directly.
     #[must_use]
     pub fn without_clients(mut self) -> Self {
         self.clients = 0;
@@ -231,7 +231,7 @@ impl<M: ServiceMessage> Cluster<M> {
 
     fn add(&mut self, world: &mut World<Node<M>>, peer: Peer, name: String) {
         let agent = self.make(peer, world.seed_for(peer));
-        assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+        assert_eq!(world.add(agent), peer, "agents are numbered in the order added");
         world.name(peer, name);
     }
 
@@ -258,14 +258,14 @@ impl<M: ServiceMessage> Service for Cluster<M> {
 
     fn make(&mut self, peer: Peer, seed: u64) -> Node<M> {
         if peer.0 < self.stores {
-            // So few clients are remembered that restarts of clients make the store forget some.
+            // Keep the session limit low, so that client restarts cause evictions.
             return Node::Store((self.make_store)(
                 self.clients + 2,
                 self.moves.addresses.server_at(peer),
                 seed,
             ));
         }
-        // Clients give up now and then, so that the checkers also see calls without an answer.
+        // Make clients give up occasionally, so that the checkers also see calls without a response.
         let patience = Patience {
             first: Duration::from_millis(40),
             longest: Duration::from_millis(300),
@@ -325,8 +325,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     fn severity(&self, plan: &Plan) -> Severity {
         let usual = Severity::of(plan);
         Severity {
-            // Only faults of the stores are interesting, and these are few among all agents. So faults are
-            // frequent but short.
+            // Only faults that hit a store are interesting, and few of the agents are stores. Faults are
+            // therefore frequent but short.
             per_step: Probability::percent(40),
             longest: usual.longest.min(Duration::from_millis(400)),
             disks: self.stores > 1,
@@ -341,10 +341,10 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.forgetful_disks = self.forgetful_disks;
-        // The disk is slow, so that crashes often occur between a request and its record.
+        // Use a slow disk, so that crashes often happen between a request and its commit.
         settings.syncing = Delay::uniform_ms(0, 20);
-        // The tail of delays is shorter: without faults no client may have to give up, and a new session with
-        // its first request takes four messages.
+        // Shorten the delay tail. Without faults no client should time out, although opening a session and
+        // sending the first request takes four messages.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 10;
         }

@@ -1,4 +1,4 @@
-//! The state of a store: a function of the committed records only.
+//! The store's state machine. Its state depends only on the committed records.
 
 mod moving;
 mod rows;
@@ -11,54 +11,54 @@ use serde::{Deserialize, Serialize};
 use self::rows::Changed;
 use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 
-/// The values by key, and the last answers to clients.
+/// The values by key, and the client sessions with their cached responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
     entries: BTreeMap<String, String>,
-    /// The remembered clients, by the index of the record that opened the session.
+    /// The client sessions, keyed by the index of the record that opened them.
     clients: BTreeMap<u64, Remembered>,
-    /// The clients by the index of their last record: the first is the next to be evicted.
+    /// The sessions in least-recently-used order, as pairs of last record index and session index.
     by_use: BTreeSet<(u64, u64)>,
     clients_max: usize,
-    /// The index of the last record.
+    /// The index of the last applied record.
     applied: Index,
-    /// The ranges of indexes whose records are missing because the log was damaged, each as first and last.
+    /// The inclusive index ranges of records lost to log corruption.
     missing: Vec<(u64, u64)>,
-    /// The number of shards with which the store began, if an older log says so.
+    /// The initial number of shards, if an older log recorded it.
     divided: Option<u32>,
-    /// For a shard other than the first, whose clients have opened their sessions there: the greatest number of a session
-    /// that was forgotten here.
+    /// The highest session index that this shard has evicted. `None` on the first shard, where sessions are
+    /// opened.
     guests: Option<u64>,
-    /// The rows that have changed since the last request for rows. Nothing is tracked before the first request: a log
-    /// that is replayed from its start never makes one.
+    /// The rows changed since the last call of `take_rows`. Tracking starts with the first call, because a
+    /// log that is always replayed in full never takes rows.
     changed: Option<Changed>,
 }
 
-/// One client.
+/// The state of one client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Remembered {
     nonce: u64,
     used: u64,
-    /// The number of its last changing request, with the answer. Reads are not stored: they can be repeated, and their
-    /// results may be long.
+    /// The sequence number and response of the last write. Reads are not cached, because they are safe to
+    /// repeat and their results may be large.
     last: Option<(u64, Answer)>,
 }
 
-/// What the committed state knows about a request.
+/// The result of checking whether a request is a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Known {
-    /// It is new, and has to go through the log.
+    /// The request is new and must go through the log.
     New,
-    /// It was applied, with this answer.
+    /// The request was already applied, with this response.
     Answered(Answer),
-    /// It is older than the client's last request, so no answer is needed.
+    /// The request is older than the client's last write, so it needs no response.
     Past,
-    /// The client is unknown, at least so far: the log decides.
+    /// The session is not known yet or was evicted. The request's position in the log decides.
     Stranger,
 }
 
 impl State {
-    /// An empty store that remembers at most `clients_max` clients.
+    /// Creates an empty store that keeps at most `clients_max` sessions.
     pub(super) fn new(clients_max: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl State {
         }
     }
 
-    /// From now on, sessions that were opened at another store are accepted.
+    /// Makes the store accept sessions that were opened at another shard.
     pub(super) fn accept_guests(&mut self) {
         self.guests.get_or_insert(0);
     }
@@ -95,7 +95,7 @@ impl State {
         self.clients.len()
     }
 
-    /// The index of the last record.
+    /// The index of the last applied record.
     pub(super) fn applied(&self) -> Index {
         self.applied
     }
@@ -105,7 +105,7 @@ impl State {
         self.missing.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// Whether a request was applied before.
+    /// Checks whether a request has already been applied.
     pub(super) fn known(&self, ask: &Ask) -> Known {
         if ask.operation.only_reads() {
             return Known::New;
@@ -120,7 +120,7 @@ impl State {
         }
     }
 
-    /// Applies the record at `index` and returns the answer to the client; `None` if the client has moved on.
+    /// Applies the record at `index` and returns the response, or `None` if no client is waiting for it.
     pub(super) fn apply(&mut self, index: Index, record: &KvsMessage) -> Option<KvsMessage> {
         self.advance(index);
         match record {
@@ -142,7 +142,7 @@ impl State {
         }
     }
 
-    /// Counts a record, even if it cannot be decoded.
+    /// Advances the applied index, recording any gap. Also called for records that cannot be decoded.
     pub(super) fn advance(&mut self, index: Index) {
         if index.0 > self.applied.0 + 1 {
             self.missing.push((self.applied.0 + 1, index.0 - 1));
@@ -155,14 +155,14 @@ impl State {
         let opened_at = ask.session.index;
         let is_new = match self.guests {
             Some(forgotten) => opened_at > forgotten,
-            // The record that opened the session is lost. Requests after it were applied at the time, and have to be
-            // applied again now.
+            // The record that opened the session was lost. The session's later requests were applied
+            // originally, so replay must apply them too.
             None => self.missing.iter().any(|(first, last)| (*first..=*last).contains(&opened_at)),
         };
         if is_new && !self.clients.contains_key(&opened_at) {
             self.remember(ask.session, index);
         }
-        // Repetitions are detected here, not on arrival: both copies may have been proposed.
+        // Detect duplicates here as well as on arrival, because both copies may have been proposed.
         let answer = match self.known(ask) {
             Known::New => self.perform(&ask.operation),
             Known::Answered(answer) => return Some(answer),
@@ -215,7 +215,7 @@ impl State {
         self.clients.get(&session.index).filter(|client| client.nonce == session.nonce)
     }
 
-    /// Evicts the least recently used clients.
+    /// Evicts the least recently used sessions until the limit is met.
     fn evict_clients(&mut self) {
         while self.clients.len() > self.clients_max {
             let Some((_, client)) = self.by_use.pop_first() else { return };
@@ -273,7 +273,8 @@ mod tests {
         assert_eq!(answer(state.apply(Index(3), &ask(ann, 1, put("old")))), Some(Answer::Done));
         assert_eq!(answer(state.apply(Index(4), &delete)), Some(Answer::Done));
         assert_eq!(answer(state.apply(Index(5), &ask(bob, 1, put("new")))), Some(Answer::Done));
-        // The repetition gets the first answer, and the new value stays. An older repetition gets no answer.
+        // A duplicate gets the original response and leaves the new value intact. An older duplicate gets no
+        // response.
         assert_eq!(answer(state.apply(Index(6), &delete)), Some(Answer::Done));
         assert_eq!(state.apply(Index(7), &ask(ann, 1, put("old"))), None);
         assert_eq!(answer(state.apply(Index(8), &ask(ann, 3, get()))), Some(Answer::Value("new".into())));
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_shard_accepts_a_session_once_and_never_again_after_forgetting_it() {
+    fn a_later_shard_accepts_a_session_once_and_never_again_after_evicting_it() {
         let mut state = State::new(2);
         state.accept_guests();
         let guest = |index| ClientSession { index, nonce: index };
@@ -320,9 +321,9 @@ mod tests {
         };
         assert_eq!(done(&mut state, 1, 20, 5, "first"), Some(Answer::Done));
         assert_eq!(done(&mut state, 2, 30, 1, "second"), Some(Answer::Done));
-        assert_eq!(done(&mut state, 3, 20, 5, "first"), Some(Answer::Done), "a repetition");
+        assert_eq!(done(&mut state, 3, 20, 5, "first"), Some(Answer::Done), "a duplicate");
         assert_eq!(state.entries["k"], "second");
-        // With a third client, the one whose last change is oldest is forgotten.
+        // A third session evicts the session with the oldest write.
         assert_eq!(done(&mut state, 4, 40, 1, "third"), Some(Answer::Done));
         for forgotten in [20, 15] {
             assert_eq!(done(&mut state, 5, forgotten, 5, "first"), Some(Answer::Forgotten));
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_record_of_an_older_log_decides_among_how_many_shards_empty_stores_are_divided() {
+    fn the_first_divide_record_sets_the_shard_count_of_an_empty_store() {
         let divide = |state: &mut State, at, shards| {
             state.apply(Index(at), &KvsMessage::Divide { shards });
             state.divided()
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_of_another_store_is_not_mistaken_for_one_of_this() {
+    fn a_client_of_another_store_is_rejected() {
         let mut state = State::new(2);
         let ann = open(&mut state, 1);
         let stranger = ClientSession { nonce: ann.nonce + 1, ..ann };

@@ -1,4 +1,5 @@
-//! Whether all daemons know the same, and whether that is the truth: what the run has started and what its programs have registered.
+//! Checks that all daemons have the same view, and that it matches the members that the run started and the
+//! services that its client programs registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -9,7 +10,7 @@ use serde::Deserialize;
 
 use crate::daemon::model::{MemberState, Status};
 
-/// A member as a daemon lists it.
+/// An entry of a daemon's member list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ListedMember {
     pub name: String,
@@ -17,7 +18,7 @@ pub struct ListedMember {
     pub state: MemberState,
 }
 
-/// A service as a daemon lists it.
+/// An entry of a daemon's service list.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ListedService {
     pub id: String,
@@ -26,32 +27,33 @@ pub struct ListedService {
     pub health: Status,
 }
 
-/// What one daemon knows.
+/// One daemon's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     pub members: Vec<ListedMember>,
     pub services: Vec<ListedService>,
 }
 
-/// A service as its program has registered it.
+/// A service as its client program registered it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Offer {
     pub port: u16,
     pub health: Status,
 }
 
-/// By the ids of services, what may be true of each. `None` stands for a service that is not registered. There are several possibilities after
-/// a request without an answer.
+/// The possible states of each service, by service id. `None` means not registered. A request that got no
+/// response leaves more than one possibility.
 pub type Offers = BTreeMap<String, Vec<Option<Offer>>>;
 
-/// What is true of a member.
+/// The actual state of a member.
 #[derive(Clone, Debug)]
 pub struct Truth {
     pub address: SocketAddr,
     pub offers: Offers,
 }
 
-/// Everything in which the daemons differ from the truth or from each other. `None` stands for a daemon that has not answered.
+/// Describes every way in which the daemons' views differ from the actual state or from each other. `None` in
+/// `known` stands for a daemon that did not respond.
 pub fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
     let mut differences = Vec::new();
     for (daemon, known_here) in known.iter().enumerate() {
@@ -85,10 +87,10 @@ fn compare_members(truth: &[Truth], daemon: usize, here: &Known, differences: &m
         match listed.remove(&*name) {
             None => differences.push(format!("{by} does not know {name}")),
             Some(member) if !member.state.is_alive() => {
-                differences.push(format!("{name} is {:?} for {by}", member.state));
+                differences.push(format!("{by} lists {name} as {:?}", member.state));
             }
             Some(member) if member.address != truth.address => {
-                differences.push(format!("{name} is at {}, for {by} at {}", truth.address, member.address));
+                differences.push(format!("{name} is at {}, but {by} lists it at {}", truth.address, member.address));
             }
             Some(_) => {}
         }
@@ -105,7 +107,7 @@ fn services_of(known: &Known, owner: usize) -> Services<'_> {
     services.map(|service| (&*service.id, (&*service.address, service.health))).collect()
 }
 
-/// What the daemon of a host says about its own services.
+/// Compares a daemon's view of its own services with what its client program registered.
 fn compare_with_offers(owner: usize, truth: &Truth, listed: &Services<'_>, differences: &mut Vec<String>) {
     let ids: BTreeSet<&str> = truth.offers.keys().map(String::as_str).chain(listed.keys().copied()).collect();
     for id in ids {
@@ -119,7 +121,7 @@ fn compare_with_offers(owner: usize, truth: &Truth, listed: &Services<'_>, diffe
             let expected: Vec<String> = expected.iter().map(|it| Shown(it.as_ref()).to_string()).collect();
             let (owner, found) = (name_of(owner), Shown(found.as_ref()));
             differences
-                .push(format!("{id} of {owner} is {found} for {owner} instead of {}", expected.join(" or ")));
+                .push(format!("{id} of {owner} is {found} according to {owner} instead of {}", expected.join(" or ")));
         }
     }
 }
@@ -137,14 +139,14 @@ fn compare_with_owner(
         };
         let (daemon, owner) = (name_of(daemon), name_of(owner));
         differences.push(format!(
-            "{id} of {owner} is {} for {daemon}, and {} for {owner}",
+            "{id} of {owner} is {} according to {daemon}, but {} according to {owner}",
             shown(here),
             shown(there)
         ));
     }
 }
 
-/// Where a service is, and its health, as text.
+/// Formats a service's address and health.
 struct Shown<'s>(Option<&'s (String, Status)>);
 
 impl fmt::Display for Shown<'_> {
@@ -192,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn daemons_that_know_the_truth_agree() {
+    fn correct_views_have_no_differences() {
         assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(Some(WEB))), Vec::<String>::new());
         assert_eq!(differences(&truth(&[None]), &all_know(None)), Vec::<String>::new());
         for offer in [None, Some(WEB)] {
@@ -201,12 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_is_missing_or_should_be_gone_is_found() {
+    fn missing_or_stale_services_are_reported() {
         let mut known = all_know(Some(WEB));
         known[1].as_mut().expect("there").services.clear();
-        let expected = "web of m01 is not registered for m02, and at 10.0.0.0:80 and Passing for m01";
+        let expected = "web of m01 is not registered according to m02, but at 10.0.0.0:80 and Passing according to m01";
         assert_eq!(differences(&truth(&[Some(WEB)]), &known), [expected]);
-        let lost = "web of m01 is not registered for m01 instead of at 10.0.0.0:80 and Passing";
+        let lost = "web of m01 is not registered according to m01 instead of at 10.0.0.0:80 and Passing";
         assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(None)), [lost]);
         assert_eq!(differences(&truth(&[None]), &all_know(Some(WEB))).len(), 1);
         let failing = Offer { health: Status::Critical, ..WEB };
@@ -215,18 +217,18 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_missing_dead_elsewhere_or_unknown_are_found() {
+    fn missing_dead_misplaced_or_unknown_members_are_reported() {
         let change = |act: fn(&mut Vec<ListedMember>)| {
             let mut known = all_know(None);
             act(&mut known[2].as_mut().expect("there").members);
             differences(&truth(&[None]), &known)
         };
         assert_eq!(change(|members| drop(members.remove(0))), ["m03 does not know m01"]);
-        assert_eq!(change(|members| members[1].state = MemberState::Failed), ["m02 is Failed for m03"]);
+        assert_eq!(change(|members| members[1].state = MemberState::Failed), ["m03 lists m02 as Failed"]);
         assert_eq!(change(|members| members[1].state = MemberState::Suspected), Vec::<String>::new());
         assert_eq!(
             change(|members| members[1].address = address(9)),
-            ["m02 is at 10.0.0.1:7946, for m03 at 10.0.0.9:7946"]
+            ["m02 is at 10.0.0.1:7946, but m03 lists it at 10.0.0.9:7946"]
         );
         assert_eq!(
             change(|members| members.push(ListedMember { name: "old".to_owned(), ..members[0].clone() })),

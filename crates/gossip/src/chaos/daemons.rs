@@ -1,4 +1,4 @@
-//! The gossip daemons of a run: how they are started.
+//! Builds the command lines of the gossip daemons in a chaos run.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -13,7 +13,7 @@ use ovid_testbed::chaos::members::{Service, name_of};
 use super::programs::Ledger;
 use crate::daemon::Key;
 
-/// What all daemons have in common.
+/// The settings shared by all daemons.
 #[derive(Debug)]
 pub struct Daemons {
     key: String,

@@ -1,4 +1,4 @@
-//! What a run has shown: figures, and what the daemons did wrong.
+//! Checks the records of a run and collects its statistics and violations.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use ovid_testbed::chaos::members::{name_of, spread};
 
 use super::timeline::{Contact, Timeline};
 
-/// An event that a program has published, and that its daemon has acknowledged.
+/// An event that a client program published and its daemon acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     pub event: u64,
     pub by: usize,
-    /// The life of the publisher's daemon.
+    /// Which life (process start) of the publisher's daemon accepted the event.
     pub life: u32,
     pub sent: Duration,
     pub acknowledged: Duration,
 }
 
-/// The time in which a daemon did not count a living member that it could reach among the living ones.
+/// An interval in which daemon `by` did not list a live, reachable `member` as alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
     pub by: usize,
@@ -29,34 +29,39 @@ pub struct Missing {
 
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// The longest time of this kind.
+    /// The longest interval in which a live, reachable member was missing.
     pub missing: Missing,
-    /// How often a daemon has called a member dead that it had reached for a while.
+    /// False positives: how often a daemon declared a member dead that had been reachable for a while.
     pub false_deaths: u64,
-    /// How often a daemon has noticed that a member was gone, and after which time: median, 99th percentile and maximum.
+    /// The number of detected failures. `notice` holds the median, 99th percentile and maximum detection
+    /// time.
     pub noticed: u64,
     pub notice: [Duration; 3],
     pub events: u64,
-    /// How many deliveries of events were due, and how long they took.
+    /// The number of required event deliveries. `delivery` holds their latency.
     pub deliveries: u64,
     pub delivery: [Duration; 3],
     pub violations: Vec<String>,
 }
 
-/// How long a daemon may miss a living member that it reaches. Two sides that have called each other dead greet each other after 15 s at the latest
-/// (the longest pause of `agents::gossip::cluster::contacts`), and a defence spreads within a few seconds.
+/// How long a daemon may fail to list a live, reachable member. Two sides that have declared each other dead
+/// reconnect within 15 s (the maximum backoff in `daemon::cluster::contacts`), and a refutation spreads
+/// within a few seconds.
 pub const MISSING_MAX: Duration = Duration::from_secs(20);
-/// How long a daemon may count on a member that is gone. One that hears nobody waits for 30 s before it calls others dead, and then suspects them again.
+/// How long a daemon may take to detect a failure. A daemon that hears from nobody waits 30 s before it
+/// declares others dead, and then suspects them again.
 pub const NOTICE_MAX: Duration = Duration::from_secs(45);
-/// An event has to arrive at a member that its publisher reaches for so long. Who has missed it learns of that from the next probes, every second.
+/// An event must be delivered to a member that is reachable from the publisher for this long. A member that
+/// missed the gossip finds out from the next probes, which run every second.
 pub const DUE_AFTER: Duration = Duration::from_secs(5);
-/// A daemon takes what it learns in its first 10 s as news from before its start, for which it runs no handlers.
+/// A daemon treats the items that it receives in its first 10 s as history, and runs no handlers for them.
 const HISTORY: Duration = Duration::from_secs(11);
-/// A member that was reached for less than this may still be called dead for what was before.
+/// A member that has been reachable for less than this may still be declared dead because of the preceding
+/// outage.
 const SETTLED: Duration = Duration::from_secs(10);
 
 impl Findings {
-    /// Checks the records of a run with so many members.
+    /// Checks the records of a run with `members` members.
     pub fn new(members: usize, records: &[Record], published: &[Published], end: Duration) -> Self {
         let timeline = Timeline::new(members, records, end);
         let mut findings = Self::default();
@@ -73,7 +78,7 @@ impl Findings {
         findings
     }
 
-    /// A living member must not be missing for long.
+    /// Checks that a live member is never missing for long.
     fn check_living(&mut self, timeline: &Timeline, (by, member): (usize, usize), contacts: &[Contact]) {
         for contact in contacts {
             for absence in timeline.absences(by, member) {
@@ -87,9 +92,9 @@ impl Findings {
                     self.missing = Missing { by, member, from, lasts };
                 }
                 if lasts > MISSING_MAX {
-                    let what = if absence.was_dropped { "called dead" } else { "not known" };
+                    let what = if absence.was_dropped { "declared dead" } else { "not known" };
                     self.violations.push(format!(
-                        "{} was {what} by {} from {:.1} s to {:.1} s, although both worked and reached each other",
+                        "{} was {what} by {} from {:.1} s to {:.1} s, although both were running and connected",
                         name_of(member),
                         name_of(by),
                         from.as_secs_f64(),
@@ -100,7 +105,7 @@ impl Findings {
         }
     }
 
-    /// A member that is gone has to be noticed, by those on the main side of the network.
+    /// Checks that daemons on the main side of the network detect a failed member.
     fn check_dead(
         &mut self,
         timeline: &Timeline,
@@ -117,11 +122,11 @@ impl Findings {
             let until = next.min(span.until);
             let mut absences = timeline.absences(by, member).iter();
             if let Some(absence) = absences.find(|absence| absence.until > lost && absence.from < until) {
-                // It can have been missing before, too.
+                // The member may already have been missing before contact was lost.
                 notice.extend(absence.from.checked_sub(lost).map(|time| time.as_secs_f64()));
             } else if until.saturating_sub(lost) > NOTICE_MAX {
                 self.violations.push(format!(
-                    "{} was gone from {:.1} s to {:.1} s, and {} has not noticed",
+                    "{} was gone from {:.1} s to {:.1} s, but {} did not detect it",
                     name_of(member),
                     lost.as_secs_f64(),
                     until.as_secs_f64(),
@@ -131,7 +136,8 @@ impl Findings {
         }
     }
 
-    /// An event has to be once at each member that the publisher has reached for long enough, and nowhere twice.
+    /// Checks that each event is delivered to every member that was reachable for long enough, and never
+    /// twice.
     fn check_events(&mut self, timeline: &Timeline, members: usize, published: &[Published]) {
         let mut times = Vec::new();
         let contacts: Vec<Vec<Contact>> =
@@ -148,7 +154,7 @@ impl Findings {
                 self.deliveries += 1;
                 match timeline.deliveries.get(&(*event, to, contact.lives.0)) {
                     None => self.violations.push(format!(
-                        "event {event}, published by {} at {:.1} s, has not reached {}",
+                        "event {event}, published by {} at {:.1} s, did not reach {}",
                         name_of(*by),
                         sent.as_secs_f64(),
                         name_of(to)
@@ -165,7 +171,7 @@ impl Findings {
             let at: Vec<String> = at.iter().map(|at| format!("{:.1} s", at.as_secs_f64())).collect();
             let to = name_of(*to);
             self.violations.push(format!(
-                "{to} has delivered event {event} {} times: at {}",
+                "{to} delivered event {event} {} times: at {}",
                 at.len(),
                 at.join(", ")
             ));
@@ -183,7 +189,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Three members that know each other from the first second on, and then these records, until 200 s.
+    /// Checks a 200 s run in which three members know each other after one second and `records` follow.
     fn findings(records: &[(u64, What)], published: &[Published]) -> Findings {
         let mut all = Vec::new();
         for member in 0..3 {
@@ -207,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_living_member_that_is_called_dead_for_too_long_is_found() {
+    fn a_long_false_positive_is_a_violation() {
         let short = findings(&[(50, dropped(0, 1)), (60, listed(0, 1))], &[]);
         assert_eq!(short.violations, Vec::<String>::new());
         assert_eq!(
@@ -216,14 +222,14 @@ mod tests {
         );
         let long = findings(&[(50, dropped(0, 1)), (71, listed(0, 1))], &[]);
         let expected =
-            "m02 was called dead by m01 from 50.0 s to 71.0 s, although both worked and reached each other";
+            "m02 was declared dead by m01 from 50.0 s to 71.0 s, although both were running and connected";
         assert_eq!(long.violations, [expected]);
         let for_ever = findings(&[(150, dropped(0, 1))], &[]);
         assert_eq!(for_ever.violations.len(), 1);
     }
 
     #[test]
-    fn time_counts_only_while_both_work_and_reach_each_other() {
+    fn time_counts_only_while_both_are_running_and_connected() {
         let frozen =
             [(50, What::Frozen(1)), (52, dropped(0, 1)), (52, dropped(2, 1)), (90, What::Resumed(1))];
         let back = [(100, listed(0, 1)), (101, listed(2, 1))];
@@ -239,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_daemon_that_does_not_learn_of_a_member_after_its_start_is_found() {
+    fn a_member_unknown_after_a_restart_is_a_violation() {
         let restart = [
             (50, What::Down { member: 0, life: 1 }),
             (51, What::Launched { member: 0, life: 2 }),
@@ -252,27 +258,27 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_member_that_is_not_noticed_is_found() {
+    fn an_undetected_failure_is_a_violation() {
         let killed = [(50, What::Down { member: 2, life: 1 }), (53, dropped(0, 2))];
         let found = findings(&killed, &[]);
-        assert_eq!(found.violations, ["m03 was gone from 50.0 s to 200.0 s, and m02 has not noticed"]);
+        assert_eq!(found.violations, ["m03 was gone from 50.0 s to 200.0 s, but m02 did not detect it"]);
     }
 
     #[test]
-    fn an_event_that_is_missing_or_doubled_is_found() {
+    fn a_lost_or_duplicated_event_is_a_violation() {
         let event = |event, at| Published { event, by: 0, life: 1, sent: s(at), acknowledged: s(at) };
         let delivered = |at, to, event| (at, What::Delivered { to, event });
         let once = [delivered(50, 0, 7), delivered(51, 1, 7), delivered(52, 2, 7)];
         let found = findings(&once, &[event(7, 50)]);
         assert_eq!((found.violations.len(), found.deliveries, found.delivery[2]), (0, 3, s(2)), "{found:?}");
         let missing = findings(&once[..2], &[event(7, 50)]);
-        assert_eq!(missing.violations, ["event 7, published by m01 at 50.0 s, has not reached m03"]);
+        assert_eq!(missing.violations, ["event 7, published by m01 at 50.0 s, did not reach m03"]);
         let doubled = findings(&[&once[..], &[delivered(80, 1, 7)]].concat(), &[event(7, 50)]);
-        assert_eq!(doubled.violations, ["m02 has delivered event 7 2 times: at 51.0 s, 80.0 s"]);
+        assert_eq!(doubled.violations, ["m02 delivered event 7 2 times: at 51.0 s, 80.0 s"]);
     }
 
     #[test]
-    fn an_event_is_due_where_its_publisher_has_reached_the_member() {
+    fn delivery_is_required_only_to_reachable_members() {
         let event = Published { event: 7, by: 0, life: 1, sent: s(50), acknowledged: s(50) };
         let delivered = |to| (50, What::Delivered { to, event: 7 });
         let cut = |until| {
@@ -285,7 +291,7 @@ mod tests {
         };
         let mut records = cut(60);
         records.sort_by_key(|(at, _)| *at);
-        assert_eq!(findings(&records, &[event]).violations.len(), 1, "it was reached again");
+        assert_eq!(findings(&records, &[event]).violations.len(), 1, "the member became reachable again");
         let mut records = cut(199);
         records.sort_by_key(|(at, _)| *at);
         let found = findings(&records, &[event]);

@@ -1,7 +1,7 @@
-//! What the daemons say in their logs.
+//! Tails the daemons' log output.
 //!
-//! The logs say at once what a daemon has noticed, also while it cannot be asked. They are read all the time, and each line gets the time at which
-//! it was read.
+//! A log shows a daemon's view changes immediately, even while the daemon cannot be queried. The logs are
+//! polled continuously, and each line is timestamped when it is read.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -27,18 +27,18 @@ struct Log {
     member: usize,
     path: PathBuf,
     file: Option<File>,
-    /// The beginning of a line that is not complete yet.
+    /// The start of an incomplete line.
     rest: Vec<u8>,
     life: u32,
 }
 
-/// The time between two looks into the logs.
+/// The polling interval.
 const STEP: Duration = Duration::from_millis(10);
-/// The names of events begin so.
+/// The prefix of event names.
 pub const EVENT: &str = "event-";
 
 impl LogReader {
-    /// Reads these logs, those of the first member first.
+    /// Starts tailing `paths`, which are indexed by member.
     pub fn start(journal: &Arc<Journal>, paths: Vec<PathBuf>) -> anyhow::Result<Self> {
         let ending = Arc::new(AtomicBool::new(false));
         let (journal, is_ending) = (Arc::clone(journal), Arc::clone(&ending));
@@ -60,7 +60,7 @@ impl LogReader {
         Ok(Self { ending, thread: thread.context("cannot start the thread that reads logs")? })
     }
 
-    /// Reads everything that was written until now, and ends.
+    /// Reads everything written so far, then stops.
     pub fn close(self) -> anyhow::Result<()> {
         self.ending.store(true, Ordering::Relaxed);
         self.thread.join().map_err(|_| anyhow!("the thread that reads logs has panicked"))
@@ -73,7 +73,7 @@ impl Log {
             self.file = File::open(&self.path).ok();
         }
         let Some(file) = &mut self.file else { return };
-        // What cannot be read now is read later.
+        // A failed read is retried at the next poll.
         if file.read_to_end(&mut self.rest).is_err() || self.rest.is_empty() {
             return;
         }
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_of_logs_say_what_a_daemon_knows() {
+    fn log_lines_are_parsed_into_records() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("m02.log");
         let journal = Journal::create(folder.path()).expect("written");

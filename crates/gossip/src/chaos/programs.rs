@@ -1,4 +1,4 @@
-//! Programs that use the daemons: one on each host, which registers services, removes them and publishes events.
+//! The workload: one client program per host, which registers and deregisters services and publishes events.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,7 +21,7 @@ use super::findings::Published;
 use super::logs::EVENT;
 use crate::daemon::model::Status;
 
-/// What the programs have done, as far as they know.
+/// Records what the client programs have done, for comparison with the daemons' views.
 #[derive(Debug, Default)]
 pub struct Ledger {
     hosts: Vec<Mutex<Registered>>,
@@ -34,7 +34,7 @@ pub struct Ledger {
 #[derive(Debug, Default)]
 struct Registered {
     offers: Offers,
-    /// How often the data of the host was deleted.
+    /// How many times the host's data was wiped.
     wipes: u64,
 }
 
@@ -43,7 +43,7 @@ struct Registered {
 pub struct Counts {
     pub registered: u64,
     pub removed: u64,
-    /// Requests without an answer, which may have had an effect.
+    /// Requests that got no response and may have taken effect.
     pub unknown: u64,
     /// Requests that could not be sent.
     pub unsent: u64,
@@ -61,16 +61,17 @@ struct Program {
     journal: Arc<Journal>,
     ledger: Arc<Ledger>,
     rng: Rng,
-    /// The services that may be changed. Those whose last change has an unknown outcome are left alone.
+    /// The services that may still be modified. A service whose last change has an unknown outcome is left
+    /// alone.
     ids: BTreeSet<String>,
     ids_made: u64,
 }
 
-/// The time limit for an answer. Those of frozen daemons do not come.
+/// A frozen daemon never responds, so requests need a timeout.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// The most services of a program that may be changed.
+/// The maximum number of modifiable services per program.
 const SERVICES_MAX: usize = 6;
-/// The services of all hosts have one of these names.
+/// Every service has one of these names.
 const NAMES: [&str; 4] = ["web", "db", "cache", "mail"];
 
 impl Ledger {
@@ -78,7 +79,7 @@ impl Ledger {
         Self { hosts: (0..members).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
 
-    /// The services of a host, as its program knows them.
+    /// The possible states of a host's services, according to its client program.
     pub fn offers(&self, member: usize) -> Offers {
         self.registered(member).offers.clone()
     }
@@ -91,7 +92,7 @@ impl Ledger {
         *self.count()
     }
 
-    /// The data of a host was deleted, with its services. Its daemon does not run.
+    /// Records that a host's data, including its services, was wiped while its daemon was down.
     pub fn wipe(&self, member: usize) {
         let mut registered = self.registered(member);
         registered.wipes += 1;
@@ -106,7 +107,8 @@ impl Ledger {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes a service by a request. Returns whether it is known what is true now.
+    /// Sends a request that changes a service and records the outcome. Returns whether the service's state is
+    /// now certain.
     fn change<T>(
         &self,
         member: usize,
@@ -121,7 +123,7 @@ impl Ledger {
         let possible = registered.offers.entry(id.to_owned()).or_insert_with(|| vec![None]);
         match result {
             Ok(_) if !is_wiped => *possible = vec![new],
-            // The request was answered before or after the data was deleted.
+            // The request may have been handled before or after the wipe.
             Ok(_) => *possible = vec![None, new],
             Err(HttpError::NoAnswer(_)) => {
                 possible.push(new);
@@ -134,7 +136,7 @@ impl Ledger {
 }
 
 impl Programs {
-    /// Starts a program on each host, with so many requests a second on average.
+    /// Starts a program on each host, sending `rate` requests per second on average.
     pub fn start(
         hosts: &Arc<Hosts>,
         journal: &Arc<Journal>,
@@ -158,7 +160,7 @@ impl Programs {
         Ok(Self { workers })
     }
 
-    /// Lets all programs end after their last request.
+    /// Stops all programs once their current requests have finished.
     pub fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
@@ -177,9 +179,9 @@ impl Program {
                 Ok(()) => {}
                 Err(HttpError::NoConnection(_)) => self.ledger.count().unsent += 1,
                 Err(HttpError::NoAnswer(_)) => self.ledger.count().unknown += 1,
-                // A daemon under faults still accepts what is right.
+                // Even under faults, a daemon must accept valid requests.
                 Err(HttpError::Refused { status, text }) => {
-                    bail!("{} has refused a request with status {status}: {text}", name_of(self.member))
+                    bail!("{} rejected a request with status {status}: {text}", name_of(self.member))
                 }
             }
             let pause = self.rng.duration(Duration::ZERO, 2 * Duration::from_secs(1) / rate);
@@ -197,14 +199,14 @@ impl Program {
         let (sent, life) = (self.journal.now(), self.hosts.life(self.member));
         self.request("POST", &format!("/api/event/{EVENT}{event}"), format!("event {event}"))?;
         let published = Published { event, by: self.member, life, sent, acknowledged: self.journal.now() };
-        // If the daemon was restarted meanwhile, the life that has the event is not known.
+        // If the daemon restarted in the meantime, we cannot tell which life accepted the event.
         if self.hosts.life(self.member) == life {
             self.ledger.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
         }
         Ok(())
     }
 
-    /// Registers a new service, or changes one.
+    /// Registers a new service or updates an existing one.
     fn register(&mut self) -> Result<(), HttpError> {
         let mut ids: Vec<String> = self.ids.iter().cloned().collect();
         if ids.len() < SERVICES_MAX {
@@ -213,7 +215,7 @@ impl Program {
         }
         let id = self.rng.pick(&ids).cloned().expect("at least one");
         let (mut check, health) = self.check();
-        // Under its former id a check would keep its state until the next result.
+        // Use a new id, because a check with the old id would keep its status until its next result.
         check["CheckID"] = format!("check{}", self.rng.number()).into();
         let port = u16::try_from(self.rng.between(1..=65_535)).expect("a port");
         let name = self.rng.pick(&NAMES).copied().unwrap_or_default();
@@ -245,13 +247,14 @@ impl Program {
         }
     }
 
-    /// A check of a service, and the health that it has after a while.
+    /// Picks a random check. Returns its definition and the status that it eventually reaches.
     fn check(&mut self) -> (Value, Status) {
         match self.rng.below(4) {
             0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
-            // Its program never reports.
+            // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
-            // The first daemon never moves, and runs in the end. With namespaces each host has one there.
+            // The first daemon never moves and is running at the end. With namespaces, every host has its own
+            // daemon at that address.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }

@@ -1,11 +1,12 @@
-//! Who could work when, and who knew whom: the records of a run as spans of time.
+//! Converts the records of a run into intervals: when each member was running, and when it was missing from
+//! another member's view.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_testbed::chaos::members::journal::{Record, What};
 
-/// A time in which a member works: its daemon runs, is not frozen, and stays in one part of the network.
+/// An interval in which a member's daemon is running, is not frozen, and stays in one network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub from: Duration,
@@ -14,42 +15,43 @@ pub struct Span {
     pub part: usize,
 }
 
-/// A time in which two members work and reach each other.
+/// An interval in which two members are running and can reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contact {
     pub from: Duration,
     pub until: Duration,
-    /// The lives of both.
+    /// The life (process start) of each of the two members.
     pub lives: (u32, u32),
     pub part: usize,
 }
 
-/// A time in which a daemon does not count a member among the living ones.
+/// An interval in which a daemon does not list a member as alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Absence {
     pub from: Duration,
     pub until: Duration,
-    /// Whether the daemon has called the member dead. Otherwise it has just started, and does not know it yet.
+    /// True if the daemon declared the member dead. False if the daemon has just started and does not know
+    /// the member yet.
     pub was_dropped: bool,
 }
 
-/// All spans of a run.
+/// All intervals of a run.
 #[derive(Debug)]
 pub struct Timeline {
     pub end: Duration,
     working: Vec<Vec<Span>>,
-    /// When each life of a member was ready.
+    /// When each life of a member became ready.
     ready: BTreeMap<(usize, u32), Duration>,
-    /// By the daemon and the member.
+    /// Keyed by observing daemon and absent member.
     absences: BTreeMap<(usize, usize), Vec<Absence>>,
-    /// When each daemon has passed on each event, by the event, the daemon and its life.
+    /// Delivery times, keyed by event, daemon and the daemon's life.
     pub deliveries: BTreeMap<(u64, usize, u32), Vec<Duration>>,
 }
 
-/// The state of a member while the records are read.
+/// The state of a member while the records are replayed.
 #[derive(Clone, Copy, Debug, Default)]
 struct Condition {
-    /// The life that is up, and the last one that was ended.
+    /// The current life, if the daemon is up. `ended` is the last life that was terminated.
     life: Option<u32>,
     ended: u32,
     is_frozen: bool,
@@ -57,7 +59,7 @@ struct Condition {
 }
 
 impl Timeline {
-    /// Reads the records of a run with so many members. Lives begin with 1.
+    /// Replays the records of a run with `members` members. Lives are numbered from 1.
     pub fn new(members: usize, records: &[Record], end: Duration) -> Self {
         let mut timeline = Self {
             end,
@@ -81,7 +83,7 @@ impl Timeline {
                 What::Up { member, life } => {
                     timeline.ready.entry((member, life)).or_insert(at);
                     timeline.change(at, member, &mut conditions, |it| {
-                        // The line can be read after the end of the daemon.
+                        // The log line may be read after the daemon has exited.
                         it.life = (life > it.ended).then_some(life);
                     });
                 }
@@ -135,7 +137,7 @@ impl Timeline {
 
     fn begin_absence(&mut self, at: Duration, by: usize, member: usize, was_dropped: bool) {
         let absences = self.absences.entry((by, member)).or_default();
-        // A member that has failed can also be removed.
+        // A failed member may be dropped a second time, when it is removed.
         if absences.last().is_none_or(|last| last.until < self.end) {
             absences.push(Absence { from: at, until: self.end, was_dropped });
         }
@@ -148,7 +150,7 @@ impl Timeline {
         }
     }
 
-    /// When a life of a member was ready.
+    /// When the given life of a member became ready.
     pub fn ready(&self, member: usize, life: u32) -> Option<Duration> {
         self.ready.get(&(member, life)).copied()
     }
@@ -157,12 +159,12 @@ impl Timeline {
         &self.working[member]
     }
 
-    /// The times in which `by` does not count `member` among the living ones.
+    /// The intervals in which `by` does not list `member` as alive.
     pub fn absences(&self, by: usize, member: usize) -> &[Absence] {
         self.absences.get(&(by, member)).map_or(&[], Vec::as_slice)
     }
 
-    /// The times in which two members work and reach each other, in order.
+    /// The intervals in which two members are running and can reach each other, in chronological order.
     pub fn contacts(&self, one: usize, other: usize) -> Vec<Contact> {
         let (mut ones, mut others) =
             (self.working[one].iter().peekable(), self.working[other].iter().peekable());
@@ -191,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_in_contact_while_both_work_in_one_part_of_the_network() {
+    fn members_are_in_contact_while_both_run_in_the_same_partition() {
         let up = |member, life| What::Up { member, life };
         let records = [
             (0, up(0, 1)),
@@ -203,7 +205,7 @@ mod tests {
             (12, What::Part { member: 0, part: 0 }),
             (13, What::Part { member: 1, part: 0 }),
             (15, What::Down { member: 1, life: 1 }),
-            // The log of the former life.
+            // A late log line from the previous life.
             (16, up(1, 1)),
             (18, up(1, 2)),
         ];

@@ -11,25 +11,26 @@ use crate::bench::{Options, run};
 
 #[derive(Debug, Args)]
 pub struct GossipArgs {
-    /// The numbers of members to measure with.
+    /// The cluster sizes to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [10, 30, 100], value_name = "LIST")]
     members: Vec<usize>,
-    /// How many members are killed, one after the other.
+    /// How many members to kill, one at a time.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     kills: usize,
-    /// How many events are published.
+    /// How many events to publish.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     events: usize,
-    /// How long the members are watched while nothing happens.
+    /// How long to measure the idle cluster.
     #[arg(long, default_value_t = 60, value_name = "SECONDS")]
     seconds: u64,
     /// Also measure Serf.
     #[arg(long)]
     peer: Option<GossipPeer>,
-    /// The program of Serf.
+    /// The Serf executable.
     #[arg(long, default_value = "serf", value_name = "PATH")]
     peer_bin: PathBuf,
-    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the table.
+    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the
+    /// table.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! `ovid chaos --service gossip`: its options and its result.
+//! `ovid chaos --service gossip`: option validation and the report.
 
 use anyhow::ensure;
 use ovid_testbed::chaos::engine::Engine;
@@ -28,12 +28,12 @@ impl Target for GossipTarget {
         ensure!(members > 2, "--servers {members}: expected at least 3, so that two are left when one fails");
         ensure!(
             args.clients.is_none(),
-            "--clients: each gossip daemon has one client; take --servers or --rate"
+            "--clients: each gossip daemon has one client; use --servers or --rate"
         );
         let rate = args.rate.unwrap_or_default();
         ensure!(
             rate <= 100,
-            "--rate {rate}: expected at most 100, since a gossip daemon takes 256 events in two seconds"
+            "--rate {rate}: expected at most 100, since a gossip daemon accepts 256 events per two seconds"
         );
         hosts::check_ports(members, args.base_port)
     }
@@ -86,28 +86,28 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             counts.unsent
         ),
         format!(
-            "members that were gone were noticed {} times, after {}",
+            "failures were detected {} times, after {}",
             findings.noticed,
             spread(findings.notice)
         ),
         format!(
-            "{} deliveries of events were due, and took {}",
+            "{} event deliveries were required and took {}",
             findings.deliveries,
             spread(findings.delivery)
         ),
         format!(
-            "the longest time in which a daemon missed a living member that it could reach: {} ms of at most {} ms, {} by {} from {:.3} s on",
+            "longest time a live, reachable member was missing: {} ms (limit {} ms), {} in the view of {} from {:.3} s",
             ms(lasts),
             ms(MISSING_MAX),
             name_of(member),
             name_of(by),
             from.as_secs_f64()
         ),
-        format!("members called dead that had been reached for 10 s: {}", findings.false_deaths),
+        format!("members declared dead after being reachable for 10 s: {}", findings.false_deaths),
     ];
     lines.extend(first_violations(&findings.violations));
     if let Some(agreed) = report.agreed {
-        lines.push(format!("all daemons knew the truth {} ms after the last fault", ms(agreed)));
+        lines.push(format!("all daemons converged {} ms after the last fault", ms(agreed)));
     }
     lines
 }

@@ -1,4 +1,4 @@
-//! Requests to the HTTP port of a daemon.
+//! The HTTP client that the commands use to reach a daemon.
 
 use std::fmt::Write as _;
 
@@ -11,33 +11,34 @@ use ovid_grid::http::{HttpError, exchange};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 
-// Which daemon to talk to. (A `///` comment here would replace the descriptions of the commands that use these.)
+// Selects the daemon. (A `///` comment here would replace the help text of the commands that flatten this
+// struct.)
 #[derive(Debug, Args)]
 pub(super) struct DaemonArgs {
-    /// The HTTP port of the daemon
+    /// The daemon's HTTP address
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", env = "OVID_GOSSIP")]
     http: String,
-    /// The overlay, if the daemon has several [default: its first one]
+    /// The cluster, if the daemon belongs to several [default: its first cluster]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
-    /// The token of a daemon on another host, which is needed to change something
+    /// The daemon's token, required to make changes from another host
     #[arg(long, value_name = "TOKEN", env = "OVID_GOSSIP_TOKEN", hide_env_values = true)]
     token: Option<String>,
 }
 
-/// A path with its query.
+/// A URL path with its query string.
 #[derive(Debug)]
 pub(super) struct Target(String, char);
 
 impl Target {
-    /// The path of these segments, which may have any characters.
+    /// Builds a path from `segments`, percent-encoding each.
     pub(super) fn new(segments: &[&str]) -> Self {
         let path = segments.iter().fold(String::new(), |path, segment| path + "/" + &encoded(segment));
         Self(path, '?')
     }
 
     pub(super) fn with(mut self, name: &str, value: &str) -> Self {
-        write!(self.0, "{}{name}={}", self.1, encoded(value)).expect("a text can be written to");
+        write!(self.0, "{}{name}={}", self.1, encoded(value)).expect("writing to a String cannot fail");
         self.1 = '&';
         self
     }
@@ -49,7 +50,7 @@ fn encoded(text: &str) -> String {
 }
 
 impl DaemonArgs {
-    /// Sends a request and returns the body of the answer.
+    /// Sends a request and returns the response body.
     pub(super) fn send(&self, method: &str, target: Target, body: Bytes) -> anyhow::Result<Bytes> {
         let mut answer = Vec::new();
         self.stream(method, target, body, |part| {
@@ -62,10 +63,10 @@ impl DaemonArgs {
     pub(super) fn get<T: DeserializeOwned>(&self, target: Target) -> anyhow::Result<T> {
         let answer = self.send("GET", target, Bytes::new())?;
         serde_json::from_slice(&answer)
-            .with_context(|| format!("{} does not answer as a gossip daemon does", self.http))
+            .with_context(|| format!("unexpected response from {}: is it a gossip daemon?", self.http))
     }
 
-    /// Sends a request, and passes on the parts of the answer as they come.
+    /// Sends a request and calls `on_part` with each chunk of the response as it arrives.
     pub(super) fn stream(
         &self,
         method: &str,

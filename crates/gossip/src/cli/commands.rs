@@ -1,4 +1,4 @@
-//! The commands that ask a running daemon.
+//! The commands that send requests to a running daemon.
 
 use std::io::{Read as _, Write as _, stdin, stdout};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ pub struct MembersArgs {
 pub struct ServicesArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// Only services of this name
+    /// Show only services with this name
     name: Option<String>,
     /// Print JSON
     #[arg(long)]
@@ -39,7 +39,7 @@ pub struct ServicesArgs {
 pub struct RegisterArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// A JSON file as Consul reads it, or a folder of such files
+    /// A JSON service definition file in Consul's format, or a folder of such files
     path: PathBuf,
 }
 
@@ -49,9 +49,10 @@ pub struct EventArgs {
     daemon: DaemonArgs,
     /// The name of the event
     name: String,
-    /// The payload; with `-` it comes from standard input
+    /// The payload; `-` reads it from standard input
     payload: Option<String>,
-    /// Let event handlers run for each event of this name, not only for the last one of a few seconds
+    /// Disable coalescing: run event handlers for every event with this name, not just the last one in a few
+    /// seconds
     #[arg(long)]
     each: bool,
 }
@@ -60,31 +61,32 @@ pub struct EventArgs {
 pub struct QueryArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// The name of the query: `uptime`, `version`, or one that event handlers answer
+    /// The name of the query: `uptime`, `version`, or a name that an event handler responds to
     name: String,
-    /// The payload; with `-` it comes from standard input
+    /// The payload; `-` reads it from standard input
     payload: Option<String>,
-    /// Ask only this member; can be repeated
+    /// Query only this member; can be repeated
     #[arg(long, value_name = "NAME")]
     node: Vec<String>,
-    /// Ask only members with this tag, whose value matches a regular expression; can be repeated
+    /// Query only members whose tag matches a regular expression; can be repeated
     #[arg(long, value_name = "TAG=PATTERN")]
     tag: Vec<String>,
-    /// How long to wait for answers, in milliseconds [default: 3200 with up to 9 members, more with more]
+    /// How long to wait for responses, in milliseconds [default: 3200 for up to 9 members, longer in larger
+    /// clusters]
     #[arg(long, value_name = "MS")]
     timeout_ms: Option<u64>,
-    /// Print each answer as a line of JSON
+    /// Print each response as a line of JSON
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum KeysCommand {
-    /// List the keys and how many members have each
+    /// List the keys and how many members have each key
     List(KeysArgs),
-    /// Replace the key that encrypts; no member is cut off
+    /// Replace the primary encryption key without disconnecting any member
     Rotate(KeysArgs),
-    /// Remove an old key, so that nobody who has only this one can take part
+    /// Remove an old key, locking out anyone who has only that key
     Remove(RemoveKeyArgs),
 }
 
@@ -126,7 +128,7 @@ pub struct ForceLeaveArgs {
     daemon: DaemonArgs,
     /// The name of the member
     member: String,
-    /// Also forget the member, instead of listing it as left for four days
+    /// Also remove the member from the list, instead of showing it as left for four days
     #[arg(long)]
     prune: bool,
 }
@@ -165,7 +167,7 @@ pub(super) fn services(args: &ServicesArgs) -> anyhow::Result<()> {
 pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {
     for command in read_services(&args.path)? {
         let Command::Register { service, checks, .. } = command else {
-            bail!("checks of the whole host are for `ovid gossip serve --services`");
+            bail!("host-level checks can only be registered with `ovid gossip serve --services`");
         };
         let body = serde_json::to_vec(&(service, checks))?;
         args.daemon.send("POST", Target::new(&["api", "register"]), body.into())?;
@@ -213,7 +215,7 @@ fn print_answer(line: &[u8], json: bool) -> anyhow::Result<()> {
         (Some(_), None) => Ok(()),
         (None, _) => {
             let (answered, asked) = (&answer["answered"], &answer["acknowledged"]);
-            print(&format!("{answered} of {asked} members that have got the query have answered\n"))
+            print(&format!("{answered} of {asked} members that received the query responded\n"))
         }
     }
 }
@@ -255,7 +257,7 @@ fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
         wait(ROTATION_PAUSE);
     }
     bail!(
-        "not all members have the new key {new} yet; it is used as soon as they have it: `ovid gossip keys list`"
+        "not all members have the new key {new} yet; it becomes the primary key once they do; see `ovid gossip keys list`"
     )
 }
 
@@ -287,7 +289,7 @@ fn payload(text: Option<&str>) -> anyhow::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// A value as a cell: texts without quotes, and nothing that a terminal would obey.
+/// Formats a value as a table cell: strings are unquoted and terminal control characters are neutralised.
 pub(super) fn text(value: &Value) -> String {
     match value {
         Value::String(text) => printable(text, "").into_owned(),
@@ -322,5 +324,5 @@ fn wait(time: Duration) {
 
 const ROTATION_CHECKS: u32 = 50;
 const ROTATION_PAUSE: Duration = Duration::from_millis(200);
-/// More than a daemon accepts, so that it can say so.
+/// Above the daemon's limit, so that the daemon reports an oversized payload.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 20;

@@ -1,4 +1,4 @@
-//! `ovid gossip monitor`: shows what happens, as it happens.
+//! `ovid gossip monitor`: streams cluster changes.
 
 use bytes::Bytes;
 use clap::Args;
@@ -20,7 +20,7 @@ pub(super) fn run(args: &MonitorArgs) -> anyhow::Result<()> {
     let mut received = Vec::new();
     args.daemon.stream("GET", Target::new(&["ui", "events"]), Bytes::new(), |part| {
         received.extend_from_slice(part);
-        // Each event ends with an empty line.
+        // A server-sent event ends with an empty line.
         while let Some(end) = received.windows(2).position(|pair| pair == b"\n\n") {
             let event: Vec<u8> = received.drain(..end + 2).collect();
             show(&String::from_utf8_lossy(&event), args.json)?;
@@ -42,13 +42,13 @@ fn show(event: &str, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A change as one line: the member, and what has happened.
+/// Formats a change as one line: the member, then what happened.
 fn line_of(entry: &Value) -> String {
     let field = |name: &str| text(&entry[name]);
     let what = match entry["what"].as_str().unwrap_or_default() {
         "joined" => "has joined".to_owned(),
         "state" => format!("is {}", field("state")),
-        "restarted" => "has started again".to_owned(),
+        "restarted" => "has restarted".to_owned(),
         "moved" => format!("is at {} now", field("address")),
         "forgotten" => "is forgotten".to_owned(),
         "registered" => format!("offers {}", field("service")),

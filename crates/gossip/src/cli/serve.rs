@@ -1,4 +1,4 @@
-//! `ovid gossip serve`: runs the daemon of this host.
+//! `ovid gossip serve`: runs the gossip daemon on this host.
 
 mod overlays;
 
@@ -25,60 +25,65 @@ use crate::daemon::model::Command;
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
-#[command(next_help_heading = "The overlay")]
+#[command(next_help_heading = "Cluster")]
 pub struct ServeArgs {
-    /// The name of this member, which no other one has [default: the name of the host]
+    /// This member's name, which must be unique in the cluster [default: the host name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Join through this member, as `host` or `host:port`; can be repeated. It is tried until it answers
+    /// Join through this member, given as `host` or `host:port`, retrying until it responds; can be repeated
     #[arg(long, value_name = "HOST")]
     join: Vec<String>,
-    /// Find other members on the local network by multicast; all of them need the same --key
+    /// Discover members on the local network by multicast; they all need the same --key
     #[arg(long)]
     lan: bool,
-    /// The key of the overlay, or a file that has it [default: that of the last start; the first member makes one]
+    /// The cluster's encryption key, or a file containing it [default: the previous run's key; the first
+    /// member generates one]
     #[arg(long, value_name = "KEY", env = "OVID_GOSSIP_KEY", hide_env_values = true)]
     key: Option<String>,
-    /// The port for other members, for datagrams and connections
+    /// The UDP and TCP port for gossip between members
     #[arg(long, value_name = "PORT", default_value_t = 7946)]
     port: u16,
     /// The address to listen on for other members
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind: IpAddr,
-    /// The address at which others reach this member [default: the one from which packets leave this host]
+    /// The address that other members use to reach this one [default: this host's outbound address]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
-    /// The name of the overlay, which clients of Consul see as their datacenter
+    /// The name of the cluster, which Consul clients see as the datacenter
     #[arg(long, value_name = "NAME", default_value = "default", value_parser = overlay_name)]
     overlay: String,
-    /// What the members speak: with `gossiperl`, its daemons are members, and --key is their symmetric key
+    /// The protocol between members: with `gossiperl`, gossiperl daemons can join and --key is their
+    /// symmetric key
     #[arg(long, value_name = "PROTOCOL", value_enum, default_value_t)]
     wire: Wire,
-    /// What daemons of gossiperl show to each other [default: theirs]
+    /// The secret with which gossiperl daemons authenticate each other [default: gossiperl's default]
     #[arg(long, value_name = "TEXT")]
     secret: Option<String>,
-    /// Take part in a further overlay, with a port and a key of its own; can be repeated. Further settings: join=HOST, key=KEY, lan, wire=gossiperl, secret=TEXT
+    /// Also join another cluster, with its own port and key; can be repeated. Optional settings: join=HOST,
+    /// key=KEY, lan, wire=gossiperl, secret=TEXT
     #[arg(long, value_name = "NAME,port=PORT[,...]")]
     also: Vec<OverlayOptions>,
-    /// Members of one rack watch each other, and send few messages to other racks
+    /// This member's rack; members of a rack probe each other and send little traffic to other racks
     #[arg(long, value_name = "NAME", default_value = "")]
     rack: String,
-    /// Something that others should know about this member; can be repeated
+    /// A tag that other members can see; can be repeated
     #[arg(long, value_name = "NAME=VALUE", value_parser = tag)]
     tag: Vec<(String, String)>,
-    /// Run a command when something happens, such as `member-join,member-failed=notify.sh`, as Serf does; can be repeated
+    /// Run a command on events, as Serf does, for example `member-join,member-failed=notify.sh`; can be
+    /// repeated
     #[arg(long, value_name = "[TYPE=]COMMAND", help_heading = "This host")]
     event_handler: Vec<String>,
-    /// Services of this host with their checks: a JSON file as Consul reads it, or a folder of such files; can be repeated
+    /// This host's services and checks: a JSON file in Consul's format, or a folder of such files; can be
+    /// repeated
     #[arg(long, value_name = "PATH", help_heading = "This host")]
     services: Vec<PathBuf>,
-    /// The folder for what has to survive a restart
+    /// The folder for persistent state
     #[arg(long, value_name = "DIR", default_value = "ovid-data", help_heading = "This host")]
     data: PathBuf,
-    /// Log more to standard error: -v members, -vv each suspicion; `RUST_LOG` overrides it
+    /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
     verbose: u8,
-    /// The ports for the page, for `ovid gossip` and for clients of Consul; can be repeated
+    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated
     #[arg(
         long,
         value_name = "ADDRESS",
@@ -86,13 +91,13 @@ pub struct ServeArgs {
         help_heading = "Clients"
     )]
     http: Vec<SocketAddr>,
-    /// The port for DNS, by datagrams and connections
+    /// The DNS address (UDP and TCP)
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8600", help_heading = "Clients")]
     dns: SocketAddr,
-    /// The domain in which DNS finds services: `NAME.service.DOMAIN`
+    /// The DNS domain for service lookups: `NAME.service.DOMAIN`
     #[arg(long, value_name = "DOMAIN", default_value = "ovid", help_heading = "Clients")]
     domain: String,
-    /// What clients on other hosts need to change something
+    /// The token that clients on other hosts need to make changes
     #[arg(
         long,
         value_name = "TOKEN",
@@ -101,7 +106,7 @@ pub struct ServeArgs {
         help_heading = "Clients"
     )]
     token: Option<String>,
-    /// Encrypt HTTP ports on other addresses than loopback with this certificate; needs --tls-key and --tls-authority
+    /// Serve TLS with this certificate on non-loopback HTTP addresses; requires --tls-key and --tls-authority
     #[arg(
         long,
         value_name = "FILE",
@@ -110,19 +115,19 @@ pub struct ServeArgs {
         help_heading = "Clients"
     )]
     tls_certificate: Option<PathBuf>,
-    /// The private key of the certificate
+    /// The certificate's private key
     #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
     tls_key: Option<PathBuf>,
-    /// The certificate of the authority that has signed it
+    /// The certificate of the issuing CA
     #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
     tls_authority: Option<PathBuf>,
-    /// Allow HTTP ports without encryption on other addresses than loopback
+    /// Allow unencrypted HTTP on non-loopback addresses
     #[arg(long, help_heading = "Clients")]
     plain: bool,
-    /// Who may add overlays by the HTTP interface of gossiperl
+    /// The credentials for adding overlays through gossiperl's REST API
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
     rest_user: Option<(String, String)>,
-    /// Who may see all tokens of that interface
+    /// The credentials for listing all tokens of gossiperl's REST API
     #[arg(long, value_name = "NAME:PASSWORD", value_parser = user, help_heading = "Clients")]
     superuser: Option<(String, String)>,
     /// Let clients register checks that run commands on this host
@@ -149,7 +154,7 @@ fn user(text: &str) -> Result<(String, String), String> {
 
 pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     ovid_server::cli::start_log(args.verbose);
-    // The folder has keys, so it is for its owner alone.
+    // The folder contains keys, so only its owner may access it.
     let folder = fs::DirBuilder::new().recursive(true).mode(0o700).create(&args.data);
     folder.with_context(|| format!("data folder {}", args.data.display()))?;
     let overlays = args.overlays();
@@ -157,7 +162,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     if overlays.iter().all(|overlay| overlay.wire == Wire::Gossiperl)
         && !(args.services.is_empty() && args.tag.is_empty())
     {
-        bail!("--services and --tag need an overlay of ovid's own protocol: that of gossiperl has neither");
+        bail!("--services and --tag require ovid's own protocol: gossiperl supports neither");
     }
     check_ports(args, &overlays)?;
     let keys = find_keys(&overlays, &args.data)?;
@@ -165,7 +170,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let on = box_address((args.bind, args.port).into());
     let json = configuration(args, (&overlays, &keys), advertised, on)?;
     let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
-        // Without line numbers: they refer to generated text.
+        // Omit line numbers, because they refer to the generated configuration.
         let what: Vec<String> = findings
             .iter()
             .map(|finding| format!("{}: {}", finding.field.last().map_or("", String::as_str), finding.what))
@@ -173,14 +178,14 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         anyhow!("{}", what.join("; "))
     })?;
     store_keys(&keys)?;
-    print_greeting(args, (&overlays, &keys), advertised);
+    print_next_steps(args, (&overlays, &keys), advertised);
     let mut run = RunArgs::plain(PathBuf::new(), on);
     run.die_with_parent = args.die_with_parent;
     run_box(&run, configuration, registry)
 }
 
 impl ServeArgs {
-    /// All overlays. The flags are for the first one.
+    /// All clusters: first the one configured by the top-level flags, then those from `--also`.
     fn overlays(&self) -> Vec<OverlayOptions> {
         let first = OverlayOptions {
             name: self.overlay.clone(),
@@ -250,7 +255,7 @@ fn configuration(
     }))
 }
 
-/// The services of all files with their checks, and the checks of the whole host.
+/// Reads all service files. Returns the services with their checks, and the host-level checks.
 fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
     let (mut services, mut host_checks) = (Vec::new(), Vec::new());
     for path in &args.services {
@@ -265,7 +270,8 @@ fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
     Ok((services, host_checks))
 }
 
-/// Fails if a port is in use. The daemon itself goes on without a port, since it may be free later.
+/// Fails if a port is in use. The daemon itself would keep running without the port, since it may become free
+/// later.
 fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
     for at in &args.http {
@@ -275,7 +281,7 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
     UdpSocket::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
     for (place, overlay) in overlays.iter().enumerate() {
         let at = SocketAddr::new(args.bind, overlay.port);
-        let option = if place == 0 { "--port or --bind" } else { "port for this overlay, or another --bind" };
+        let option = if place == 0 { "--port or --bind" } else { "port for this cluster, or another --bind" };
         if overlay.wire == Wire::Ovid {
             TcpListener::bind(at).with_context(|| in_use(at, option))?;
         }
@@ -284,15 +290,15 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
     Ok(())
 }
 
-/// Tells the operator how to go on.
+/// Prints the command for joining from another host, and the URL of the web page.
 ///
-/// Errors are ignored: standard output may be closed.
-fn print_greeting(args: &ServeArgs, (overlays, keys): (&[OverlayOptions], &[FoundKey]), advertised: IpAddr) {
+/// Errors are ignored because standard output may be closed.
+fn print_next_steps(args: &ServeArgs, (overlays, keys): (&[OverlayOptions], &[FoundKey]), advertised: IpAddr) {
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     let options = overlays.iter().zip(keys).enumerate().map(|(place, (overlay, key))| {
-        // A key that is not new does not have to be in the logs of a service.
-        let is_shown = (key.is_new || is_terminal) && is_plain(&key.text);
+        // Keep an existing key out of a service manager's logs.
+        let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
         overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, place == 0)
     });
@@ -306,7 +312,7 @@ fn print_greeting(args: &ServeArgs, (overlays, keys): (&[OverlayOptions], &[Foun
     }
 }
 
-/// Whether a shell takes the text as it is.
-fn is_plain(text: &str) -> bool {
+/// Whether the text can be pasted into a shell without quoting.
+fn is_shell_safe(text: &str) -> bool {
     text.chars().all(|character| character.is_ascii_alphanumeric() || "+/=-_.:".contains(character))
 }

@@ -1,4 +1,4 @@
-//! Reads service files: one file, or all of a folder.
+//! Reads service definitions from a file or from all files in a folder.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,8 @@ use ovid_grid::grid::read_as;
 use crate::daemon::files::ServiceFiles;
 use crate::daemon::model::Command;
 
-/// The commands that register everything in `path`. An error has the mistakes of all files, each with its place.
+/// Returns the commands that register everything in `path`. On failure, the error lists every problem in
+/// every file, with its position.
 pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
     let (mut files, mut mistakes) = (ServiceFiles::default(), Vec::new());
     for file in files_in(path).with_context(|| format!("cannot read {}", path.display()))? {
@@ -24,7 +25,7 @@ pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
     files.into_commands().map_err(anyhow::Error::msg)
 }
 
-/// The file itself, or the files of a folder whose names end in `.json` or `.toml`, in the order of their names.
+/// Returns `path` itself if it is a file, otherwise the folder's `.json` and `.toml` files sorted by name.
 fn files_in(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -33,7 +34,7 @@ fn files_in(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         let end = file.extension().unwrap_or_default().to_ascii_lowercase();
-        // Editors and packages leave others there.
+        // Skip backup files left by editors and package managers.
         if (end == "json" || end == "toml") && file.is_file() {
             files.push(file);
         }
@@ -47,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_files_of_a_folder_are_read_and_all_their_mistakes_named() {
+    fn all_files_of_a_folder_are_read_and_all_errors_reported() {
         let folder = tempfile::tempdir().expect("a folder");
         let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("written");
         write("b.json", r#"{"service": {"name": "web", "port": 80}}"#);

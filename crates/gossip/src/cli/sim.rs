@@ -1,4 +1,5 @@
-//! `ovid sim gossip-daemon --experiment`: how thousands of members of a gossip overlay notice failures, and what that costs.
+//! `ovid sim gossip-daemon --experiment`: measures failure detection and its cost in clusters of thousands of
+//! members.
 
 use std::io::Write;
 use std::time::Duration;
@@ -22,7 +23,7 @@ fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let given = &args.experiments;
     if let Some(option) = args.of_scenarios().or_else(|| given.of_overlays(args)) {
         bail!(
-            "{option} is not for experiments of {}; they have --members, --seed, --seeds and --latency-us",
+            "{option} does not apply to experiments of {}; they accept --members, --seed, --seeds and --latency-us",
             args.scenario
         );
     }

@@ -1,4 +1,4 @@
-//! The daemon's own API, which `ovid gossip` uses: what Consul's API has no room for.
+//! The daemon's native HTTP API, used by `ovid gossip`. It covers the features that Consul's API lacks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::overlay::key_of;
 use super::{Gossip, Pending, refused};
 
 impl Gossip {
-    /// Answers a request below `/api/`.
+    /// Handles a request under `/api/`.
     pub(super) fn api(
         &mut self,
         now: Time,
@@ -65,12 +65,12 @@ impl Gossip {
 }
 
 impl Gossip {
-    /// A service with its checks, as `ovid gossip register` sends it.
+    /// Parses the service and checks that `ovid gossip register` sends.
     fn registration_of(&self, request: &HttpRequest) -> Result<Command, HttpResponse> {
         let (service, checks): (Service, Vec<CheckDefinition>) = request.json()?;
         let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
         if runs_scripts && !self.settings.remote_scripts {
-            let why = "checks that run commands are for `ovid gossip serve --services`, unless that has --remote-scripts";
+            let why = "script checks are disabled for clients: use `ovid gossip serve --services` or --remote-scripts";
             return Err(refused(403, why));
         }
         Ok(Command::Register { service, checks, replaces_checks: true })
@@ -94,19 +94,19 @@ pub(super) fn command_of(path: &[&str], request: &HttpRequest) -> Option<Command
     })
 }
 
-/// Whom a query concerns: `node=NAME` and `tag=NAME=PATTERN`, each any number of times, and `timeout_ms`.
+/// Parses a query's scope: any number of `node=NAME` and `tag=NAME=PATTERN` parameters, and `timeout_ms`.
 fn scope_of(request: &HttpRequest) -> Result<Scope, String> {
     let mut scope = Scope { names: Vec::new(), tags: BTreeMap::new(), time_max: None };
     for (key, value) in form_urlencoded::parse(request.query.as_bytes()) {
         match &*key {
             "node" => scope.names.push(value.into_owned()),
             "tag" => {
-                let (tag, pattern) = value.split_once('=').ok_or("a tag is given as NAME=PATTERN")?;
+                let (tag, pattern) = value.split_once('=').ok_or("expected a tag filter of the form NAME=PATTERN")?;
                 regex_lite::Regex::new(pattern).map_err(|error| format!("{pattern:?}: {error}"))?;
                 scope.tags.insert(tag.to_owned(), pattern.to_owned());
             }
             "timeout_ms" => {
-                let ms = value.parse().map_err(|_| format!("{value:?} is no number of milliseconds"))?;
+                let ms = value.parse().map_err(|_| format!("{value:?} is not a number of milliseconds"))?;
                 scope.time_max = Some(Duration::from_millis(ms).min(TIME_MAX));
             }
             _ => {}
@@ -115,5 +115,5 @@ fn scope_of(request: &HttpRequest) -> Result<Scope, String> {
     Ok(scope)
 }
 
-/// The longest time for answers.
+/// The maximum query timeout.
 const TIME_MAX: Duration = Duration::from_secs(600);

@@ -1,13 +1,13 @@
-//! The checks of this host's services.
+//! Health checks for this host's services.
 //!
-//! **Problem.** A service that does not work has to leave the lists of healthy ones at once, everywhere, and a check that only repeats itself must not
-//! cost the other members anything.
+//! **Problem.** Every member must stop listing a broken service as healthy immediately, while a check whose
+//! result does not change must cause no gossip traffic.
 //!
-//! **State.** Each check has a plan ([`plan`]), its last result, and a time for whatever it waits for: the next run, the end of a run that takes too
-//! long, a report that is overdue.
+//! **State.** Each check has a plan ([`plan`]), its latest result, and a timer for its next run, its run
+//! timeout or its TTL expiry.
 //!
-//! **Invariants.** A check runs at most once at a time. Its state is announced when it changes. A new output alone is announced at most once a minute.
-//! Answers to a run that was given up change nothing.
+//! **Invariants.** A check has at most one run in progress. A status change is announced immediately. A
+//! change to the output alone is announced at most once a minute. Results of an abandoned run are ignored.
 
 mod grpc;
 mod http;
@@ -29,10 +29,10 @@ use self::plan::Plan;
 use self::run::Run;
 use super::model::{Check, CheckDefinition, Command, Status};
 
-/// All checks of this host.
+/// All health checks of this host.
 ///
-/// After each call, take the outputs with [`next_output`](Self::next_output). Call [`timeout`](Self::timeout) when the
-/// [`deadline`](Self::deadline) has passed.
+/// After each call, drain the outputs with [`next_output`](Self::next_output). Call
+/// [`timeout`](Self::timeout) when the [`deadline`](Self::deadline) has passed.
 #[derive(Debug)]
 pub struct Checks {
     rng: Rng,
@@ -40,38 +40,38 @@ pub struct Checks {
     next_token: u64,
     checks: BTreeMap<String, Entry>,
     timers: BTreeSet<(Time, String)>,
-    /// The checks that run, by the token of their work or connection.
+    /// The ids of running checks, by the token of their work or connection.
     running: BTreeMap<u64, String>,
     /// The open connections with their tokens.
     conns: BTreeMap<Conn, u64>,
     outputs: VecDeque<CheckOutput>,
 }
 
-/// What the daemon does for the checks.
+/// An action that the daemon performs on behalf of the checks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckOutput {
-    /// Run a command. Its result goes to [`Checks::computed`].
+    /// Run a command or HTTP request. Pass its result to [`Checks::computed`].
     Work { token: u64, work: Work },
-    /// Use a connection. Its events go to [`Checks::network`].
+    /// Open or close a connection. Pass its events to [`Checks::network`].
     Network(NetworkRequest),
-    /// The new result for all members. `None` if the check was deregistered.
+    /// Announce a new result to all members. `check` is `None` if the check was deregistered.
     Changed { id: String, check: Option<Check> },
     /// Deregister the service of a check that was critical for too long.
     Command(Command),
 }
 
-/// Why a check cannot be registered or reported. Nothing has changed.
+/// Why a check could not be registered or updated. No state has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CheckError {
     #[error("a check needs an id")]
     NoId,
-    #[error("this host has {CHECKS_MAX} checks already")]
+    #[error("this host already has the maximum of {CHECKS_MAX} checks")]
     TooMany,
     #[error("there is no check {0:?}")]
     Unknown(String),
-    #[error("the check {0:?} has no ttl: it finds its state by itself")]
+    #[error("check {0:?} is not a TTL check, so its status cannot be set")]
     NotReported(String),
-    /// A field, by its name in files and in Consul's API, and what is wrong with it.
+    /// An invalid field, named as in service files and Consul's API.
     #[error("{field}: {why}")]
     Field { field: &'static str, why: String },
 }
@@ -81,31 +81,33 @@ struct Entry {
     definition: CheckDefinition,
     plan: Plan,
     check: Check,
-    /// What the members know, and until when a new output alone has to wait.
+    /// The last announced result, and the earliest time at which an output-only change may be announced.
     announced: (Check, Time),
-    /// The next run, or the end of the time for a report.
+    /// The time of the next run, or when the TTL expires.
     due: Time,
     run: Option<Run>,
-    /// When its service is deregistered unless it recovers.
+    /// When the service will be deregistered unless the check recovers.
     deregister_at: Option<Time>,
-    /// Its entry in the list of timers.
+    /// This check's entry in `Checks::timers`.
     timer: Option<Time>,
 }
 
-/// How many checks a host may have.
+/// The maximum number of checks per host.
 pub const CHECKS_MAX: usize = 4096;
-/// How long a new output waits that comes without a new state.
+/// The minimum interval between announcements when only the output changes.
 const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
 /// A critical service is kept at least this long, so that it survives a restart.
 const DEREGISTER_MIN: Duration = Duration::from_secs(60);
 
-/// Whether a check can be made. It is the same question that [`Checks::register`] asks, for definitions that are read before there are checks.
+/// Validates a definition as [`Checks::register`] does, for definitions that are read before a [`Checks`]
+/// exists.
 pub fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
     if definition.id.is_empty() { Err(CheckError::NoId) } else { Plan::of(&definition.probe).map(drop) }
 }
 
 impl Checks {
-    /// No checks. They use `tokens` for their work and their connections, which nothing else may use then.
+    /// Creates an empty set of checks. `tokens` is reserved for their work and connections; nothing else may
+    /// use it.
     pub fn new(tokens: Range<u64>, rng: Rng) -> Self {
         assert!(tokens.end.saturating_sub(tokens.start) > CHECKS_MAX as u64, "too few tokens");
         Self {
@@ -120,8 +122,8 @@ impl Checks {
         }
     }
 
-    /// Adds a check, or replaces that of the same id. The new one has the state of the former until its first result: a service that
-    /// registers again stays healthy.
+    /// Adds a check, or replaces the check with the same id. A replacement keeps the previous status until
+    /// its first result, so a service that re-registers stays healthy.
     pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
         if definition.id.is_empty() {
             return Err(CheckError::NoId);
@@ -134,7 +136,7 @@ impl Checks {
         }
         let ttl = plan.ttl();
         if let Some(same) = former.filter(|former| former.definition == definition) {
-            // A program that registers again and again must not put off the next run.
+            // Repeated registration must not postpone the next run.
             let due = ttl.map_or(same.due, |ttl| now + ttl);
             self.change(&id, |entry| entry.due = due);
             return Ok(());
@@ -171,7 +173,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Removes a check. `false` if there is none of this id.
+    /// Removes a check. Returns `false` if no check has this id.
     pub fn deregister(&mut self, id: &str) -> bool {
         let existed = self.remove(id);
         if existed {
@@ -180,7 +182,7 @@ impl Checks {
         existed
     }
 
-    /// Removes the checks of a service, except for those whose ids are in `kept`.
+    /// Removes a service's checks, except the ids in `kept`.
     pub fn deregister_service(&mut self, service: &str, kept: &[&str]) {
         let is_left_out = |(id, entry): &(&String, &Entry)| {
             entry.definition.service == service && !kept.contains(&id.as_str())
@@ -191,7 +193,7 @@ impl Checks {
         }
     }
 
-    /// Takes the state that a program reports for a check with a TTL.
+    /// Sets the status of a TTL check and restarts its TTL.
     pub fn report(&mut self, now: Time, id: &str, status: Status, output: &str) -> Result<(), CheckError> {
         let entry = self.checks.get_mut(id).ok_or_else(|| CheckError::Unknown(id.to_owned()))?;
         let ttl = entry.plan.ttl().ok_or_else(|| CheckError::NotReported(id.to_owned()))?;
@@ -200,7 +202,7 @@ impl Checks {
         Ok(())
     }
 
-    /// What is to be done next.
+    /// Takes the next action for the daemon to perform.
     pub fn next_output(&mut self) -> Option<CheckOutput> {
         self.outputs.pop_front()
     }
@@ -209,7 +211,7 @@ impl Checks {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Does whatever is due.
+    /// Fires all expired timers.
     pub fn timeout(&mut self, now: Time) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= now).cloned() {
             self.on_timer(now, &id);
@@ -232,7 +234,7 @@ impl Checks {
                     if entry.check.status != Status::Critical {
                         let last = &entry.check.output;
                         let last =
-                            if last.is_empty() { String::new() } else { format!("; the last one: {last}") };
+                            if last.is_empty() { String::new() } else { format!("; last output: {last}") };
                         let output = format!("no report within {ttl:?}{last}");
                         self.set_result(now, id, Status::Critical, output);
                     }
@@ -243,7 +245,7 @@ impl Checks {
         self.announce(now, id);
     }
 
-    /// Stores a result, and announces it if it is worth that.
+    /// Stores a result and announces it if necessary.
     fn set_result(&mut self, now: Time, id: &str, status: Status, output: String) {
         let Some(entry) = self.checks.get_mut(id) else { return };
         entry.check.output = output;
@@ -274,7 +276,7 @@ impl Checks {
         true
     }
 
-    /// Changes a check, and sets its timer again.
+    /// Modifies a check and reschedules its timer.
     fn change(&mut self, id: &str, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.checks.get_mut(id) else { return };
         change(entry);
@@ -290,13 +292,13 @@ impl Checks {
 }
 
 impl Entry {
-    /// When a new output is announced that has come without a new state.
+    /// When a pending output-only change will be announced.
     fn announce_at(&self) -> Option<Time> {
         let (known, quiet_until) = &self.announced;
         (known.output != self.check.output).then_some(*quiet_until)
     }
 
-    /// Begins or ends the time after which the service is deregistered.
+    /// Starts or cancels the timer that deregisters a critical service.
     fn watch_critical(&mut self, now: Time) {
         let after = self.definition.deregister_after.filter(|after| !after.is_zero());
         let is_watched = self.check.status == Status::Critical && !self.definition.service.is_empty();

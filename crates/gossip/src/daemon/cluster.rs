@@ -1,24 +1,30 @@
-//! The members of an overlay: who is there, who is alive, and what each of them tells about itself.
+//! Cluster membership: which members exist, which are alive, and what each member publishes about itself.
 //!
-//! **Problem.** Hundreds of hosts want to know each other and each other's services, without a server that has the list. A host that dies is
-//! known dead by all within seconds, one that is slow or cut off for a while is not forgotten, and all that costs each host a few hundred
-//! bytes a second, however many there are.
+//! **Problem.** Hundreds of hosts need to know each other and each other's services without a central server.
+//! All members must detect a failed host within seconds, but must not forget a host that is slow or briefly
+//! partitioned. The cost must stay at a few hundred bytes per second per host, regardless of cluster size.
 //!
-//! **State.** Each member has a copy of the whole table ([`members`]): for each member its record, its state, and the items that it owns.
-//! An item has a key, a value and a version. Only its owner changes it, so there are no conflicts.
+//! **State.** Each member has a copy of the whole membership table ([`members`]): every member's record,
+//! state and items. An item is a versioned key-value pair. Only its owner changes it, so there are no
+//! conflicts.
 //!
-//! **Messages** ([`packet`]). Members watch each other by probes ([`probes`]). A member that does not answer is suspected ([`suspicions`]), and
-//! has failed unless it defends itself. News spreads as rumours ([`rumours`]): everyone sends it to a few others. Probes carry a digest of the
-//! table ([`digest`]); members whose digests differ exchange what the other one lacks ([`syncing`]). All packets are sealed ([`keys`]).
+//! **Messages** ([`packet`]). Members monitor each other with probes ([`probes`]). A member that does not
+//! respond is suspected ([`suspicions`]), and is declared failed unless it refutes the suspicion. Updates
+//! spread as rumours ([`rumours`]), which each member forwards to a few others. Probes carry a digest of the
+//! table ([`digest`]), and members whose digests differ run anti-entropy ([`anti_entropy`]). All packets are
+//! encrypted and authenticated ([`keys`]).
 //!
 //! **Invariants.**
-//! - Of two statements about a member the one with the greater incarnation is newer, then the one with the worse state. Clocks decide nothing.
-//! - Only a member itself raises its incarnation: to say that it is alive. So a failed member comes back by itself, and cannot be kept out.
-//! - Changes of one member's items arrive in their order. A value that is soon replaced may be skipped.
-//! - A member that hears no other does not call them dead: it is cut off itself.
+//! - Of two updates about a member, the higher incarnation number wins, and on a tie the worse state wins.
+//!   Clocks play no part.
+//! - Only a member itself increments its incarnation number, to announce that it is alive. A member declared
+//!   failed therefore rejoins automatically and cannot be kept out.
+//! - Changes to one member's items arrive in order. A value that is quickly overwritten may be skipped.
+//! - A member that hears from nobody assumes that it is isolated, and holds off declaring the others dead.
 //!
-//! **Sources.** Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership Protocol", DSN 2002;
-//! Lifeguard, see [`probes`]. Different here: who watches whom, and digests instead of regular exchanges of the whole table.
+//! **Sources.** Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
+//! Membership Protocol", DSN 2002; for Lifeguard, see [`probes`]. We differ in how probe targets are chosen,
+//! and in comparing digests instead of periodically exchanging the full table.
 
 mod contacts;
 mod cow_map;
@@ -63,7 +69,7 @@ pub use self::transport::{PacketCounters, Transmission};
 use super::coordinate::{Coordinate, Position};
 use super::model::MemberState;
 
-/// One life of a member: each start has a new id. The upper 16 bits stand for its rack.
+/// Identifies one life of a member: every start generates a new id. The upper 16 bits are a hash of the rack.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(pub u64);
 
@@ -73,24 +79,27 @@ impl MemberId {
     }
 }
 
-/// The parameters of a member. Those of time are the same for all members of an overlay.
+/// A member's settings. All members of a cluster use the same timing settings.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     pub record: Record,
     pub keys: Keyring,
-    /// Members to join through. Hosts may be named by placeholder addresses ([`ovid_agent::grid::hosts`]).
+    /// Seed members to join through. Host names are represented by placeholder addresses
+    /// ([`ovid_agent::grid::hosts`]).
     pub contacts: Vec<SocketAddr>,
-    /// Whether to look for others on the local network, as long as there is none.
+    /// Whether to discover members by multicast while this member is alone.
     pub multicast: bool,
-    /// Whether this member follows when others see it at another address. Not if an operator has set the address.
+    /// Whether to adopt a new address when other members observe one. False if the operator has set the
+    /// address.
     pub moves: bool,
-    /// How often each member that this one watches is probed.
+    /// How often each watched member is probed.
     pub probe_interval: Duration,
-    /// The shortest time in which a suspected member can defend itself, in an overlay of ten.
+    /// The minimum suspicion timeout in a cluster of ten members.
     pub suspicion: Duration,
-    /// How long failed members are remembered, and asked whether they are back.
+    /// How long failed members stay in the table, during which reconnects are attempted.
     pub keep_failed: Duration,
-    /// How long members that have left are remembered: longer than others remember them as alive or failed, so that no old news brings them back.
+    /// How long members that have left stay in the table. This exceeds the time for which others may still
+    /// list them as alive or failed, so that stale gossip cannot resurrect them.
     pub keep_left: Duration,
 }
 
@@ -109,42 +118,43 @@ impl ClusterSettings {
         }
     }
 
-    /// How long a member in this state is remembered.
+    /// How long a member in `state` stays in the table.
     fn keep(&self, state: MemberState) -> Duration {
         if state == MemberState::Left { self.keep_left } else { self.keep_failed }
     }
 }
 
-/// What has happened. The table has the details.
+/// A change for the caller to react to. The membership table has the details.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterEvent {
     /// A member is new, or its record or state has changed.
     Member(MemberId),
-    /// A member is no longer in the table.
+    /// A member was removed from the table.
     Forgotten { member: MemberId, name: Arc<str> },
-    /// A member has set an item, or removed it. It is old if it is part of the first copy of all items of a member.
+    /// A member set or removed an item. `is_old` means that the item is part of the initial sync of that
+    /// member's items.
     Item { member: MemberId, key: Arc<str>, value: Option<Bytes>, is_old: bool },
-    /// A message of another member for this one.
+    /// A message sent directly to this member.
     Direct { from: MemberId, payload: Bytes },
-    /// A member that has been there for longer has the name of this one.
+    /// A member with a longer uptime has the same name as this member.
     NameTaken { by: SocketAddr },
 }
 
-/// Why an item is not accepted.
+/// Why an item was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ItemError {
-    #[error("an item has at most {ITEM_BYTES_MAX} bytes, this one {0}")]
+    #[error("the item has {0} bytes, but the limit is {ITEM_BYTES_MAX}")]
     TooLong(usize),
-    #[error("a member tells at most {ITEMS_BYTES_MAX} bytes about itself")]
+    #[error("a member can publish at most {ITEMS_BYTES_MAX} bytes in total")]
     TooMany,
 }
 
-/// The longest item, with its key.
+/// The maximum size of an item, including its key.
 pub const ITEM_BYTES_MAX: usize = 512 << 10;
-/// The most bytes that one member can tell.
+/// The maximum total size of one member's items.
 pub const ITEMS_BYTES_MAX: usize = 2 << 20;
 
-/// One member of an overlay.
+/// The local member's protocol state, including its view of the cluster.
 pub struct Cluster {
     own: MemberId,
     settings: ClusterSettings,
@@ -152,9 +162,10 @@ pub struct Cluster {
     rng: Rng,
     transport: Transport,
     members: Members,
-    /// Members by name. There is one of each name.
+    /// Members by name. Names are unique.
     names: Arc<BTreeMap<Arc<str>, MemberId>>,
-    /// Members to choose from at random: those of this rack and the others. Dead ones are left out when they are drawn.
+    /// Candidates for random selection, split by rack. Dead members are removed lazily, when they are
+    /// selected.
     mates: Vec<MemberId>,
     strangers: Vec<MemberId>,
     probes: Probes,
@@ -163,20 +174,20 @@ pub struct Cluster {
     contacts: Contacts,
     position: Position,
     places: BTreeMap<MemberId, Coordinate>,
-    /// When a packet arrived from any other member.
+    /// When a packet last arrived from any other member.
     heard_at: Time,
-    /// Members that were called dead while this one heard nobody.
+    /// Members that this member declared dead while it was hearing from nobody.
     doubtful: Vec<MemberId>,
-    /// Since when the digests of others differ, and when this member last asked what it lacks.
+    /// Since when peers' digests have differed from ours. `synced_at` is when we last started anti-entropy.
     differs_since: Option<Time>,
     synced_at: Time,
-    /// Members whose items were asked for lately, and when.
+    /// When each member's items were last requested, for recent requests.
     wanted: BTreeMap<MemberId, Time>,
-    /// The other address at which a member has seen this one, that member, and when.
+    /// The latest report that this member has a different address: the address, the reporter and the time.
     seen_at: (Option<SocketAddr>, MemberId, Time),
     next_upkeep: Time,
     has_left: bool,
-    /// How often members have called a living one dead.
+    /// False positives: how often each member has suspected a member that turned out to be alive.
     false_alarms: BTreeMap<MemberId, u64>,
     events: VecDeque<ClusterEvent>,
 }
@@ -191,13 +202,13 @@ impl fmt::Debug for Cluster {
     }
 }
 
-/// The most events that wait for the owner. It takes them after each input.
+/// The maximum number of queued events. The caller drains the queue after each input.
 const EVENTS_MAX: usize = 1 << 20;
 
-/// The interface for the owner, which passes inputs on and takes events and packets after each.
+/// The public interface. After each input, the caller drains the events and transmissions.
 impl Cluster {
-    /// A member that begins at `now`. `incarnation` is greater than in former lives, such as the time in milliseconds since 1970. If it is
-    /// not, the member notices.
+    /// Creates a member that starts at `now`. `incarnation` should exceed that of earlier lives; Unix time in
+    /// milliseconds works. If it does not, the member finds out and raises it.
     pub fn new(settings: ClusterSettings, incarnation: u64, mut rng: Rng, now: Time) -> Self {
         let own = MemberId(rack_bits(&settings.record.rack) | rng.number() >> 16 | 1);
         let mut members = Members::default();
@@ -251,12 +262,12 @@ impl Cluster {
         self.own
     }
 
-    /// What this member says about itself.
+    /// This member's name, rack and address.
     pub fn record(&self) -> &Record {
         &self.settings.record
     }
 
-    /// The member that has this name.
+    /// Looks up a member by name.
     pub fn member_named(&self, name: &str) -> Option<MemberId> {
         self.names.get(name).copied()
     }
@@ -283,12 +294,12 @@ impl Cluster {
         }
     }
 
-    /// How many members are alive, this one included.
+    /// The number of live members, including this member.
     pub fn alive(&self) -> usize {
         self.members.alive()
     }
 
-    /// A digest of all that this member knows. Members that know the same have the same.
+    /// A digest of the membership table. Members with the same view have the same digest.
     pub fn digest(&self) -> u32 {
         self.members.digests.whole()
     }
@@ -297,7 +308,7 @@ impl Cluster {
         self.transport.counters
     }
 
-    /// Tells all others something. Setting the same value again changes nothing.
+    /// Publishes an item to all members. Setting an unchanged value has no effect.
     pub fn set(&mut self, now: Time, key: &str, value: impl Into<Bytes>) -> Result<(), ItemError> {
         let value = value.into();
         let items = &self.members.get(self.own).expect("it is in its table").items;
@@ -316,7 +327,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// No longer tells others something.
+    /// Removes one of this member's items.
     pub fn remove(&mut self, now: Time, key: &str) {
         if self.members.get(self.own).is_some_and(|own| own.items.get(key).is_some()) {
             self.change_item(now, key, None);
@@ -332,7 +343,7 @@ impl Cluster {
         self.rumours.add_items(now, self.own, from.expect("it is in its table"));
     }
 
-    /// Sends a message to one member. It is lost if the member cannot be reached.
+    /// Sends a message to one member. The message is lost if the member is unreachable.
     pub fn send(&mut self, to: MemberId, payload: Bytes) {
         if to == self.own {
             self.push_event(ClusterEvent::Direct { from: to, payload });
@@ -341,12 +352,12 @@ impl Cluster {
         }
     }
 
-    /// Joins through another member. Its address is greeted until it answers.
+    /// Joins through the member at `contact`, retrying until it responds.
     pub fn join(&mut self, now: Time, contact: SocketAddr) {
         self.contacts.add(now, contact);
     }
 
-    /// Leaves in order, so that nobody takes this member for dead. It takes part no longer.
+    /// Leaves gracefully, so that the others do not treat this member as failed. It then stops participating.
     pub fn leave(&mut self, now: Time) {
         if self.has_left {
             return;
@@ -356,15 +367,16 @@ impl Cluster {
             (own.state, own.since, own.forget_at) = (MemberState::Left, now, forget_at);
         });
         self.rumours.add_state(now, self.own);
-        // Nobody could be asked to repeat it.
+        // Send several rounds now, because this member will not be there to retransmit.
         for _ in 0..3 {
             self.send_wave(now);
         }
         self.has_left = true;
     }
 
-    /// Removes a member that has failed: for everybody, until it starts again. A member that is alive comes back at once. With `prune` it is
-    /// forgotten in a minute. `false` if there is none of this name.
+    /// Marks a failed member as left, cluster-wide, until it restarts. A live member refutes this
+    /// immediately. With `prune`, the member is reaped after a minute. Returns `false` if no member has this
+    /// name.
     pub fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
         let Some(id) = self.member_named(name).filter(|id| *id != self.own) else { return false };
         let age = if prune { self.settings.keep_left.saturating_sub(PRUNED_AFTER) } else { Duration::ZERO };
@@ -372,7 +384,7 @@ impl Cluster {
         true
     }
 
-    /// Uses these keys from now on. All members need one in common at any time.
+    /// Replaces the keyring. All members must share at least one key at all times.
     pub fn use_keys(&mut self, keys: Keyring) {
         self.transport.use_keys(keys);
     }
@@ -387,7 +399,7 @@ impl Cluster {
         }
     }
 
-    /// The address at which to reach a member: where its last datagram came from, or what it says about itself.
+    /// Where to reach a member: the source address of its last datagram, or else its advertised address.
     fn address_of(&self, member: MemberId) -> Option<SocketAddr> {
         let heard = self.transport.talk(member).and_then(|talk| talk.address);
         heard.or_else(|| self.members.get(member).map(|entry| entry.record.address))
@@ -397,24 +409,24 @@ impl Cluster {
         self.places.get(&member).copied().unwrap_or_default()
     }
 
-    /// How long ago a member has failed or left.
+    /// How long ago a member failed or left.
     fn age_of(&self, now: Time, entry: &Entry) -> Duration {
         self.settings.keep(entry.state).saturating_sub(entry.forget_at.since(now))
     }
 
-    /// What this member says about itself.
+    /// The update that describes this member.
     fn own_statement(&self, now: Time) -> Part {
         self.statement(now, self.own, true).expect("it is in its table")
     }
 
-    /// The state of a member for others. With `whole`, it is for one that may not know the member.
-    fn statement(&self, now: Time, member: MemberId, whole: bool) -> Option<Part> {
+    /// The update that describes `member`. Set `with_record` if the receiver may not know the member yet.
+    fn statement(&self, now: Time, member: MemberId, with_record: bool) -> Option<Part> {
         let entry = self.members.get(member)?;
-        let record = || whole.then(|| Record::clone(&entry.record));
+        let record = || with_record.then(|| Record::clone(&entry.record));
         let age_s = self.age_of(now, entry).as_secs();
         let about = match entry.state {
             MemberState::Alive => About::Alive(Record::clone(&entry.record)),
-            MemberState::Suspected if whole => About::Alive(Record::clone(&entry.record)),
+            MemberState::Suspected if with_record => About::Alive(Record::clone(&entry.record)),
             MemberState::Suspected => About::Suspected { by: self.suspicions.by(member) },
             MemberState::Failed => About::Failed { age_s, by: self.own, record: record() },
             MemberState::Left => About::Left { age_s, record: record() },
@@ -423,16 +435,16 @@ impl Cluster {
     }
 }
 
-/// A member as the owner sees it.
+/// A read-only view of a member.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberView<'c> {
     pub id: MemberId,
     pub record: &'c Record,
     pub state: MemberState,
-    /// Since when it is in this state.
+    /// When the member entered this state.
     pub since: Time,
     pub coordinate: Coordinate,
-    /// How often it has called a living member dead.
+    /// How often this member has suspected a member that turned out to be alive.
     pub false_alarms: u64,
     entry: &'c Entry,
 }
@@ -447,12 +459,12 @@ impl<'c> MemberView<'c> {
     }
 }
 
-/// When a member is forgotten that an operator prunes. By then all others have removed it, too.
+/// How long a pruned member stays in the table. By then all other members have marked it as left too.
 const PRUNED_AFTER: Duration = Duration::from_secs(60);
-/// How often outdated members are forgotten.
+/// How often expired members are reaped.
 const UPKEEP: Duration = Duration::from_secs(10);
 
-/// Members of one rack have ids with the same upper bits, so they are neighbours in the ring.
+/// The rack's bits of a member id. Members of a rack share them, and are therefore adjacent in the ring.
 fn rack_bits(rack: &str) -> u64 {
     let hash = fnv(rack);
     (hash ^ hash >> 32) << 48

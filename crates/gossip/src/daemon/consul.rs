@@ -1,21 +1,28 @@
-//! Consul's HTTP API, as far as it needs no quorum: programs that find services by it work unmodified.
+//! The subset of Consul's HTTP API that needs no quorum. Programs that use Consul for service discovery work
+//! unmodified.
 //!
-//! **Problem.** Such programs register services and checks with the agent on their host, and ask any agent where services are.
-//! Many wait for changes: a request with the index of the last answer is answered when there is something new.
+//! **Problem.** These programs register services and checks with their local agent, and look up services
+//! through any agent. Many use blocking queries: a request that carries the index of the previous response is
+//! held until the result changes.
 //!
-//! **State.** The requests that wait. All else is in the [`Directory`].
+//! **State.** Only the pending blocking queries. Everything else is in the [`Directory`].
 //!
-//! **How the daemon uses it.**
-//! - [`Consul::request`] answers a request, or returns a [`Command`] with the answer for when it is carried out. The daemon applies the
-//!   command to the directory before it passes on the next request, so a client finds at once what it has registered.
-//! - After each change of the directory, and at [`Consul::deadline`], [`Consul::due`] returns the answers to requests that have waited.
-//! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) has to be longer than [`WAIT_MAX`].
+//! **Usage.**
+//! - [`Consul::request`] returns a response, or a [`Command`] with the response to send once the command has
+//!   been executed. The daemon applies the command to the directory before it handles the next request, so
+//!   clients read their own writes.
+//! - Call [`Consul::due`] after every directory change and at [`Consul::deadline`]. It returns the responses
+//!   to finished blocking queries.
+//! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed [`WAIT_MAX`].
 //!
 //! **Invariants.**
-//! - Only `PUT` changes something. So a page of another site, which can send no such request, changes nothing.
-//! - What needs a quorum gets status 501, and so does what this daemon lacks. Nothing seems to work that does not.
+//! - Only `PUT` requests change state. Browsers do not send them across origins, which prevents cross-site
+//!   request forgery.
+//! - Endpoints that need a quorum or are otherwise unsupported return status 501. Nothing is silently
+//!   ignored.
 //!
-//! Source: Consul's documentation of its HTTP API, and what its clients send. Answers to errors are plain text, as Consul's are.
+//! Source: Consul's HTTP API documentation and the requests that its clients send. As in Consul, error
+//! responses are plain text.
 
 mod agent;
 mod catalog;
@@ -41,31 +48,32 @@ pub use self::waiting::{WAIT_MAX, WAITING_MAX};
 use super::directory::Directory;
 use super::model::Command;
 
-/// The API of one overlay, which is a datacenter to clients. The daemon finds the one that a request names by `dc`.
+/// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
+/// parameter.
 #[derive(Debug)]
 pub struct Consul {
     settings: Settings,
-    /// For the ids of events.
+    /// Generates event ids.
     rng: Rng,
     waiting: Waiting,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Settings {
-    /// Whether clients may register checks that run commands on this host.
+    /// Whether clients may register script checks, which run commands on this host.
     pub allows_scripts: bool,
 }
 
-/// What the daemon does with a request.
+/// How the daemon should complete a request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
     Respond(HttpResponse),
-    /// Carry out the command, then respond. If the command fails, the client gets the reason instead ([`refusal`]).
+    /// Execute the command, then respond. If the command fails, send the error instead ([`refusal`]).
     Carry {
         command: Box<Command>,
         response: HttpResponse,
     },
-    /// [`Consul::due`] returns the response later.
+    /// A blocking query: [`Consul::due`] returns the response later.
     Wait,
 }
 
@@ -74,7 +82,7 @@ impl Consul {
         Self { settings, rng, waiting: Waiting::default() }
     }
 
-    /// Takes a request whose path begins with `/v1/`.
+    /// Handles a request whose path starts with `/v1/`.
     pub fn request(
         &mut self,
         now: Time,
@@ -85,18 +93,18 @@ impl Consul {
         self.outcome(now, directory, exchange, request).unwrap_or_else(Outcome::Respond)
     }
 
-    /// The responses to requests that have waited for what has changed, or long enough.
+    /// The responses to blocking queries whose topic has changed or that have timed out.
     pub fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
         let due = self.waiting.due(now, directory);
         due.into_iter().map(|(exchange, request)| (exchange, read(directory, &request))).collect()
     }
 
-    /// When [`Consul::due`] has to be called even if nothing changes.
+    /// When the next blocking query times out. Call [`Consul::due`] then, even if nothing has changed.
     pub fn deadline(&self) -> Option<Time> {
         self.waiting.deadline()
     }
 
-    /// Forgets a request whose client has disconnected.
+    /// Drops the blocking query of a client that has disconnected.
     pub fn closed(&mut self, exchange: Exchange) {
         self.waiting.forget(exchange);
     }
@@ -133,27 +141,27 @@ impl Consul {
                 };
                 outcome.unwrap_or_else(|| Err(unknown(request)))
             }
-            _ => Err(refused(405, "only GET and PUT are used here").with_header("allow", "GET, PUT")),
+            _ => Err(refused(405, "only GET and PUT are allowed").with_header("allow", "GET, PUT")),
         }
     }
 }
 
-/// The response to a request for a datacenter that is no overlay of this daemon.
+/// The response to a request for a datacenter that is not one of this daemon's clusters.
 pub fn no_datacenter() -> HttpResponse {
     refused(500, "No path to datacenter")
 }
 
-/// The response with all datacenters, which are the overlays of this daemon.
+/// The response that lists this daemon's clusters as datacenters.
 pub fn datacenters(overlays: &[&str]) -> HttpResponse {
     HttpResponse::json(&overlays)
 }
 
-/// The response to a request whose command cannot be carried out.
+/// The response to a request whose command failed.
 pub fn refusal(why: &impl fmt::Display) -> HttpResponse {
     refused(400, why.to_string())
 }
 
-/// Answers a question at once.
+/// Handles a read request without blocking.
 fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     let segments = request.segments();
     let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
@@ -175,7 +183,7 @@ fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
         .with_header("x-consul-lastcontact", "0")
 }
 
-/// There is no leader. Clients ask for one to see that the agent is ready, so this member answers for itself.
+/// There is no leader. Clients request it to check that the agent is ready, so this member reports itself.
 fn leader(directory: &Directory) -> String {
     directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
 }
@@ -185,33 +193,34 @@ fn peers(directory: &Directory) -> Vec<String> {
     members.map(|member| member.address.to_string()).collect()
 }
 
-/// How long the client wants to wait if the topic's index is still `current`. `None` if it gets its answer now.
+/// How long to block a request, given the topic's `current` index. `None` means respond immediately.
 ///
-/// An index greater than the current one is from before a restart of this daemon. The answer tells the client the new one.
+/// An index above `current` predates a restart of this daemon. The immediate response gives the client the
+/// new index.
 fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, HttpResponse> {
     let Some(index) = request.param("index").filter(|index| !index.is_empty()) else {
         return Ok(None);
     };
     let index: u64 =
-        index.parse().map_err(|_| refused(400, format!("the index is a number, not {index:?}")))?;
+        index.parse().map_err(|_| refused(400, format!("index must be a number, not {index:?}")))?;
     let wait = request.param("wait").filter(|wait| !wait.is_empty());
     let wait = wait.map_or(Ok(waiting::WAIT), |wait| {
         fields::duration(&wait)
-            .ok_or_else(|| refused(400, format!("wait is a duration such as 10s, not {wait:?}")))
+            .ok_or_else(|| refused(400, format!("wait must be a duration such as 10s, not {wait:?}")))
     })?;
     let wait = if wait.is_zero() { waiting::WAIT } else { wait.min(WAIT_MAX) };
     Ok((index == current).then_some(wait))
 }
 
-/// Why a part of Consul's API is not here.
+/// If `path` is an unsupported part of Consul's API, returns the explanation.
 fn missing(path: &[&str]) -> Option<&'static str> {
-    const QUORUM: &str = "keys, sessions, locks and transactions need a quorum, which this daemon works without; \
+    const QUORUM: &str = "keys, sessions, locks and transactions need a quorum, which this daemon lacks; \
         ovid's replicated key-value store has one: `ovid grid init --example replicated`";
     const MESH: &str = "this daemon has no service mesh";
     Some(match path {
         ["kv" | "session" | "txn" | "snapshot" | "operator", ..] => QUORUM,
         ["acl", ..] | ["agent", "token", ..] => {
-            "there are no access rules here; tokens for the whole port are settings of the daemon"
+            "ACLs are not supported; the daemon's --token protects the whole port"
         }
         [
             "connect" | "config" | "discovery-chain" | "exported-services" | "imported-services" | "peering",
@@ -221,56 +230,57 @@ fn missing(path: &[&str]) -> Option<&'static str> {
         | ["agent", "connect", ..]
         | ["catalog" | "health", "connect" | "ingress" | "gateway-services", ..] => MESH,
         ["query", ..] => {
-            "there are no prepared queries here; `near` and `filter` of /v1/health/service do most of their work"
+            "prepared queries are not supported; use `near` and `filter` with /v1/health/service"
         }
-        ["coordinate", ..] => "coordinates are not shown; `near` puts the nearest members and services first",
+        ["coordinate", ..] => "coordinates are not exposed; use `near` to sort members and services by distance",
         ["catalog", "register" | "deregister"] => {
-            "each member registers what it has: use /v1/agent/service/register there"
+            "each member registers its own services: use /v1/agent/service/register on that member"
         }
-        ["agent", "monitor"] => "log lines are not sent here; `ovid gossip monitor` shows what happens",
+        ["agent", "monitor"] => "log streaming is not supported; use `ovid gossip monitor`",
         ["agent", "reload"] => {
-            "service files are read at the start; clients register by /v1/agent/service/register"
+            "service files are read only at startup; use /v1/agent/service/register"
         }
-        ["agent", "host"] => "this daemon does not describe its host",
+        ["agent", "host"] => "host information is not supported",
         _ => return None,
     })
 }
 
 fn unknown(request: &HttpRequest) -> HttpResponse {
-    refused(404, format!("there is nothing here for {} {}", request.method, request.path))
+    refused(404, format!("no such endpoint: {} {}", request.method, request.path))
 }
 
-/// An error as Consul's clients show it.
+/// A plain-text error response, which Consul clients display as is.
 fn refused(status: u16, why: impl Into<String>) -> HttpResponse {
     HttpResponse::text(why.into()).with_status(status)
 }
 
-/// The answer to a change that worked.
+/// The response to a successful write.
 fn done() -> HttpResponse {
     HttpResponse::empty(200)
 }
 
-/// The name at the end of a path. It may have slashes, which some clients encode and others do not. The host leaves encoded ones so.
+/// Joins the trailing path segments into a name. Names may contain slashes, which only some clients
+/// percent-encode. The host does not decode `%2F`.
 fn path_end(parts: &[&str]) -> String {
     parts.join("/").replace("%2F", "/").replace("%2f", "/")
 }
 
-/// A parameter that is true or false. Without a value it is true.
+/// Parses a boolean parameter. A parameter without a value is true.
 fn flag(request: &HttpRequest, name: &str) -> Result<bool, HttpResponse> {
     match request.param(name).as_deref() {
         None | Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
         Some("" | "1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
-        Some(other) => Err(refused(400, format!("{name} is true or false, not {other:?}"))),
+        Some(other) => Err(refused(400, format!("{name} must be true or false, not {other:?}"))),
     }
 }
 
-/// The body as JSON, whatever its content type says.
+/// Parses the body as JSON, regardless of its content type.
 fn body(request: &HttpRequest) -> Result<Value, HttpResponse> {
     serde_json::from_slice(&request.body)
-        .map_err(|error| refused(400, format!("the body is no JSON: {error}")))
+        .map_err(|error| refused(400, format!("the body is not valid JSON: {error}")))
 }
 
-/// The same JSON on many lines.
+/// Pretty-prints a JSON response.
 fn pretty(response: HttpResponse) -> HttpResponse {
     match response.read::<Value>() {
         Ok(value) => HttpResponse { body: format!("{value:#}\n").into(), ..response },

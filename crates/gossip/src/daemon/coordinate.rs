@@ -1,29 +1,32 @@
-//! Network coordinates: the distance between two members that have never measured it.
+//! Vivaldi network coordinates, which estimate the round-trip time (RTT) between any two members.
 //!
-//! **Problem.** Clients ask for the nearest instance of a service. Measuring every pair of members would cost a packet for each.
+//! **Problem.** Clients ask for the nearest instance of a service, but measuring the RTT between every pair
+//! of members is too expensive.
 //!
-//! **State.** Each member has a place in a space of few dimensions, and a height above it for the way from its host to the network.
-//! After each answer to a probe it moves a little, until distances in the space are close to the times that were measured.
+//! **State.** Each member has a position in a low-dimensional space, plus a height that models its access
+//! link. After each ack the member moves slightly, until distances in the space approximate the measured
+//! RTTs.
 //!
-//! Source: Dabek, Cox, Kaashoek and Morris, "Vivaldi: a decentralized network coordinate system", SIGCOMM 2004. As Serf does, a
-//! member takes the median of the last three times to each peer, so that one late answer does not move it.
+//! Source: Dabek, Cox, Kaashoek and Morris, "Vivaldi: a decentralized network coordinate system",
+//! SIGCOMM 2004. As in Serf, a member uses the median of the last three RTTs to each peer, so that a single
+//! late ack does not move it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 
-/// The place of a member. The distance of two places is the time for a packet there and back.
+/// A member's network coordinate. The distance between two coordinates estimates the RTT.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Coordinate {
-    /// In seconds, as the height.
+    /// The Euclidean position. Like `height`, it is in seconds.
     place: [f32; DIMENSIONS],
     height: f32,
-    /// How wrong the place may be: 1 means that nothing is known.
+    /// The estimated relative error. 1 means that nothing is known.
     error: f32,
 }
 
-/// The own coordinate, and the last times to the peers that this member probes.
+/// The local member's coordinate and its recent RTT samples for each probed peer.
 #[derive(Clone, Debug, Default)]
 pub struct Position {
     coordinate: Coordinate,
@@ -32,13 +35,14 @@ pub struct Position {
 
 const DIMENSIONS: usize = 4;
 const SAMPLES: usize = 3;
-/// How far a member moves at most towards the place that a sample suggests, and how fast its error changes.
+/// Vivaldi's `c_c` and `c_e`: the largest fraction by which one sample adjusts the position and the error
+/// estimate.
 const STEP: f32 = 0.25;
 const HEIGHT_MIN: f32 = 1e-5;
 const ERROR_MAX: f32 = 1.5;
-/// Peers whose times are kept. Probes go to a few peers at a time.
+/// The maximum number of peers with stored samples. Only a few peers are probed at any time.
 const PEERS_MAX: usize = 64;
-/// Times above this are no distances: the peer was frozen, or a clock has jumped.
+/// Larger samples are discarded: the peer was frozen or a clock jumped.
 const SECONDS_MAX: f32 = 10.0;
 
 impl Default for Coordinate {
@@ -51,16 +55,17 @@ impl Coordinate {
     /// The encoded length.
     pub const BYTES: usize = 4 * (DIMENSIONS + 2);
 
-    /// The estimated time for a packet to the other member and back. `None` as long as one of the two does not know its place.
+    /// The estimated RTT to `other`, or `None` until both coordinates have been measured.
     pub fn distance(&self, other: &Self) -> Option<Duration> {
         let is_known = self.error < ERROR_MAX && other.error < ERROR_MAX;
         is_known.then(|| Duration::from_secs_f32(self.seconds_to(other).clamp(0.0, SECONDS_MAX)))
     }
 
-    /// The place of a member that has told none: all begin there, and tell when they have left it.
+    /// The assumed coordinate of a member that has not published one. Members start at the origin and publish
+    /// a coordinate once they move away from it.
     pub const ORIGIN: Self = Self { place: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
 
-    /// Whether this place is well known, and further away from the other one than `seconds`.
+    /// Whether this coordinate has a low error and is more than `seconds` away from `other`.
     pub fn has_left(&self, other: &Self, seconds: f32) -> bool {
         let apart = length(&difference(&self.place, &other.place)) + (self.height - other.height).abs();
         self.error < ERROR_MAX / 2.0 && apart > seconds
@@ -72,7 +77,7 @@ impl Coordinate {
         }
     }
 
-    /// `None` if the values are none that a member can have.
+    /// Returns `None` if a value is out of range or not a number.
     pub fn decode(bytes: &[u8; Self::BYTES]) -> Option<Self> {
         let mut values =
             bytes.chunks_exact(4).map(|part| f32::from_be_bytes(part.try_into().expect("four bytes")));
@@ -95,7 +100,7 @@ impl Position {
         self.coordinate
     }
 
-    /// Moves this member after a probe of `peer` that took `time`.
+    /// Updates the coordinate after a probe of `peer` with an RTT of `time`.
     pub fn update(&mut self, peer: u64, theirs: &Coordinate, time: Duration, rng: &mut Rng) {
         let seconds = time.as_secs_f32();
         if seconds <= 0.0 || seconds > SECONDS_MAX {
@@ -133,7 +138,8 @@ impl Position {
     }
 }
 
-/// The direction from `other` to `own` with length 1, and the distance. Members at the same place leave it in any direction.
+/// The unit vector from `other` to `own`, and their distance. If the positions coincide, the direction is
+/// random.
 fn direction(own: &[f32; DIMENSIONS], other: &[f32; DIMENSIONS], rng: &mut Rng) -> ([f32; DIMENSIONS], f32) {
     let apart = difference(own, other);
     let distance = length(&apart);
@@ -153,7 +159,7 @@ fn difference(one: &[f32; DIMENSIONS], other: &[f32; DIMENSIONS]) -> [f32; DIMEN
 }
 
 fn length(vector: &[f32; DIMENSIONS]) -> f32 {
-    // Only operations whose result is the same on every machine.
+    // Use only floating-point operations that give identical results on every machine.
     vector.iter().map(|value| value * value).sum::<f32>().sqrt()
 }
 
@@ -163,7 +169,7 @@ mod tests {
 
     #[test]
     fn distances_that_were_never_measured_are_estimated() {
-        // Two sites, 40 ms apart; within a site it takes 2 ms.
+        // Two sites, 40 ms apart, with an RTT of 2 ms within a site.
         let time =
             |one: usize, other: usize| Duration::from_millis(if one % 2 == other % 2 { 2 } else { 40 });
         let mut rng = Rng::new(1);
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_coordinate_travels_unchanged_and_an_impossible_one_is_refused() {
+    fn encoding_round_trips_and_rejects_invalid_values() {
         let coordinate = Coordinate { place: [0.5, -0.25, 0.0, 1.0], height: 0.001, error: 0.1 };
         let mut bytes = Vec::new();
         coordinate.encode(&mut bytes);
@@ -194,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_told_only_when_it_is_known_and_far_from_the_last_one() {
+    fn a_coordinate_is_published_only_when_accurate_and_far_from_the_last() {
         let at = |seconds, error| Coordinate { place: [seconds, 0.0, 0.0, 0.0], height: HEIGHT_MIN, error };
         assert!(at(0.02, 0.3).has_left(&Coordinate::ORIGIN, 0.01));
         assert!(!at(0.005, 0.3).has_left(&Coordinate::ORIGIN, 0.01));

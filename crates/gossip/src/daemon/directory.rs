@@ -1,11 +1,14 @@
-//! The members of one overlay with their services, checks and recent events, as this member knows them.
+//! The local catalog of one cluster: its members with their services and checks, and recent events.
 //!
-//! The daemon applies every change here. What clients use reads it: [`super::consul`], [`super::dns`] and [`super::prometheus`].
+//! The daemon applies every change here, and the client interfaces read from here: [`super::consul`],
+//! [`super::dns`] and [`super::prometheus`].
 //!
-//! **Indexes.** Each change that clients can see gets the next number. [`Directory::index_of`] is the number of the last change to a
-//! topic, so that a client which knows it can wait for the next one. It never falls, also not when a service vanishes and comes back.
+//! **Indexes.** Every client-visible change increments an index. [`Directory::index_of`] returns the index of
+//! a topic's last change, so that a client can block until the next change. An index never decreases, even
+//! when a service disappears and comes back.
 //!
-//! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and items are limited by the overlay before they come here.
+//! **Limits.** The last [`EVENTS_MAX`] events are kept. The membership layer limits members and items before
+//! they get here.
 
 mod names;
 #[cfg(test)]
@@ -22,7 +25,7 @@ use self::names::Names;
 pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
 use super::model::{Check, Event, Member, MemberState, Service};
 
-/// What this member knows of its overlay.
+/// This member's view of one cluster's members, services, checks and events.
 #[derive(Debug)]
 pub struct Directory {
     own: String,
@@ -34,7 +37,7 @@ pub struct Directory {
     events: VecDeque<KnownEvent>,
 }
 
-/// What a client can wait for a change of.
+/// A part of the directory that a blocking query can watch.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     /// The members, without their services.
@@ -50,12 +53,12 @@ pub enum Topic {
     Events,
 }
 
-/// The id of the check that the overlay makes of each member. Consul's clients know it by this name.
+/// The id of every member's built-in liveness check, as Consul clients expect it.
 pub const LIVENESS: &str = "serfHealth";
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 256;
 
-/// The indexes of the last changes.
+/// The index of the last change to each cluster-wide topic.
 #[derive(Debug)]
 struct Changed {
     members: u64,
@@ -64,13 +67,14 @@ struct Changed {
     events: u64,
 }
 
-/// A member with what it owns. Items can arrive before their member. Clients see them once it is known.
+/// A member with its services and checks. These can arrive before the member itself, and stay hidden from
+/// clients until it does.
 #[derive(Debug, Default)]
 struct Entry {
     member: Option<Member>,
     services: BTreeMap<String, Service>,
     checks: BTreeMap<String, Check>,
-    /// The ids of checks by those of their services. The checks of the whole member are under the empty id.
+    /// Check ids by service id. Member-level checks are under the empty id.
     checks_of: BTreeMap<String, BTreeSet<String>>,
     index: u64,
 }
@@ -82,13 +86,15 @@ struct KnownEvent {
 }
 
 impl Directory {
-    /// An empty directory of the member `own`. Clients of Consul see the name of the overlay as that of their datacenter.
+    /// Creates an empty directory for the member `own`. Consul clients see the cluster name `overlay` as the
+    /// datacenter.
     pub fn new(own: &str, overlay: &str) -> Self {
         Self::starting_at(1, own, overlay)
     }
 
-    /// A directory whose indexes begin at `index`. With the calendar's milliseconds they also grow over a restart, so that a client
-    /// which has waited on the former daemon notices each change.
+    /// Creates a directory whose indexes start at `index`. Passing the Unix time in milliseconds keeps
+    /// indexes increasing across restarts, so that a client with an index from the previous run misses no
+    /// change.
     pub fn starting_at(index: u64, own: &str, overlay: &str) -> Self {
         let index = index.max(1);
         Self {
@@ -126,7 +132,7 @@ impl Directory {
         }
     }
 
-    /// Removes a member with all it owns.
+    /// Removes a member with its services and checks.
     pub fn forget(&mut self, member: &str) {
         let Some(entry) = self.entries.remove(member) else {
             return;
@@ -162,7 +168,7 @@ impl Directory {
         self.index += 1;
         entry.index = self.index;
         self.changed.services = self.index;
-        // The new one comes first, so that a name never seems to vanish in between.
+        // Add before removing, so that the service name does not disappear in between.
         if let Some(service) = &service {
             self.names.add(member, service, self.index);
         }
@@ -171,7 +177,7 @@ impl Directory {
         }
     }
 
-    /// Adds, replaces or removes the result of a check of a member.
+    /// Adds, replaces or removes a member's check result.
     pub fn set_check(&mut self, member: &str, id: &str, check: Option<Check>) {
         let Some(entry) = entry_for(&mut self.entries, member, check.is_some()) else {
             return;
@@ -202,7 +208,7 @@ impl Directory {
         }
     }
 
-    /// Keeps an event. Returns whether its filters allow this member; false if the event is known already.
+    /// Stores an event. Returns true if the event is new and its filters match this member.
     pub fn add_event(&mut self, event: Event) -> bool {
         if self.events.iter().any(|known| known.event.id == event.id) {
             return false;
@@ -219,12 +225,12 @@ impl Directory {
         concerns_own
     }
 
-    /// The number of the last change. It is greater than 0.
+    /// The index of the last change. Always greater than 0.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The number of the last change to a topic.
+    /// The index of the last change to a topic.
     pub fn index_of(&self, topic: &Topic) -> u64 {
         match topic {
             Topic::Members => self.changed.members,
@@ -246,7 +252,7 @@ impl Directory {
         }
     }
 
-    /// Whether the filters of an event allow this member. A filter that is no regular expression allows nothing.
+    /// Whether an event's filters match this member. An invalid regular expression matches nothing.
     fn concerns_own(&self, event: &Event) -> bool {
         let matches = |filter: &str, text: &str| Regex::new(filter).is_ok_and(|filter| filter.is_match(text));
         if !event.node_filter.is_empty() && !matches(&event.node_filter, &self.own) {
@@ -283,7 +289,7 @@ impl Entry {
     }
 }
 
-/// The entry of a member. It is only made if something is to be added.
+/// A member's entry, which is created on demand only if `adds` is true.
 fn entry_for<'a>(
     entries: &'a mut BTreeMap<String, Entry>,
     member: &str,
@@ -292,8 +298,8 @@ fn entry_for<'a>(
     if adds { Some(entries.entry(member.to_owned()).or_default()) } else { entries.get_mut(member) }
 }
 
-/// Whether clients see no difference. Coordinates change all the time, and only order answers. A suspected member still counts as
-/// alive.
+/// Whether two versions of a member look the same to clients. Coordinates are ignored because they change
+/// constantly and affect only the order of results. A suspected member counts as alive.
 fn is_same_to_clients(one: &Member, other: &Member) -> bool {
     let state = |member: &Member| match member.state {
         MemberState::Suspected => MemberState::Alive,
@@ -348,7 +354,7 @@ mod tests {
         assert_eq!(statuses(&directory, "web"), []);
         directory.set_member(member("b"));
         assert_eq!(statuses(&directory, "web"), [("b".to_owned(), Status::Warning)]);
-        // What is removed again leaves nothing behind.
+        // Removing the last item of an unknown member removes its entry.
         directory.set_service("c", "web-1", Some(service("web")));
         directory.set_service("c", "web-1", None);
         assert!(!directory.entries.contains_key("c"));
@@ -406,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_kept_once_and_only_the_last_ones() {
+    fn events_are_deduplicated_and_only_recent_ones_kept() {
         let mut directory = Directory::new("a", "dc1");
         assert!(directory.add_event(event(1, "deploy")));
         assert!(!directory.add_event(event(1, "deploy")));
@@ -418,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn the_filters_of_an_event_say_whom_it_concerns() {
+    fn event_filters_select_members() {
         let mut directory = Directory::new("web-a", "dc1");
         directory.set_member(member("web-a"));
         directory.set_service("web-a", "1", Some(Service { tags: vec!["v1".into()], ..service("shop") }));

@@ -1,18 +1,18 @@
-//! DNS for services and members, with the names that Consul's clients use.
+//! DNS lookups of services and members, using Consul's naming scheme.
 //!
-//! | question | answer |
-//! |---|---|
-//! | `[TAG.]NAME.service[.OVERLAY].DOMAIN`, `_NAME._tcp[.service].DOMAIN`, `_NAME._TAG[.service].DOMAIN` | A, AAAA and SRV of all instances that are not critical, in random order |
-//! | `MEMBER.node[.OVERLAY].DOMAIN` | A or AAAA; TXT with the member's tags |
-//! | `HEX.addr[.OVERLAY].DOMAIN` | the address itself: the targets of SRV answers are such names |
+//! - `[TAG.]NAME.service[.CLUSTER].DOMAIN`, `_NAME._tcp[.service].DOMAIN` and `_NAME._TAG[.service].DOMAIN`:
+//!   A, AAAA and SRV records of all non-critical instances, in random order.
+//! - `MEMBER.node[.CLUSTER].DOMAIN`: an A or AAAA record, and TXT records with the member's tags.
+//! - `HEX.addr[.CLUSTER].DOMAIN`: the address encoded in the name. SRV records use such names as targets.
 //!
-//! Without an overlay's name the first one answers. All other names in the domain do not exist, and names outside are refused: no question is
-//! passed on.
+//! A name without a cluster refers to the first cluster. Other names in the domain get NXDOMAIN. Names
+//! outside it get REFUSED, because queries are never forwarded.
 //!
-//! **Invariants.** Answers may be kept for 0 seconds, so no client is sent to an instance that has failed since. Where not all fit, the
-//! answer says so (TC), and the client asks again by TCP.
+//! **Invariants.** Records have a TTL of 0, so a cached answer never sends a client to an instance that has
+//! since failed. If the records do not all fit, the response sets the TC flag and the client retries over
+//! TCP.
 //!
-//! Sources: RFC 1035, 2782 (SRV), 6891 (EDNS), 8020 (a name below which something exists does exist).
+//! Sources: RFC 1035, 2782 (SRV), 6891 (EDNS), 8020 (a name with descendants must not get NXDOMAIN).
 
 mod lookup;
 mod stream;
@@ -33,20 +33,20 @@ use thiserror::Error;
 pub use self::stream::{Questions, framed};
 use super::directory::Directory;
 
-/// The answers for one domain.
+/// The authoritative DNS responder for one domain.
 #[derive(Debug)]
 pub struct Dns {
     domain: Name<Bytes>,
-    /// Shuffles answers, so that clients that take the first one spread.
+    /// Shuffles records to spread the load of clients that use the first record.
     rng: Rng,
 }
 
-/// A text that cannot be the domain of services.
+/// The error for an invalid domain name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("expected a domain such as \"ovid\" or \"services.example.org\", not {0:?}")]
 pub struct DomainError(String);
 
-/// How a question came, which limits its answer.
+/// The transport of a query, which limits the size of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transport {
     Udp,
@@ -56,35 +56,36 @@ pub enum Transport {
 type Data = ZoneRecordData<Bytes, Name<Bytes>>;
 type Builder = StaticCompressor<BytesMut>;
 
-/// What there is to say about a question.
+/// The result of a lookup.
 #[derive(Debug, Default)]
 struct Found {
-    /// Whether the name exists, also if it has no records of the wanted type.
+    /// Whether the name exists, even if it has no records of the requested type.
     exists: bool,
-    /// Records of the name.
+    /// The answer section.
     answers: Vec<Data>,
-    /// The addresses of names in the answers.
+    /// The additional section: addresses of the names that appear in the answers.
     additional: Vec<(Name<Bytes>, IpAddr)>,
 }
 
-/// The longest answers: without EDNS, with it, and by TCP.
+/// The maximum response sizes: UDP without EDNS, UDP with EDNS, and TCP.
 const UDP_BYTES: usize = 512;
 const EDNS_BYTES_MAX: usize = 4096;
 const TCP_BYTES_MAX: usize = 65_535;
-/// The length of the record that EDNS adds.
+/// The size of the EDNS OPT record.
 const OPT_BYTES: usize = 11;
-/// The length of the shortest record: an IPv4 address.
+/// The size of the smallest record, an A record.
 const RECORD_BYTES_MIN: usize = 16;
 
 impl Dns {
-    /// Answers for names in `domain`, such as `ovid`.
+    /// Creates a responder for names in `domain`, such as `ovid`.
     pub fn new(domain: &str, rng: Rng) -> Result<Self, DomainError> {
         let name = Name::from_chars(domain.chars()).ok().filter(|name| !name.is_root());
         let domain = name.ok_or_else(|| DomainError(domain.to_owned()))?;
         Ok(Self { domain, rng })
     }
 
-    /// Answers a message from what is known of each overlay. `None` if it is no question, and gets no answer.
+    /// Answers a query from the clusters' directories. Returns `None` if the message is not a query and must
+    /// be ignored.
     pub fn answer(
         &mut self,
         overlays: &[&Directory],
@@ -110,7 +111,7 @@ impl Dns {
             },
         };
         let mut builder = MessageBuilder::from_target(StaticCompressor::new(BytesMut::new())).ok()?;
-        // The builder refuses what reaches the limit.
+        // The builder's limit is exclusive.
         builder.set_push_limit(limit - reserved + 1);
         let mut answer = builder.start_error(&message, rcode.rcode());
         let mut additional = match found {
@@ -133,7 +134,7 @@ impl Dns {
         Some(additional.finish().into_target().to_vec())
     }
 
-    /// Looks a question up, and returns at most `room` answers. More would not fit.
+    /// Looks up a query. Returns at most `room` records, since more would not fit in the response.
     fn look_up(
         &mut self,
         directory: &Directory,
@@ -153,7 +154,7 @@ impl Dns {
         Ok(self.find(directory, &labels, question.qtype(), room))
     }
 
-    /// The overlay that a question names; the first one if it names none.
+    /// The directory of the cluster that a query names, or of the first cluster by default.
     fn overlay_of<'d>(&self, overlays: &[&'d Directory], message: &Message<&[u8]>) -> Option<&'d Directory> {
         let first = *overlays.first()?;
         let question =
@@ -164,14 +165,14 @@ impl Dns {
         Some(lookup::named(overlays, &labels).unwrap_or(first))
     }
 
-    /// The labels in front of the domain.
+    /// The labels that precede the domain.
     fn labels_of(&self, name: &ParsedName<&[u8]>) -> Vec<String> {
         let own_labels = name.label_count().saturating_sub(self.domain.label_count());
         let labels = name.iter().take(own_labels);
         labels.map(|label| String::from_utf8_lossy(label.as_slice()).into_owned()).collect()
     }
 
-    /// Writes what was found, as far as there is room.
+    /// Writes as many of the records as fit.
     fn write(
         &self,
         directory: &Directory,
@@ -184,12 +185,13 @@ impl Dns {
         answer.header_mut().set_tc(!are_complete);
         let mut authority = answer.authority();
         if !has_answers && let Some(soa) = self.soa(directory) {
-            // If there is no room for it, the client only cannot keep the answer, which it should not do anyway.
+            // If the SOA record does not fit, the client cannot cache the negative answer, which it should
+            // not do anyway.
             let _ = authority.push((&self.domain, Class::IN, Ttl::ZERO, soa));
         }
         let mut additional = authority.additional();
         if are_complete {
-            // Clients look up by themselves what is missing here.
+            // Clients resolve any addresses that do not fit with further queries.
             let _ = found.additional.iter().all(|(name, ip)| push(&mut additional, name, &address(*ip)));
         }
         additional
@@ -211,7 +213,7 @@ impl Dns {
         Some(soa.into())
     }
 
-    /// The name of these labels in the domain; `None` if it would be too long.
+    /// Appends the domain to `labels`. Returns `None` if the result is not a valid name.
     fn name<'a>(&self, labels: impl IntoIterator<Item = &'a str>) -> Option<Name<Bytes>> {
         let mut name = NameBuilder::new_bytes();
         for label in labels {
@@ -224,10 +226,10 @@ impl Dns {
     }
 }
 
-/// The name of the server of this domain, which is the member that answers.
+/// The label of the domain's name server, which is the responding member.
 const NAMESERVER: &str = "ns";
 
-/// Adds a record. False if there is no room.
+/// Adds a record. Returns false if it does not fit.
 fn push(section: &mut impl RecordSectionBuilder<Builder>, name: &Name<Bytes>, data: &Data) -> bool {
     section.push((name, Class::IN, Ttl::ZERO, data)).is_ok()
 }
@@ -239,12 +241,12 @@ fn address(ip: IpAddr) -> Data {
     }
 }
 
-/// Whether a question for records of the type `wanted` asks for those of `kind`.
+/// Whether a query for type `wanted` matches records of type `kind`.
 fn wants(wanted: Rtype, kind: Rtype) -> bool {
     wanted == kind || wanted == Rtype::ANY
 }
 
-/// Whether a question wants an address of this kind.
+/// Whether a query for type `wanted` matches the address family of `ip`.
 fn wants_ip(wanted: Rtype, ip: IpAddr) -> bool {
     wants(wanted, if ip.is_ipv4() { Rtype::A } else { Rtype::AAAA })
 }

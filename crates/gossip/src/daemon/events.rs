@@ -1,10 +1,10 @@
-//! Events and queries of users.
+//! User events and queries.
 //!
-//! **Events** reach each member once, those of one member in their order. An event is an item of its publisher, so all the care that is taken of
-//! items is taken of events. A member has a fixed number of places for them and reuses the oldest, so the last ones are still there for those
-//! that join later.
+//! **Events** are delivered to each member once, in order per publisher. An event is stored as an item of its
+//! publisher, so it gets the same gossip and anti-entropy as any item. Each member has a fixed number of
+//! event slots and reuses the oldest, so late joiners still receive recent events.
 //!
-//! **Queries** are spread in the same way. Members send their answers directly to the one that asks, until its deadline.
+//! **Queries** spread in the same way. Members respond directly to the originator until the query's deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,23 +19,23 @@ use thiserror::Error;
 use super::cluster::{Cluster, MemberId};
 use super::model::{Event, Member, Query};
 
-/// What one member has published and asked.
+/// The events and queries that this member has originated.
 #[derive(Debug)]
 pub(super) struct Events {
     rng: Rng,
-    /// The greatest number of an event that is known (Lamport time).
+    /// The Lamport clock: the highest event number seen.
     number: u64,
-    /// The last own events: when each was published, and its bytes.
+    /// The time and size of recently published events, for rate limiting.
     published: VecDeque<(Time, usize)>,
-    /// The events that are still there: the place of each, and its bytes.
+    /// The slot and size of each retained event, oldest first.
     places: VecDeque<(u64, usize)>,
-    /// How many events and queries there were, which gives each its place.
+    /// The total numbers of events and queries, which determine the next slot.
     events: u64,
     asked: u64,
     questions: BTreeMap<u128, Question>,
 }
 
-/// A query of this member that others may still answer.
+/// A query from this member that is still accepting responses.
 #[derive(Debug)]
 struct Question {
     deadline: Time,
@@ -43,21 +43,21 @@ struct Question {
     answered: BTreeSet<MemberId>,
 }
 
-/// Which members a query concerns, and for how long it can be answered.
+/// Which members a query targets, and its timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// The names of members; all if there are none.
+    /// The target members. Empty means all.
     pub(super) names: Vec<String>,
-    /// Tags with regular expressions for their values.
+    /// Tag names with the regular expressions that their values must match.
     pub(super) tags: BTreeMap<String, String>,
-    /// The usual time depends on the number of members.
+    /// The timeout. The default depends on the cluster size.
     pub(super) time_max: Option<Duration>,
 }
 
-/// What a member answers.
+/// A member's reply to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// It has the query.
+    /// The member has received the query.
     Acknowledged,
     Answered(Bytes),
 }
@@ -65,7 +65,7 @@ pub(super) enum Reply {
 /// Why an event cannot be published now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum EventError {
-    #[error("the name and the payload of an event have at most {EVENT_BYTES_MAX} bytes, these have {0}")]
+    #[error("the event's name and payload have {0} bytes, but the limit is {EVENT_BYTES_MAX}")]
     TooLong(usize),
     #[error("at most {PLACES} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
     Busy,
@@ -73,7 +73,7 @@ pub(super) enum EventError {
     Asking,
 }
 
-/// An event or a query as it travels.
+/// The wire form of an event or query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Published {
     id: (u64, u64),
@@ -102,18 +102,18 @@ encoded! { struct Published { id, number, name, payload, filters, handle_each } 
 encoded! { struct Asked { published, names, tags, time_max_ms } }
 encoded! { struct Answer { id, payload } }
 
-/// The beginning of the keys of items with events and with queries.
+/// The key prefixes of the items that hold events and queries.
 pub(super) const EVENT: &str = "event/";
 pub(super) const QUERY: &str = "query/";
-/// How many events of a member are kept for those that join later.
+/// How many events each member retains for late joiners.
 const PLACES: usize = 256;
 const EVENT_BYTES_MAX: usize = 64 << 10;
-/// An event is not replaced before all members had time to get it.
+/// An event is retained for at least this long, so that all members have time to receive it.
 const RECENT: Duration = Duration::from_secs(2);
 const RECENT_BYTES_MAX: usize = 768 << 10;
-/// The most bytes of all events that are kept: less than half of what a member may tell.
+/// The maximum total size of retained events: less than half of a member's item limit.
 const PLACES_BYTES_MAX: usize = 900 << 10;
-/// Queries are short-lived, so few places are enough.
+/// Queries are short-lived, so a few slots are enough.
 const QUERIES: usize = 16;
 
 impl Events {
@@ -142,7 +142,7 @@ impl Events {
         }
     }
 
-    /// Publishes an event. It comes back as an item, like those of others.
+    /// Publishes an event. It is delivered locally as an item, like any other member's event.
     pub(super) fn publish(
         &mut self,
         now: Time,
@@ -166,7 +166,7 @@ impl Events {
         let place = self.events % PLACES as u64;
         self.events += 1;
         self.places.retain(|(other, _)| *other != place);
-        // Older events make room, so that there is always some for services and checks.
+        // Evict old events so that space always remains for services and checks.
         while self.places.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > PLACES_BYTES_MAX {
             let Some((oldest, _)) = self.places.pop_front() else { break };
             cluster.remove(now, &key(oldest));
@@ -175,14 +175,14 @@ impl Events {
         cluster.set(now, &key(place), value).map_err(|_| EventError::Busy)
     }
 
-    /// Reads an event that a member has published.
+    /// Decodes a member's event and advances the Lamport clock.
     pub(super) fn read(&mut self, from: &str, value: &Bytes) -> Option<Event> {
         let published: Published = Reader::new(value).read_all().ok()?;
         self.number = self.number.max(published.number);
         Some(event_of(published, from))
     }
 
-    /// Asks all members in the scope. Returns the id of the query.
+    /// Sends a query to all members in `scope` and returns its id.
     pub(super) fn ask(
         &mut self,
         now: Time,
@@ -213,7 +213,7 @@ impl Events {
         Ok(id)
     }
 
-    /// Reads a query. `None` if it does not concern this member. Otherwise also returns until when to answer.
+    /// Decodes a query and returns it with its deadline, or `None` if it does not target this member.
     pub(super) fn read_query(
         &mut self,
         now: Time,
@@ -235,12 +235,12 @@ impl Events {
         Some((Query { id, name, payload, from, number }, now + Duration::from_millis(time_max_ms)))
     }
 
-    /// The message with which this member answers; without a payload it only says that it has the query.
+    /// Encodes a response to a query. Without a payload, it is an acknowledgement.
     pub(super) fn answer(query: u128, payload: Option<Bytes>) -> Bytes {
         Answer { id: halves(query), payload }.encoded().into()
     }
 
-    /// Takes an answer of another member. Each may acknowledge and answer once.
+    /// Handles a member's reply. Each member may acknowledge once and respond once.
     pub(super) fn answered(&mut self, now: Time, from: MemberId, message: &Bytes) -> Option<(u128, Reply)> {
         let Answer { id, payload } = Reader::new(message).read_all().ok()?;
         let question = self.questions.get_mut(&whole(id)).filter(|question| now <= question.deadline)?;
@@ -256,7 +256,7 @@ impl Events {
         self.questions.values().map(|question| question.deadline).min()
     }
 
-    /// Takes the queries that are over, with the numbers of acknowledgements and answers.
+    /// Removes the expired queries. Returns each id with its number of acknowledgements and responses.
     pub(super) fn over(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
         let over = self.questions.iter().filter(|(_, question)| question.deadline <= now);
         let over =
@@ -266,7 +266,7 @@ impl Events {
     }
 }
 
-/// As Serf has it, so that its users see the same.
+/// The default query timeout, computed as in Serf.
 fn usual_time(members: usize) -> Duration {
     let steps = members.max(1).ilog10() + 1;
     Duration::from_millis(200) * 16 * steps

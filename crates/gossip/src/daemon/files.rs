@@ -1,7 +1,9 @@
-//! Service files: what a host registers at its start, written as for Consul: `{"service": {..}}`, `{"services": [..]}`, `{"check": {..}}` or
-//! `{"checks": [..]}`, in JSON or TOML, with names in any case.
+//! Service files, which list the services and checks that a host registers at startup. They use Consul's
+//! format: `{"service": {..}}`, `{"services": [..]}`, `{"check": {..}}` or `{"checks": [..]}`, in JSON or
+//! TOML, with case-insensitive field names.
 //!
-//! A field that neither this daemon nor Consul knows is a mistake here, since nobody else would find it.
+//! A field that neither this daemon nor Consul knows is an error, because a typo would otherwise go
+//! unnoticed.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +15,16 @@ use super::consul::definition::{self, ServiceDefinition};
 use super::consul::fields::FieldError;
 use super::model::{CheckDefinition, Command};
 
-/// The definitions of all files.
+/// The definitions collected from all service files.
 #[derive(Debug, Default)]
 pub struct ServiceFiles {
-    /// The services with the files that define them.
+    /// Services by id, each with the name of the file that defines it.
     services: BTreeMap<String, (String, ServiceDefinition)>,
     checks: BTreeMap<String, (String, CheckDefinition)>,
 }
 
 impl ServiceFiles {
-    /// Adds the definitions of the file `name`. Returns all mistakes if there are any.
+    /// Adds the definitions in the file `name`. On failure, returns every error in the file.
     pub fn add(&mut self, name: &str, text: &str, format: Format) -> Result<(), Vec<Finding>> {
         let document = Document::parse(text, format)?;
         let mut findings = Vec::new();
@@ -39,7 +41,7 @@ impl ServiceFiles {
         if findings.is_empty() { Ok(()) } else { Err(findings) }
     }
 
-    /// The commands that register everything. An error names a check whose service no file defines.
+    /// The commands that register all definitions. Fails if a check refers to a service that no file defines.
     pub fn into_commands(self) -> Result<Vec<Command>, String> {
         for (file, check) in self.checks.values() {
             if !check.service.is_empty() && !self.services.contains_key(&check.service) {
@@ -50,7 +52,7 @@ impl ServiceFiles {
             }
         }
         let services = self.services.into_values().map(|(_, service)| service.register(true));
-        // After the services, which they may belong to.
+        // Register checks after the services that they may refer to.
         let checks = self.checks.into_values().map(|(_, check)| Command::RegisterCheck { check });
         Ok(services.chain(checks).collect())
     }
@@ -127,7 +129,7 @@ fn definitions<'a>(
     found
 }
 
-/// Reports the fields of a definition that have no meaning, with a near name if there is one.
+/// Reports unknown fields in a definition, suggesting a similar name if there is one.
 fn unknown_fields(
     path: &str,
     value: &Value,
@@ -159,7 +161,8 @@ fn unknown_fields(
     }
 }
 
-/// What the definitions of services and checks may have, and what is refused by name when they are read.
+/// The known fields of services and checks: first the supported fields, then those that the parser rejects by
+/// name.
 const SERVICE_FIELDS: [&[&str]; 2] = [
     &[
         "ID",
@@ -210,11 +213,11 @@ const CHECK_FIELDS: [&[&str]; 2] = [
     definition::CHECK_UNSUPPORTED,
 ];
 
-/// Whether a check can be made on this host.
+/// Validates a check definition.
 fn valid(path: &str, check: &CheckDefinition) -> Result<(), FieldError> {
     checks::validate(check).map_err(|error| FieldError {
         field: path.to_owned(),
-        why: format!("the check {:?} cannot be made: {error}", check.id),
+        why: format!("the check {:?} is invalid: {error}", check.id),
     })
 }
 
@@ -261,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_named_with_its_place() {
+    fn every_error_is_reported_with_its_position() {
         let text = r#"{
 "services": [
   {"name": "web", "prot": 80},
@@ -274,9 +277,9 @@ mod tests {
         let expected = [
             "3:19: services[0].prot: unknown; do you mean `Port`?",
             "4:18: services[1].Port: expected a number from 0 to 65535",
-            "5:17: services[2].Check.Interval: a check by HTTP needs an interval",
+            "5:17: services[2].Check.Interval: HTTP checks need an interval",
             "5:27: services[2].check.intervall: unknown; do you mean `Interval`?",
-            "6:3: services[3]: the check \"service:b\" cannot be made: HTTP: \"10.0.0\" is no host",
+            "6:3: services[3]: the check \"service:b\" is invalid: HTTP: \"10.0.0\" is not a valid host",
             "7:4: services[4].ID: web.json defines a service with the id \"web\" already",
             "8:1: node: a service file has",
         ];
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_of_a_service_that_no_file_has_is_a_mistake() {
+    fn a_check_for_an_undefined_service_is_an_error() {
         let mut files = ServiceFiles::default();
         let text = r#"{"check": {"name": "disk", "service_id": "db", "ttl": "1s"}}"#;
         files.add("disk.json", text, Format::Json).expect("valid");

@@ -1,13 +1,15 @@
-//! The protocol of gossiperl, the gossip daemon that this one replaces: its clients and its daemons work without a change.
+//! The protocol of gossiperl, the gossip daemon that this daemon replaces. Existing gossiperl clients and
+//! daemons work unmodified. As in gossiperl, a cluster is called an overlay here.
 //!
-//! **Parts.**
-//! - [`message`] and [`cipher`]: what a datagram holds. [`thrift`] encodes it.
-//! - [`clients`]: the programs of this host. Any overlay can have them, whatever its members speak among themselves.
-//! - [`daemons`]: an overlay whose members speak the original's protocol, too.
-//! - [`rest`]: the HTTP interface, by which overlays are added, changed and watched.
+//! **Modules.**
+//! - [`message`] and [`cipher`]: the contents of a datagram, encoded with [`thrift`].
+//! - [`clients`]: local client programs. Any overlay can have them, whichever protocol its members use.
+//! - [`daemons`]: gossiperl's membership protocol between daemons.
+//! - [`rest`]: the REST API for adding, changing and inspecting overlays.
 //!
-//! [`Overlays`] puts them together. Its host has the sockets: it passes in each datagram with the name of the overlay to whose
-//! port it came, calls [`Overlays::timeout`] in time, and carries out all [`Output`]s after each input.
+//! [`Overlays`] ties them together. Its host owns the sockets: it passes in each datagram with the name of
+//! the overlay that owns the port, calls [`Overlays::timeout`] at the deadline, and executes all [`Output`]s
+//! after each input.
 
 pub mod channel;
 pub mod cipher;

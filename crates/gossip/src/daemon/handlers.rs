@@ -1,13 +1,17 @@
-//! Event handlers: commands that this host runs when something happens in the overlay. Scripts written for `serf agent -event-handler` run unchanged.
+//! Event handlers: commands that this host runs in response to cluster events. Scripts written for
+//! `serf agent -event-handler` run unchanged.
 //!
-//! **State.** Events that are gathered ([`gathering`]), then a queue of calls, of which one runs at a time. A slow handler delays all later ones.
+//! **State.** Events are first coalesced ([`coalescing`]), then queued as invocations that run one at a time.
+//! A slow handler delays all later invocations.
 //!
-//! **Calls.** A handler runs by `/bin/sh -c` in the folder and the environment of the daemon, with variables that say what has happened: `SERF_EVENT`,
-//! `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for the own tag `x`, `SERF_USER_EVENT` and `SERF_USER_LTIME`, or `SERF_QUERY_NAME` and
-//! `SERF_QUERY_LTIME`. Its standard input has the payload, or a line for each member: name, address, role and tags, between tabs. What a handler of a
-//! query writes is the answer, if it is not longer than [`ANSWER_BYTES_MAX`], the exit status is 0, and no other handler has answered before.
+//! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment.
+//! These variables describe the event: `SERF_EVENT`, `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for
+//! this member's tag `x`, and either `SERF_USER_EVENT` and `SERF_USER_LTIME`, or `SERF_QUERY_NAME` and
+//! `SERF_QUERY_LTIME`. Standard input holds the payload, or one tab-separated line per member with its name,
+//! address, role and tags. A query handler's output becomes the response if it fits in [`ANSWER_BYTES_MAX`],
+//! the exit status is 0, and no other handler has responded.
 //!
-//! Where we differ from Serf: a member that was updated is reported once, not again with each later change of any member.
+//! Unlike in Serf, a member update is reported once, not again with every later change to any member.
 
 mod filter;
 mod gathering;
@@ -27,39 +31,39 @@ pub use self::gathering::MemberChange;
 use self::gathering::{EventGathering, MemberGathering};
 use super::model::{Event, Member, Query};
 
-/// The handlers of one overlay, and the calls that wait.
+/// One cluster's event handlers and their queued invocations.
 ///
-/// After each call of a method, take the outputs with [`next_output`](Self::next_output). Call [`timeout`](Self::timeout) when the
-/// [`deadline`](Self::deadline) has passed.
+/// After each method call, drain the outputs with [`next_output`](Self::next_output). Call
+/// [`timeout`](Self::timeout) when the [`deadline`](Self::deadline) has passed.
 #[derive(Debug)]
 pub struct Handlers {
     handlers: Vec<Handler>,
     token: u64,
-    /// What handlers learn about this member.
+    /// The environment variables that describe this member.
     own: BTreeMap<String, String>,
     members: MemberGathering,
     events: EventGathering,
     calls: VecDeque<Call>,
     running: Option<Running>,
-    /// The last query that has an answer.
+    /// The last query that a handler responded to.
     answered: Option<u128>,
     outputs: VecDeque<HandlerOutput>,
     dropped: u64,
 }
 
-/// What the daemon does for the handlers.
+/// An action that the daemon performs on behalf of the handlers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandlerOutput {
-    /// Run a command. Its result goes to [`Handlers::computed`].
+    /// Run a command. Pass its result to [`Handlers::computed`].
     Work { token: u64, work: Work },
-    /// Answer a query.
+    /// Respond to a query.
     Answer { query: u128, payload: Bytes },
 }
 
 #[derive(Debug)]
 struct Call {
     command: HostCommand,
-    /// The query that it may answer, and until when.
+    /// The id and deadline of the query that this invocation may respond to.
     query: Option<(u128, Time)>,
 }
 
@@ -67,19 +71,19 @@ struct Call {
 struct Running {
     line: String,
     query: Option<(u128, Time)>,
-    /// When a warning is due.
+    /// When to warn that the handler is slow.
     slow_at: Option<Time>,
 }
 
-/// The longest answer to a query.
+/// The maximum size of a query response.
 pub const ANSWER_BYTES_MAX: usize = 1024;
-/// How many calls may wait.
+/// The maximum number of queued invocations.
 const CALLS_MAX: usize = 4096;
-/// Slower handlers are logged: they delay all later ones.
+/// A handler that runs longer than this is logged, because it delays all later invocations.
 const SLOW: Duration = Duration::from_secs(1);
 
 impl Handlers {
-    /// The handlers run one after the other, so their work needs only one `token`.
+    /// Handlers run one at a time, so a single work `token` is enough.
     pub fn new(handlers: Vec<Handler>, token: u64) -> Self {
         Self {
             handlers,
@@ -95,7 +99,7 @@ impl Handlers {
         }
     }
 
-    /// Replaces the handlers, for later events.
+    /// Replaces the handlers. Invocations that are already queued still run.
     pub fn set_handlers(&mut self, handlers: Vec<Handler>) {
         self.handlers = handlers;
     }
@@ -108,19 +112,20 @@ impl Handlers {
         self.own.insert("SERF_SELF_ROLE".to_owned(), role);
     }
 
-    /// Sets the variable that tells handlers which overlay an event is from. Serf has none for that. [`Self::set_own`] comes first.
+    /// Sets `OVID_OVERLAY`, which tells handlers which cluster an event is from. Serf has no equivalent. Call
+    /// this after [`Self::set_own`], which resets the variables.
     pub fn set_overlay(&mut self, overlay: &str) {
         self.own.insert("OVID_OVERLAY".to_owned(), overlay.to_owned());
     }
 
-    /// Members have changed; this one may be among them.
+    /// Reports a membership change. `members` may include this member.
     pub fn members(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         if !self.handlers.is_empty() {
             self.members.add(now, change, members);
         }
     }
 
-    /// An event was published.
+    /// Reports a user event.
     pub fn event(&mut self, now: Time, event: &Event) {
         if event.handle_each {
             self.call_for_event(event);
@@ -130,12 +135,12 @@ impl Handlers {
         self.timeout(now);
     }
 
-    /// Whether a handler may answer queries of this name.
+    /// Whether any handler matches queries with this name.
     pub fn answers(&self, query: &str) -> bool {
         self.handlers.iter().any(|handler| handler.is_for(Subject::Query(query)))
     }
 
-    /// A member asks. Answers are for `deadline` at the latest.
+    /// Reports a query. Responses after `deadline` are discarded.
     pub fn query(&mut self, now: Time, query: &Query, deadline: Time) {
         let variables =
             [("SERF_QUERY_NAME", query.name.clone()), ("SERF_QUERY_LTIME", query.number.to_string())];
@@ -144,7 +149,7 @@ impl Handlers {
         self.start_next(now);
     }
 
-    /// Takes the result of a handler. `false` if the token is not that of handlers.
+    /// Handles a handler's result. Returns `false` if the token does not belong to the handlers.
     pub fn computed(&mut self, now: Time, token: u64, done: Done) -> bool {
         if token != self.token {
             return false;
@@ -156,7 +161,7 @@ impl Handlers {
         true
     }
 
-    /// What is to be done next.
+    /// Takes the next action for the daemon to perform.
     pub fn next_output(&mut self) -> Option<HandlerOutput> {
         self.outputs.pop_front()
     }
@@ -166,7 +171,7 @@ impl Handlers {
         [self.members.due(), self.events.due(), slow_at].into_iter().flatten().min()
     }
 
-    /// Does whatever is due.
+    /// Fires all expired timers.
     pub fn timeout(&mut self, now: Time) {
         if self.members.due().is_some_and(|due| due <= now) {
             for (change, members) in self.members.take() {
@@ -183,7 +188,7 @@ impl Handlers {
             && running.slow_at.take_if(|at| *at <= now).is_some()
         {
             let (waiting, line) = (self.calls.len(), &running.line);
-            warn!("handlers: a handler is slow, others wait for it waiting={waiting} handler={line:?}");
+            warn!("handlers: a slow handler is delaying others waiting={waiting} handler={line:?}");
         }
         self.start_next(now);
     }
@@ -194,7 +199,7 @@ impl Handlers {
         self.call(Subject::Event(&event.name), &variables, &with_newline(&event.payload), None);
     }
 
-    /// Queues a call of each handler for this subject.
+    /// Queues an invocation of each handler that matches `subject`.
     fn call(
         &mut self,
         subject: Subject<'_>,
@@ -205,7 +210,7 @@ impl Handlers {
         for handler in self.handlers.iter().filter(|handler| handler.is_for(subject)) {
             if self.calls.len() >= CALLS_MAX {
                 if seldom::should_log(&mut self.dropped) {
-                    warn!("handlers: too many calls wait, one is dropped so_far={}", self.dropped);
+                    warn!("handlers: the queue is full, dropped an invocation so_far={}", self.dropped);
                 }
                 return;
             }
@@ -238,29 +243,29 @@ impl Handlers {
             Done::Ran(CommandResult { exit, output, .. }) => {
                 let output = String::from_utf8_lossy(&output);
                 return warn!(
-                    "handlers: a handler has failed why=\"{exit}\" handler={line:?} output={output:?}"
+                    "handlers: a handler failed why=\"{exit}\" handler={line:?} output={output:?}"
                 );
             }
             Done::Failed(why) => return warn!("handlers: cannot run a handler why={why:?} handler={line:?}"),
             _ => return,
         };
-        debug!("handlers: a handler has run handler={line:?} output={:?}", String::from_utf8_lossy(&output));
+        debug!("handlers: a handler finished handler={line:?} output={:?}", String::from_utf8_lossy(&output));
         let Some((query, until)) = running.query.filter(|_| output_bytes > 0) else { return };
         if self.answered == Some(query) {
             return;
         }
         if output_bytes > ANSWER_BYTES_MAX as u64 {
-            return warn!("handlers: an answer is too long bytes={output_bytes} handler={line:?}");
+            return warn!("handlers: a query response is too long bytes={output_bytes} handler={line:?}");
         }
         if now > until {
-            return warn!("handlers: an answer comes too late handler={line:?}");
+            return warn!("handlers: a query response missed its deadline handler={line:?}");
         }
         self.answered = Some(query);
         self.outputs.push_back(HandlerOutput::Answer { query, payload: output });
     }
 }
 
-/// The variable for a tag: other characters than letters, digits and `_` become `_`.
+/// The environment variable for a tag. Characters other than letters, digits and `_` become `_`.
 fn variable_of(tag: &str) -> String {
     let fits = |letter: &char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
     let name =
@@ -268,7 +273,7 @@ fn variable_of(tag: &str) -> String {
     format!("SERF_TAG_{name}")
 }
 
-/// A payload as handlers read it: `read` of the shell fails for a last line without a newline.
+/// Terminates a payload with a newline, because the shell's `read` fails on an unterminated line.
 fn with_newline(payload: &Bytes) -> Bytes {
     if payload.is_empty() || payload.ends_with(b"\n") {
         return payload.clone();

@@ -1,7 +1,8 @@
-//! What the daemon keeps over a restart: the services that clients have registered, the keys, and addresses of members. Each is a text with a value.
+//! The daemon's persistent state, as a key-value map: the services that clients have registered, encryption
+//! keys and member addresses.
 //!
-//! A change is a record of the agent's log, and takes effect when the record is committed. The values are also the rows of the log, so that it
-//! does not grow for ever.
+//! Each change is a record in the agent's log and takes effect when the record is committed. The entries are
+//! also the rows (key-value pairs) of the log's snapshot, which allows the log to be compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use ovid_log::values::{self, Change};
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     values: BTreeMap<String, Bytes>,
-    /// What has changed since the rows were taken. Nothing is collected unless the log stores rows.
+    /// The keys changed since the last call of `take_rows`. `None` if the log does not store rows.
     changed: Option<BTreeSet<String>>,
 }
 
@@ -25,12 +26,12 @@ impl Kept {
         self.values.get(key)
     }
 
-    /// The values whose keys begin with `prefix`, with the rest of the key.
+    /// The entries whose keys start with `prefix`, with the prefix stripped.
     pub(super) fn under<'k>(&'k self, prefix: &'k str) -> impl Iterator<Item = (&'k str, &'k Bytes)> {
         values::under(&self.values, prefix)
     }
 
-    /// Takes a record that is committed. `None` if it is none of these.
+    /// Applies a committed record. Returns `None` if the record is not a [`Change`].
     pub(super) fn apply(&mut self, record: &[u8]) -> Option<Change> {
         let change = Change::read(record)?;
         for (key, value) in &change.values {
@@ -46,7 +47,7 @@ impl Kept {
         }
     }
 
-    /// Takes a part of a snapshot.
+    /// Restores one chunk of a snapshot.
     pub(super) fn restore(&mut self, rows: &[Row], first: bool) {
         values::restore(&mut self.values, rows, first);
     }

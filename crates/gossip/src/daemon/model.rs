@@ -1,7 +1,8 @@
-//! What the members of an overlay tell about themselves: services, their checks, and events.
+//! The data that members publish about themselves: services, health checks and events.
 //!
-//! Each member owns what it tells, and all others have a copy. The parts of the daemon share these types: the clients' protocols
-//! ([`super::consul`], [`super::dns`]) show them, and [`super::checks`] keeps the checks of this host up to date.
+//! Each member owns its data, and all other members hold a replica. The daemon's components share these
+//! types: the client protocols ([`super::consul`], [`super::dns`]) serve them, and [`super::checks`] keeps
+//! this host's checks up to date.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,18 +17,18 @@ use super::coordinate::Coordinate;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Service {
-    /// Unique on its member.
+    /// Unique among the member's services.
     pub id: String,
-    /// What clients ask for. Several services may have the same name.
+    /// The name that clients look up. Several services may share a name.
     pub name: String,
     pub tags: Vec<String>,
     pub meta: BTreeMap<String, String>,
-    /// The address of the service, or an empty text if it is the member's.
+    /// The service's address. Empty means the member's address.
     pub address: String,
     pub port: u16,
-    /// The weights in DNS answers, while the service is passing and while it warns.
+    /// The weights in DNS SRV records for the passing and warning states.
     pub weights: Weights,
-    /// Whether others may change the tags; only shown to clients.
+    /// Consul's flag for externally managed tags. It is reported to clients but has no effect.
     pub enable_tag_override: bool,
 }
 
@@ -43,7 +44,8 @@ impl Default for Weights {
     }
 }
 
-/// The state of a check, from the best to the worst. A service is in the worst state of its checks and of those of its member.
+/// A check's status, ordered from best to worst. A service has the worst status among its own checks and its
+/// member's checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
@@ -53,35 +55,35 @@ pub enum Status {
     Critical,
 }
 
-/// The result of a check, as all members know it.
+/// A check's result, which is replicated to all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Check {
-    /// Unique on its member.
+    /// Unique among the member's checks.
     pub id: String,
     pub name: String,
     pub status: Status,
-    /// What its author says about it.
+    /// Free-form notes from the check's definition.
     pub notes: String,
-    /// What the last run has printed or answered, shortened.
+    /// The truncated output of the last run.
     pub output: String,
-    /// The id of the service that it checks, or an empty text if it concerns the whole member.
+    /// The id of the checked service. Empty for a member-level check.
     pub service: String,
-    /// How it is made: `ttl`, `script`, `http`, `grpc` or `tcp`.
+    /// The check type: `ttl`, `script`, `http`, `grpc` or `tcp`.
     pub kind: String,
 }
 
-/// A check as its member makes it. Only the results travel.
+/// The definition of a check. It stays on the member that runs it; only results are replicated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckDefinition {
     pub id: String,
     pub name: String,
     #[serde(default)]
     pub notes: String,
-    /// The id of the service that it checks, or an empty text.
+    /// The id of the checked service. Empty for a member-level check.
     #[serde(default)]
     pub service: String,
-    /// The state until the first result.
+    /// The initial status, used until the first result.
     #[serde(default)]
     pub status: Status,
     pub probe: Probe,
@@ -90,15 +92,16 @@ pub struct CheckDefinition {
     pub deregister_after: Option<Duration>,
 }
 
-/// How a check is made. Intervals below a second count as one. A timeout of 0 stands for the usual one: 30 s for a script, 10 s for the others.
+/// How a check determines its status. Intervals are rounded up to at least one second. A timeout of 0 selects
+/// the default: 30 s for scripts and 10 s otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Probe {
-    /// A program reports the state. The check becomes critical if it does not do so for this long.
+    /// An external program reports the status. The check becomes critical if no report arrives within `ttl`.
     Ttl { ttl: Duration },
-    /// A command is run. Exit status 0 means passing, 1 warning, any other critical.
+    /// Runs a command. Exit status 0 is passing, 1 is warning, and anything else is critical.
     Script { command: Vec<String>, interval: Duration, timeout: Duration },
-    /// A request. Status 2xx means passing, 429 warning, any other critical.
+    /// Sends an HTTP request. Status 2xx is passing, 429 is warning, and anything else is critical.
     Http {
         url: String,
         method: String,
@@ -108,34 +111,34 @@ pub enum Probe {
         timeout: Duration,
         #[serde(default)]
         tls: Tls,
-        /// Whether a redirection is the answer, which is critical, and not followed.
+        /// If true, redirects are not followed and count as critical.
         #[serde(default)]
         no_redirects: bool,
     },
-    /// A question to a server of gRPC for the state of a service: `host:port/service`, or `host:port` for the state of the server.
+    /// Sends a gRPC health check to `host:port/service`, or to `host:port` for the server as a whole.
     Grpc {
         target: String,
         interval: Duration,
         timeout: Duration,
-        /// `None` for a connection without encryption.
+        /// `None` for an unencrypted connection.
         tls: Option<Tls>,
     },
-    /// A connection, to `host:port`. It passes if it can be opened.
+    /// Passes if a TCP connection to `host:port` can be opened.
     Tcp { address: String, interval: Duration, timeout: Duration },
 }
 
-/// What an encrypted connection of a check accepts.
+/// The TLS verification settings of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tls {
-    /// The name in the certificate, if it is not that of the host.
+    /// The name expected in the certificate, if it differs from the host name.
     pub server_name: String,
-    /// Whether any certificate will do.
+    /// Whether to skip certificate verification.
     pub any_certificate: bool,
 }
 
 impl Probe {
-    /// The text for [`Check::kind`].
+    /// The value of [`Check::kind`] for this probe.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Ttl { .. } => "ttl",
@@ -147,7 +150,7 @@ impl Probe {
     }
 }
 
-/// Something that happened once, which all members get.
+/// A user event, which is broadcast to all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
     /// The same on all members.
@@ -156,33 +159,36 @@ pub struct Event {
     pub payload: Bytes,
     /// The member that published it.
     pub from: String,
-    /// Its place among all events: greater than that of every event that its publisher had seen (Lamport time).
+    /// The Lamport time, which exceeds that of every event the publisher had seen.
     pub number: u64,
-    /// Regular expressions for the names of the members, services and tags that it concerns; empty ones allow all.
+    /// Regular expressions that select the target members by name, service and service tag. An empty filter
+    /// matches all.
     pub node_filter: String,
     pub service_filter: String,
     pub tag_filter: String,
-    /// Whether event handlers get each event of this name. Otherwise they get the last one of those that come within a few seconds.
+    /// Disables coalescing. By default, handlers receive only the last of the events with the same name that
+    /// arrive within a few seconds.
     pub handle_each: bool,
 }
 
-/// A question to members, which some of them answer.
+/// A request that is broadcast to members, which may respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     /// The same on all members.
     pub id: u128,
     pub name: String,
     pub payload: Bytes,
-    /// The member that asks.
+    /// The member that sent the query.
     pub from: String,
-    /// Its place among all queries, as that of an event.
+    /// The Lamport time, as for an event.
     pub number: u64,
 }
 
-/// What a client or an operator wants this member to do.
+/// A command from a client or operator to this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Adds or replaces a service. With `replaces_checks`, checks of the service that are not listed are removed.
+    /// Adds or replaces a service. With `replaces_checks`, checks of the service that are not listed are
+    /// removed.
     Register {
         service: Service,
         checks: Vec<CheckDefinition>,
@@ -198,7 +204,7 @@ pub enum Command {
     DeregisterCheck {
         check: String,
     },
-    /// The result of a check that a program makes itself.
+    /// Sets the status of a TTL check.
     Report {
         check: String,
         status: Status,
@@ -208,33 +214,34 @@ pub enum Command {
     Join {
         contact: String,
     },
-    /// Leaves the overlay in order, and ends the daemon.
+    /// Leaves the cluster gracefully and stops the daemon.
     Leave,
-    /// Removes a member that does not come back. With `prune`, it is forgotten at once.
+    /// Marks a member that will not come back as left. With `prune`, it is also removed from the member list
+    /// shortly afterwards.
     ForceLeave {
         member: String,
         prune: bool,
     },
-    /// Publishes an event. Its `from` and `number` are set on the way, and its `id` if that is 0.
+    /// Publishes an event. The daemon fills in `from` and `number`, and also `id` if it is 0.
     Publish {
         event: Event,
     },
 }
 
-/// A member of the overlay.
+/// A member of the cluster.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Member {
-    /// Unique in the overlay.
+    /// Unique in the cluster.
     pub name: String,
     /// Changes with each start of the daemon.
     pub id: u64,
-    /// Where other members reach it. Its services are there, too, unless they name an address of their own.
+    /// The member's gossip address. Its IP address is also the default for its services.
     pub address: SocketAddr,
     pub state: MemberState,
-    /// Members of one rack are close to each other.
+    /// Members of the same rack are assumed to be close on the network.
     pub rack: String,
     pub tags: BTreeMap<String, String>,
-    /// Where it is in the network, once that is known.
+    /// The member's network coordinate, once it has been measured.
     pub coordinate: Coordinate,
 }
 
@@ -242,26 +249,26 @@ pub struct Member {
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
     Alive,
-    /// It has not answered, and may still do so. To clients it is alive.
+    /// The member missed a probe but may still refute the suspicion. Clients see it as alive.
     Suspected,
-    /// It does not answer. It is asked again now and then, for as long as it is known.
+    /// The member has been declared dead. Reconnects are attempted until it is reaped.
     Failed,
-    /// It has left in order, or an operator has removed it.
+    /// The member left gracefully, or an operator removed it.
     Left,
 }
 
 impl MemberState {
-    /// Whether clients and other members count on it.
+    /// Whether clients and other members treat the member as alive.
     pub fn is_alive(self) -> bool {
         matches!(self, Self::Alive | Self::Suspected)
     }
 }
 
-/// What has happened on an overlay of this daemon, for programs that use gossiperl's protocol there.
+/// A change in a native cluster, to be forwarded to its local gossiperl clients.
 #[derive(Clone, Debug)]
 pub(super) enum ForClients {
     Event(Event),
     Member(Member),
-    /// The member with this name is no longer known.
+    /// The member with this name has been reaped.
     Forgotten(String),
 }

@@ -1,8 +1,10 @@
-//! The clients and daemons of gossiperl, which this daemon replaces, on its overlays.
+//! Connects the daemon to the clients and daemons of gossiperl, which it replaces.
 //!
-//! Clients of this host use the port of an overlay, as the original's do. What they publish becomes an event of the overlay, and events reach
-//! those who have subscribed. Overlays that are added by the original's HTTP interface, or configured with its protocol, have ports of their
-//! own and members that speak that protocol. Clients of all other kinds see them, too ([`view`]).
+//! Local gossiperl clients talk to a cluster's gossip port, as they do with gossiperl. Their messages become
+//! cluster events, and cluster events are delivered to the subscribed clients.
+//!
+//! An overlay that is added through gossiperl's REST API, or configured with its protocol, has its own ports
+//! and uses that protocol between members. [`view`] exposes such overlays to all other kinds of client.
 
 mod view;
 
@@ -29,10 +31,10 @@ use super::refused;
 
 pub(super) struct Originals {
     overlays: Overlays,
-    /// The ports of overlays that speak the original's protocol.
+    /// The ports of the overlays that use gossiperl's protocol.
     ports: BTreeMap<PortId, String>,
     ports_opened: u32,
-    /// What clients see of these overlays.
+    /// The client-facing view of each of those overlays.
     views: BTreeMap<String, View>,
     calendar: Calendar,
     rng: Rng,
@@ -42,16 +44,16 @@ pub(super) struct Originals {
     next_token: u64,
 }
 
-/// What the daemon does for the clients.
+/// An action that the daemon performs on behalf of gossiperl clients.
 #[derive(Debug)]
 pub(super) enum Wanted {
-    /// Send from the port of one of its overlays.
+    /// Send a datagram from the port of a native cluster.
     Datagram {
         overlay: String,
         to: SocketAddr,
         bytes: bytes::Bytes,
     },
-    /// Publish on one of its overlays.
+    /// Publish an event on a native cluster.
     Publish {
         overlay: String,
         event: Event,
@@ -59,17 +61,17 @@ pub(super) enum Wanted {
     Save(Saved),
 }
 
-/// The tokens of all other work are smaller.
+/// The first work token used here. All other components use smaller tokens.
 const FIRST_TOKEN: u64 = 1 << 63;
-/// The number of the first port.
+/// The first port id used here.
 const FIRST_PORT: u32 = 1 << 16;
-/// An event with its name. A datagram has room for no more, since its text is a third longer.
+/// The maximum size of an event's name and payload. It must fit in a datagram after base64 adds a third.
 const EVENT_BYTES_MAX: usize = 45_000;
-/// Seeds of an overlay, with those that were added while it runs.
+/// The maximum number of seeds per overlay, including seeds added at runtime.
 const SEEDS_MAX: usize = 1_024;
 
 impl Originals {
-    /// `own_ip` is where others reach this daemon.
+    /// `own_ip` is this daemon's advertised address.
     pub(super) fn new(access: Access, mut host: Host, own_ip: IpAddr, handlers: Vec<Handler>) -> Self {
         Self {
             calendar: host.calendar.clone(),
@@ -84,17 +86,18 @@ impl Originals {
         }
     }
 
-    /// Adds the overlays that clients had added before a restart.
+    /// Restores the overlays that clients added before a restart.
     pub(super) fn restore(&mut self, now: Time, saved: Saved) {
         self.overlays.restore(now, saved);
     }
 
-    /// Lets clients use an overlay of the configuration, or adds one whose members speak the original's protocol.
+    /// Adds a configured cluster. A native cluster is only opened to gossiperl clients; any other also runs
+    /// gossiperl's membership protocol.
     pub(super) fn add(&mut self, now: Time, name: &str, settings: Settings, protocol: Protocol) {
         match self.overlays.insert(now, name, settings, protocol) {
             Ok(_) => self.overlays.set_configured(name),
             Err(error) => {
-                error!("gossip: clients of gossiperl cannot use the overlay {name} why=\"{error}\"");
+                error!("gossip: gossiperl clients cannot use the overlay {name} why=\"{error}\"");
             }
         }
     }
@@ -107,12 +110,13 @@ impl Originals {
         self.overlays.rest(now, request)
     }
 
-    /// Handles a datagram that has come to the port of an overlay of this daemon. `false` if it is not from a client.
+    /// Handles a datagram received on a native cluster's port. Returns `false` if it is not from a gossiperl
+    /// client.
     pub(super) fn datagram(&mut self, now: Time, overlay: &str, from: SocketAddr, bytes: &[u8]) -> bool {
         self.overlays.datagram(now, overlay, from, bytes)
     }
 
-    /// Passes on what has happened on an overlay of this daemon.
+    /// Forwards a change in a native cluster to its gossiperl clients.
     pub(super) fn happened(&mut self, now: Time, overlay: &str, happened: ForClients) {
         let Some(overlay) = self.overlays.get_mut(overlay) else { return };
         match happened {
@@ -122,7 +126,7 @@ impl Originals {
         }
     }
 
-    /// Handles an event of the network. `false` if it is not for one of these ports.
+    /// Handles a network event. Returns `false` if it is not for a gossiperl overlay's port.
     pub(super) fn network(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
         let (NetworkEvent::Datagram { port, .. }
         | NetworkEvent::Listening { port, .. }
@@ -163,7 +167,7 @@ impl Originals {
         }
     }
 
-    /// Notifies the other daemons that this one ends.
+    /// Tells the other daemons that this daemon is shutting down.
     pub(super) fn leave(&mut self, now: Time) {
         for name in self.views.keys() {
             if let Some(overlay) = self.overlays.get_mut(name) {
@@ -172,7 +176,7 @@ impl Originals {
         }
     }
 
-    /// Carries out what the overlays want. Returns what only the daemon can do.
+    /// Executes the overlays' pending outputs. Returns the actions that only the daemon can perform.
     pub(super) fn settle(
         &mut self,
         now: Time,
@@ -225,7 +229,7 @@ impl Originals {
         wanted
     }
 
-    /// Opens the ports of an overlay whose members speak the original's protocol.
+    /// Opens the ports of an overlay that uses gossiperl's protocol.
     fn open(&mut self, now: Time, overlay: &str, settings: &Settings, out: &mut Outbox<NoMessage>) {
         let Some(known) = self.overlays.get(overlay) else { return };
         let around = Around {
@@ -254,7 +258,7 @@ impl Originals {
         self.ports.retain(|_, name| *name != overlay);
     }
 
-    /// The port from which to send to an address. Those of an overlay are opened in order: first the one for daemons, then the one for clients.
+    /// The port to send from. An overlay's first port is for daemons, and its last port is for clients.
     fn port_to(&self, overlay: &str, to: SocketAddr) -> Option<PortId> {
         let mut ports = self.ports.iter().filter(|(_, name)| *name == overlay).map(|(port, _)| *port);
         let first = ports.next();
@@ -262,9 +266,9 @@ impl Originals {
     }
 }
 
-/// Overlays of the original's protocol, as clients of all kinds use them.
+/// Serves gossiperl-protocol overlays through the daemon's other client interfaces.
 impl Originals {
-    /// Takes the result of a command. `false` if none of these has asked for it.
+    /// Handles a command's result. Returns `false` if none of these overlays started the command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.views.values_mut().any(|view| view.computed(now, token, done))
     }
@@ -273,12 +277,12 @@ impl Originals {
         self.views.values().map(|view| &view.directory)
     }
 
-    /// The addresses of the other members of an overlay that are alive.
+    /// The addresses of an overlay's other live members.
     pub(super) fn living_members(&self, overlay: &str) -> Vec<SocketAddr> {
         self.views.get(overlay).map(View::living_members).unwrap_or_default()
     }
 
-    /// What the daemon does with a request for one of these overlays.
+    /// Handles an HTTP request for one of these overlays.
     pub(super) fn request(
         &mut self,
         now: Time,
@@ -292,17 +296,17 @@ impl Originals {
         }
     }
 
-    /// The client of a request has gone. `false` if that was none of these.
+    /// Handles an HTTP client disconnect. Returns `false` if the request did not belong to these overlays.
     pub(super) fn client_gone(&mut self, exchange: Exchange) -> bool {
         self.views.values_mut().any(|view| view.closed(exchange))
     }
 
-    /// Carries out a command. An error is a text for the client.
+    /// Executes a command. The error is a message for the client.
     pub(super) fn command(&mut self, now: Time, overlay: &str, command: Command) -> Result<(), String> {
         match command {
             Command::Publish { event } => self.publish(now, overlay, event),
             Command::Join { contact } => self.join(now, overlay, &contact),
-            // The daemon leaves all overlays.
+            // The daemon handles this by leaving all overlays.
             Command::Leave => Ok(()),
             _ => Err(MISSING.to_owned()),
         }
@@ -311,7 +315,7 @@ impl Originals {
     fn publish(&mut self, now: Time, overlay: &str, event: Event) -> Result<(), String> {
         if event.name.len() + event.payload.len() > EVENT_BYTES_MAX {
             return Err(format!(
-                "an event of this overlay has at most {EVENT_BYTES_MAX} bytes with its name"
+                "in this overlay, an event's name and payload are limited to {EVENT_BYTES_MAX} bytes"
             ));
         }
         let id = if event.id == 0 { self.event_id() } else { event.id };

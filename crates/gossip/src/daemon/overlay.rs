@@ -1,7 +1,8 @@
-//! One overlay of the daemon: its members, and what all of them have told, for clients of every kind.
+//! Everything that the daemon runs for one cluster on the native protocol. (Flags and settings call a cluster
+//! an overlay.)
 //!
-//! The parts do not know each other. This module passes on what happens in one of them to the others: from the members to the directory,
-//! the page and the event handlers, and from the checks of this host to the members.
+//! The components do not know each other. This module routes outputs between them: from membership to the
+//! directory, the web page and the event handlers, and from the local health checks to membership.
 
 mod commands;
 mod keys;
@@ -36,7 +37,7 @@ use super::streams::Streams;
 
 pub(super) struct Overlay {
     settings: OverlaySettings,
-    /// The numbers of its ports and the first of its tokens.
+    /// The port ids and work tokens reserved for this cluster.
     ports: Ports,
     pub(super) cluster: Cluster,
     pub(super) directory: Directory,
@@ -47,41 +48,41 @@ pub(super) struct Overlay {
     handlers: Handlers,
     streams: Streams,
     tags: BTreeMap<String, String>,
-    /// Where this member was when it last told the others.
+    /// The network coordinate that this member last published.
     told_place: Coordinate,
     told_place_at: Option<Time>,
-    /// Queries whose answers go to a client.
+    /// This member's open queries, with the HTTP request that receives each query's responses.
     asking: BTreeMap<u128, Exchange>,
-    /// Queries of others that this member may answer, and until when.
+    /// The originator and deadline of each query that this member may respond to.
     askers: BTreeMap<u128, (MemberId, Time)>,
     keys: KeyChange,
-    /// Datagrams of this host that are not sealed. They can be those of gossiperl's clients.
+    /// Loopback datagrams that could not be opened. They may come from gossiperl clients.
     pub(super) not_understood: Vec<(SocketAddr, Bytes)>,
     pub(super) for_clients: Vec<ForClients>,
-    /// What is to be kept over a restart.
+    /// Changes for the daemon to persist.
     pub(super) to_keep: Vec<(String, Option<Bytes>)>,
-    /// Commands that this overlay has carried out by itself, to be kept as well.
+    /// Commands that this cluster executed without a client request. Their effects must be persisted too.
     pub(super) carried_out: Vec<Command>,
-    /// Another member has the name of this one.
+    /// The address of a member that has taken this member's name.
     pub(super) name_taken: Option<SocketAddr>,
 }
 
-/// What the host calls an overlay's ports and work. Each overlay has its own numbers.
+/// The range of port ids and work tokens reserved for one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ports(u32);
 
-/// The items that a member tells, by the beginnings of their keys. Those of events are in [`events`].
+/// The keys and key prefixes of a member's items. The prefixes for events are in [`events`].
 const SERVICE: &str = "service/";
 const CHECK: &str = "check/";
 const TAGS: &str = "tags";
 const PLACE: &str = "place";
 const KEYS: &str = "keys";
-/// A member tells where it is when that differs by so much from what it has told. Each time costs all members some packets, and nobody looks for
-/// the nearest one within a site.
+/// A member republishes its coordinate only after moving this far. Each update costs every member a few
+/// packets, and smaller distances, within a site, do not matter for finding the nearest instance.
 const MOVED_SECONDS: f32 = 0.01;
 const PLACE_PERIOD: Duration = Duration::from_secs(600);
 
-/// The first number of an overlay's port. Smaller ones are those of the daemon.
+/// The first port id of any cluster. Lower ids belong to the daemon.
 pub(super) const FIRST_PORT: u32 = Ports::PER_OVERLAY;
 
 impl Ports {
@@ -108,14 +109,14 @@ impl Ports {
     }
 }
 
-/// What an overlay needs from the daemon around it.
+/// The dependencies that the daemon passes to a new cluster.
 pub(super) struct Surroundings<'d> {
     pub(super) settings: &'d Settings,
     pub(super) calendar: Calendar,
     pub(super) rng: &'d mut Rng,
-    /// The keys that were in use before a restart, as [`KeyChange`] writes them.
+    /// The keys in use before a restart, as serialised by [`KeyChange`].
     pub(super) keys: Option<Bytes>,
-    /// Members that were known before a restart.
+    /// The addresses of members known before a restart.
     pub(super) contacts: Vec<SocketAddr>,
 }
 
@@ -165,7 +166,7 @@ impl Overlay {
         &self.settings.name
     }
 
-    /// Opens the ports, and tells the first things about this member.
+    /// Opens the ports and publishes this member's initial items.
     pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         let Self { settings, ports, .. } = self;
         out.outside(NetworkRequest::Listen {
@@ -193,7 +194,7 @@ impl Overlay {
         self.settle(now, out);
     }
 
-    /// Changes what this member tells about itself.
+    /// Publishes one of this member's items, or removes it if `value` is `None`.
     fn tell(&mut self, now: Time, key: &str, value: Option<Vec<u8>>) -> Result<(), String> {
         match value {
             None => self.cluster.remove(now, key),
@@ -203,9 +204,9 @@ impl Overlay {
     }
 }
 
-/// What the daemon and its clients see.
+/// The interface for the daemon and its clients.
 impl Overlay {
-    /// The addresses of the other members that are alive.
+    /// The addresses of the other live members.
     pub(super) fn living_members(&self) -> Vec<SocketAddr> {
         let own = self.cluster.own();
         let others = self.cluster.members().filter(|view| view.id != own && view.state.is_alive());
@@ -245,12 +246,13 @@ impl Overlay {
         instances.map(view).collect()
     }
 
-    /// Sends a datagram from the port of this overlay.
+    /// Sends a datagram from this cluster's port.
     pub(super) fn send_datagram(&self, to: SocketAddr, bytes: Bytes, out: &mut Outbox<NoMessage>) {
         out.outside(NetworkRequest::Datagram { port: self.ports.datagrams(), to, bytes });
     }
 
-    /// How clients of gossiperl see this overlay. Their key is that of the configuration, as text.
+    /// The settings with which gossiperl clients use this cluster. By default, their symmetric key is the
+    /// text of the configured key.
     pub(super) fn for_original_clients(&self) -> gossiperl::Settings {
         let rack = self.cluster.record().rack.to_string();
         gossiperl::Settings {
@@ -263,16 +265,16 @@ impl Overlay {
         }
     }
 
-    /// Leaves the overlay, since the daemon ends.
+    /// Leaves the cluster because the daemon is shutting down.
     pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.cluster.leave(now);
         self.settle(now, out);
     }
 }
 
-/// Events of the network.
+/// Network and timer events.
 impl Overlay {
-    /// Tells others where this member is in the network, if it has moved.
+    /// Publishes this member's network coordinate if it has moved far enough.
     fn tell_place(&mut self, now: Time) {
         let place = self.cluster.member(self.cluster.own()).map(|own| own.coordinate).unwrap_or_default();
         let is_due = self.told_place_at.is_none_or(|at| now.since(at) >= PLACE_PERIOD);
@@ -284,7 +286,7 @@ impl Overlay {
         }
     }
 
-    /// Handles an event. `false` if it is not for this overlay.
+    /// Handles a network event. Returns `false` if it is not for this cluster.
     pub(super) fn network(
         &mut self,
         now: Time,
@@ -316,7 +318,7 @@ impl Overlay {
             NetworkEvent::Frames { conn, ref frames } => {
                 if let Some(peer) = self.streams.peer(now, conn) {
                     if !frames.clone().all(|frame| self.cluster.received(now, peer, &mut frame.to_vec())) {
-                        // No member sends what is not sealed.
+                        // Members send only sealed packets, so this peer is not a member.
                         self.streams.hang_up(conn);
                     }
                 } else if !self.checks.network(now, event) {
@@ -333,7 +335,7 @@ impl Overlay {
         true
     }
 
-    /// Takes the result of a command. `false` if this overlay has not asked for it.
+    /// Handles the result of a command or request. Returns `false` if this cluster did not start it.
     pub(super) fn computed(
         &mut self,
         now: Time,
@@ -380,7 +382,7 @@ impl Overlay {
         self.settle(now, out);
     }
 
-    /// Passes on everything that an input has caused, until nothing more happens.
+    /// Routes the components' outputs until none are left, then sends the queued packets and responses.
     pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         loop {
             let mut is_quiet = true;
@@ -421,7 +423,7 @@ impl Overlay {
     }
 }
 
-/// What happens among the members.
+/// Membership events.
 impl Overlay {
     fn on_cluster_event(&mut self, now: Time, event: ClusterEvent, out: &mut Outbox<NoMessage>) {
         match event {
@@ -442,7 +444,7 @@ impl Overlay {
         }
     }
 
-    /// A member as clients see it.
+    /// Builds the client-facing view of a member.
     fn member(&self, id: MemberId) -> Option<Member> {
         let view = self.cluster.member(id)?;
         let tags = view.item(TAGS).and_then(|tags| serde_json::from_slice(tags).ok()).unwrap_or_default();
@@ -511,7 +513,8 @@ impl Overlay {
                 let key = format!("{CHECK}{id}");
                 let json = |check: &Check| serde_json::to_vec(check).expect("texts");
                 if self.tell(now, &key, check.as_ref().map(json)).is_err() {
-                    // The state matters most. There is always room for it instead of the former output.
+                    // The status matters most, so retry without the output. Removing the previous item always
+                    // makes enough room.
                     let check = check.map(|check| Check { output: String::new(), ..check });
                     self.cluster.remove(now, &key);
                     report(self.tell(now, &key, check.as_ref().map(json)));
@@ -527,14 +530,14 @@ impl Overlay {
 
 fn report(result: Result<(), String>) {
     if let Err(why) = result {
-        error!("gossip: others do not learn of a change why=\"{why}\"");
+        error!("gossip: cannot publish a change why=\"{why}\"");
     }
 }
 
-/// One line of a response that goes on.
+/// Encodes one line of a streaming JSON response.
 fn line(value: &Value) -> Bytes {
     format!("{value}\n").into()
 }
 
-/// How many numbers the checks of an overlay have for their work and connections.
+/// The number of tokens reserved for the work and connections of a cluster's checks.
 const CHECK_TOKENS: u64 = 1 << 32;

@@ -1,20 +1,22 @@
-//! The page of the daemon: what it shows, and how browsers follow the changes.
+//! The daemon's web page: the state that it shows, and the event stream that keeps browsers up to date.
 //!
-//! **Problem.** An operator keeps the page open all day, with thousands of members. So a browser loads the whole state once, and then gets
-//! what has changed.
+//! **Problem.** An operator keeps the page open all day, possibly with thousands of members. A browser
+//! therefore loads the full state once and then receives only changes.
 //!
-//! **State.** A copy of what the members tell, with the times of the last changes, and the open streams of events.
+//! **State.** A copy of the members' data with the times of their last changes, and the open event streams.
 //!
-//! **Requests.** `/` and its two files; `/ui/overlays`, all overlays of the daemon ([`choices`]); `/ui/state`, the whole state; `/ui/member?name=NAME`,
-//! the last changes of one member; and `/ui/events`, a stream with these events:
-//! - `hello`, the first one, has the number of the last change. A browser that has seen another one loads the state again.
-//! - `changes` has each member that has changed, as it is now, the names of those that were forgotten, and new entries of the log. `after` is the
-//!   number of the last change before these, and `number` that of the last one among them.
-//! - `beat` comes when nothing has changed for a while, so that a browser notices when the connection is lost.
+//! **Endpoints.** `/` with its style sheet and script; `/ui/overlays`, the daemon's clusters ([`choices`]);
+//! `/ui/state`, the full state; `/ui/member?name=NAME`, one member's recent history; and `/ui/events`, a
+//! stream of these server-sent events:
+//! - `hello` comes first and carries the number of the latest change. A browser whose state has a different
+//!   number reloads the state.
+//! - `changes` carries the current state of each changed member, the names of reaped members, and new log
+//!   entries. It covers the changes numbered above `after`, up to and including `number`.
+//! - `beat` is a heartbeat sent when nothing changes, so that a browser can detect a lost connection.
 //!
 //! **Invariants.**
-//! - A browser that has applied all changes to a state knows the same as one that loads the state now.
-//! - A change is counted, so that a browser which has missed it notices that.
+//! - A browser that has applied all changes has the same state as a browser that has just loaded it.
+//! - Changes are numbered, so a browser can tell when it has missed one.
 
 mod log;
 mod members;
@@ -35,28 +37,28 @@ use self::members::{Change, Known, MemberView, NoChange};
 use super::directory::Directory;
 use super::model::{Check, Event, Member, MemberState, Service, Status};
 
-/// The page of one overlay.
+/// The web page of one cluster.
 #[derive(Debug)]
 pub struct Page {
     overlay: String,
-    /// What the members speak, if it is not the protocol of this project.
+    /// The members' protocol, if it is not ovid's native protocol.
     protocol: Option<&'static str>,
     /// The name of this member.
     own: String,
-    /// Differs after a restart, when changes are counted from 0 again.
+    /// Identifies this run of the daemon, because change numbers restart from 0.
     run: String,
     members: BTreeMap<String, Known>,
     log: Log,
     /// The number of changes so far.
     number: u64,
-    /// Whether something is left out because a table is full.
+    /// Whether data was dropped because a table is full.
     incomplete: bool,
     distances_at: Time,
     streams: BTreeSet<Exchange>,
-    /// What the open streams have not got yet.
+    /// The changes not yet sent to the open streams.
     unsent: Unsent,
     sent_at: Time,
-    /// The shortest time until the next changes are sent.
+    /// The minimum delay before the next `changes` event.
     pause: Duration,
 }
 
@@ -64,7 +66,7 @@ pub struct Page {
 struct Unsent {
     /// The number of the last change that was sent.
     after: u64,
-    /// Members that have changed, or that were forgotten.
+    /// The members that have changed or been reaped.
     members: BTreeSet<String>,
 }
 
@@ -92,20 +94,22 @@ struct Changes<'a> {
     log: Vec<&'a Entry>,
 }
 
-/// How many browsers may listen at a time.
+/// The maximum number of open event streams.
 const STREAMS_MAX: usize = 64;
 const MEMBERS_MAX: usize = 10_000;
-/// The time between two events with changes, and between two events if there are none.
+/// The intervals between `changes` events and between heartbeats.
 const CHANGES_PERIOD: Duration = Duration::from_millis(250);
 const BEAT_PERIOD: Duration = Duration::from_secs(1);
-/// Large changes are sent less often, so that a stream takes at most about a megabyte a second. The page counts a connection as lost after 3.5 s.
+/// Large changes are sent less often, which limits a stream to about a megabyte per second. The delay is
+/// capped because the page treats 3.5 s of silence as a lost connection.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// Coordinates change all the time. The distances on the page follow after this time.
+/// How often the displayed distances are updated. Coordinates change constantly.
 const DISTANCES_PERIOD: Duration = Duration::from_secs(10);
 
-/// What the daemon tells the page.
+/// Notifications from the daemon.
 impl Page {
-    /// The page of `overlay` as the member `own` sees it. `run` differs from that before a restart, as [`Member::id`] does.
+    /// Creates the page of the cluster `overlay` on the member `own`. `run` must change on every restart, as
+    /// [`Member::id`] does.
     pub fn new(overlay: impl Into<String>, own: impl Into<String>, run: u64) -> Self {
         Self {
             overlay: overlay.into(),
@@ -124,13 +128,13 @@ impl Page {
         }
     }
 
-    /// The page of an overlay whose members speak gossiperl's protocol, and have no services.
+    /// Marks the cluster as using gossiperl's protocol, which has no services.
     #[must_use]
     pub fn of_gossiperl(self) -> Self {
         Self { protocol: Some("gossiperl"), ..self }
     }
 
-    /// A member is new, or something about it has changed.
+    /// Records a new or changed member.
     pub fn member_changed(&mut self, now: Time, member: &Member) {
         if let Some(known) = self.known(now, &member.name) {
             let change = known.set_member(now, member);
@@ -138,24 +142,24 @@ impl Page {
         }
     }
 
-    /// A member is no longer known to the overlay.
+    /// Records that a member has been reaped.
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some_and(|known| known.is_member()) {
             self.show(now, name, Ok(Some(What::Forgotten)));
         }
     }
 
-    /// A member offers a new or a changed service, or no longer offers it.
+    /// Records a new, changed or removed service.
     pub fn service_changed(&mut self, now: Time, member: &str, id: &str, service: Option<&Service>) {
         self.item_changed(now, member, service.is_some(), |known| known.set_service(now, id, service));
     }
 
-    /// A check of a member is new, has another result, or is gone.
+    /// Records a new, changed or removed check.
     pub fn check_changed(&mut self, now: Time, member: &str, id: &str, check: Option<&Check>) {
         self.item_changed(now, member, check.is_some(), |known| known.set_check(now, id, check));
     }
 
-    /// An event of a user has arrived.
+    /// Records a user event.
     pub fn event(&mut self, now: Time, event: &Event) {
         self.number += 1;
         self.write(now, &event.from, What::event(event));
@@ -171,14 +175,15 @@ impl Page {
         let known = if exists { self.known(now, member) } else { self.members.get_mut(member) };
         let Some(known) = known else { return };
         let change = set(known);
-        // The last service of a member can go after the member itself.
+        // A member's last service can be removed after the member itself.
         if known.is_empty() {
             self.members.remove(member);
         }
         self.show(now, member, change);
     }
 
-    /// What is known about a member, which may be nothing yet: its services can arrive before it does. `None` if there is no room.
+    /// A member's entry, created on demand because its services can arrive first. Returns `None` if the table
+    /// is full.
     fn known(&mut self, now: Time, name: &str) -> Option<&mut Known> {
         if !self.members.contains_key(name) {
             if self.members.len() >= MEMBERS_MAX {
@@ -190,7 +195,7 @@ impl Page {
         self.members.get_mut(name)
     }
 
-    /// Counts a change of a member, and writes it into the log if it is news.
+    /// Counts a change to a member, and logs it if it is noteworthy.
     fn show(&mut self, now: Time, name: &str, change: Change) {
         match change {
             Ok(what) => {
@@ -211,7 +216,7 @@ impl Page {
         }
     }
 
-    /// Adds an entry to the log and to the history of the member. The change has been counted.
+    /// Appends an entry to the log and to the member's history. The caller has already counted the change.
     fn write(&mut self, now: Time, member: &str, what: What) {
         let entry = Arc::new(Entry { number: self.number, at_ms: ms(now), member: member.to_owned(), what });
         if let Some(known) = self.members.get_mut(member) {
@@ -221,9 +226,9 @@ impl Page {
     }
 }
 
-/// Requests of browsers.
+/// Browser requests.
 impl Page {
-    /// Answers a request; `None` if it is not for the page.
+    /// Handles a request. Returns `None` if it is not for the page.
     pub fn request(&mut self, now: Time, to: Exchange, request: &HttpRequest) -> Option<HttpResponse> {
         let is_known = ["/", "/style.css", "/script.js", "/ui/state", "/ui/member", "/ui/events"]
             .contains(&&*request.path);
@@ -242,24 +247,24 @@ impl Page {
         }
     }
 
-    /// A browser has gone. `false` if its request was not for a stream of this page.
+    /// Handles a browser disconnect. Returns `false` if the request was not one of this page's streams.
     pub fn closed(&mut self, exchange: Exchange) -> bool {
         self.streams.remove(&exchange)
     }
 
-    /// Forgets the streams of all browsers, and returns them.
+    /// Removes and returns all open streams.
     pub fn take_streams(&mut self) -> BTreeSet<Exchange> {
         std::mem::take(&mut self.streams)
     }
 
-    /// When [`Page::timeout`] is to be called. `None` while no browser listens.
+    /// When to call [`Page::timeout`] next. `None` while no stream is open.
     pub fn deadline(&self) -> Option<Time> {
         let has_changes = self.number > self.unsent.after;
         let pause = if has_changes { self.pause } else { BEAT_PERIOD };
         (!self.streams.is_empty()).then(|| self.sent_at + pause)
     }
 
-    /// Returns what is to be sent to the browsers that listen.
+    /// Returns the event to send to each open stream, if one is due.
     pub fn timeout(&mut self, now: Time) -> Vec<NetworkRequest> {
         if self.deadline().is_none_or(|deadline| now < deadline) {
             return Vec::new();
@@ -276,7 +281,7 @@ impl Page {
         self.streams.iter().map(part).collect()
     }
 
-    /// The event with all changes since the last one.
+    /// Builds the `changes` event with everything since the previous event.
     fn changes(&mut self, now: Time) -> Bytes {
         let Unsent { after, members } = std::mem::take(&mut self.unsent);
         self.unsent.after = self.number;
@@ -323,7 +328,7 @@ impl Page {
 
     fn listen(&mut self, now: Time, to: Exchange) -> HttpResponse {
         if self.streams.len() >= STREAMS_MAX {
-            let why = format!("{STREAMS_MAX} browsers listen already");
+            let why = format!("too many open event streams: the limit is {STREAMS_MAX}");
             return HttpResponse::error(503, why).with_header("retry-after", "5");
         }
         if self.streams.is_empty() {
@@ -336,7 +341,7 @@ impl Page {
     }
 
     fn update_distances(&mut self, now: Time) {
-        // Members of another protocol do not tell where they are.
+        // Members that use another protocol publish no coordinates.
         if now < self.distances_at || self.protocol.is_some() {
             return;
         }
@@ -350,15 +355,15 @@ impl Page {
     }
 }
 
-/// An overlay in the choice of the page.
+/// An entry in the page's cluster selector.
 #[derive(Serialize)]
 struct Choice<'a> {
     name: &'a str,
-    /// The worst state of its members and their checks.
+    /// The worst status among the cluster's members and checks.
     status: Status,
 }
 
-/// The response to `/ui/overlays`: all overlays of the daemon, the first one first.
+/// The response to `/ui/overlays`: the daemon's clusters, starting with the default.
 pub fn choices(overlays: &[&Directory]) -> HttpResponse {
     let choice = |overlay: &&'_ Directory| {
         let here = overlay.members().filter(|member| member.state != MemberState::Left);
@@ -376,12 +381,12 @@ fn event_of(name: &str, data: &impl Serialize) -> Bytes {
     HttpResponse::event(name, &serde_json::to_string(data).expect("texts and numbers are always JSON"))
 }
 
-/// Times of the page: milliseconds of the daemon's own clock.
+/// Converts a time to the page's unit: milliseconds on the daemon's own clock.
 fn ms(time: Time) -> u64 {
     time.as_nanos() / 1_000_000
 }
 
-/// The scripts of the page, in the order in which they run.
+/// The page's scripts, in execution order.
 const PAGE_SCRIPTS: &[&str] = &[
     include_str!("page/overlay.js"),
     include_str!("page/choice.js"),

@@ -1,4 +1,4 @@
-//! What Prometheus reads: the targets of services ("HTTP service discovery"), and counts of members, services and checks as metrics.
+//! Prometheus integration: HTTP service discovery, and metrics that count members, services and checks.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use ovid_agent::{HttpRequest, HttpResponse};
 use super::directory::{Directory, Instance, metadata};
 use super::model::{MemberState, Status};
 
-/// The beginning of all labels but those that Prometheus keeps.
+/// The prefix of meta labels, which Prometheus drops after relabelling.
 const META: &str = "__meta_ovid_";
 
 /// How many members, services or checks are in a state.
@@ -22,10 +22,11 @@ pub struct Count {
     pub value: usize,
 }
 
-/// Answers `/sd/prometheus`: the targets of all services, or of `?service=NAME` and `?tag=TAG`, both of which can be repeated.
+/// Handles `/sd/prometheus`: lists the targets of all services, optionally filtered by the repeatable
+/// `service=NAME` and `tag=TAG` parameters.
 ///
-/// Services that fail stay among them, since it is up to Prometheus to notice. Those of members that have left do not, nor do
-/// services without a port.
+/// Failing services are included, so that Prometheus can observe the failure. Services without a port and
+/// services of members that have left are omitted.
 pub fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     let params = |name: &str| -> Vec<String> {
         let pairs = form_urlencoded::parse(request.query.as_bytes());
@@ -50,17 +51,19 @@ pub fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     HttpResponse::new("application/json", targets.finish())
 }
 
-/// The list of targets as JSON. There may be tens of thousands of them, so their labels go straight into the text.
+/// Builds the JSON list of targets. There may be tens of thousands, so labels are written directly to the
+/// buffer.
 #[derive(Default)]
 struct Targets {
     json: Vec<u8>,
-    /// The member of the last target, and the labels that all its targets have.
+    /// The previous target's member. `of_member` caches that member's encoded labels.
     member: String,
     of_member: Vec<u8>,
 }
 
 impl Targets {
-    /// `service` and `node` are kept by Prometheus. All other labels are there for its `relabel_configs`.
+    /// Adds a target. Prometheus keeps the labels `service` and `node`; the others are for its
+    /// `relabel_configs`.
     fn add(&mut self, directory: &Directory, instance: Instance<'_>) {
         let Instance { member, service, .. } = instance;
         if self.member != member.name || self.of_member.is_empty() {
@@ -76,7 +79,7 @@ impl Targets {
         add_text(json, &instance.target());
         json.extend_from_slice(b"],\"labels\":{");
         json.extend_from_slice(&self.of_member);
-        // With a comma on both sides of each tag, `.*,v1,.*` finds one.
+        // Surround every tag with commas, so that a pattern such as `.*,v1,.*` matches.
         let tags =
             if service.tags.is_empty() { String::new() } else { format!(",{},", service.tags.join(",")) };
         for (name, value) in [
@@ -91,7 +94,7 @@ impl Targets {
         }
         let meta = service.meta.iter().map(|(key, value)| (&**key, &**value));
         add_metadata(json, "__meta_ovid_service_meta_", meta);
-        // The last label has a comma as all others do.
+        // Remove the trailing comma.
         json.pop();
         json.extend_from_slice(b"}}");
     }
@@ -105,7 +108,7 @@ impl Targets {
     }
 }
 
-/// Adds a label with a comma behind it. Its name is in two parts, which have no letters that JSON would escape.
+/// Appends a label and a trailing comma. `prefix` and `name` must not need JSON escaping.
 fn add_label(json: &mut Vec<u8>, (prefix, name): (&str, &str), value: &str) {
     json.push(b'"');
     json.extend_from_slice(prefix.as_bytes());
@@ -115,7 +118,7 @@ fn add_label(json: &mut Vec<u8>, (prefix, name): (&str, &str), value: &str) {
     json.push(b',');
 }
 
-/// Adds labels for names that users have chosen. Letters that labels cannot have become `_`.
+/// Appends labels for user-defined keys, replacing invalid characters with `_`.
 fn add_metadata<'a>(json: &mut Vec<u8>, prefix: &str, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
     let label = |key: &'a str| {
@@ -124,7 +127,7 @@ fn add_metadata<'a>(json: &mut Vec<u8>, prefix: &str, pairs: impl Iterator<Item 
         }
         key.chars().map(|letter| if is_allowed(letter) { letter } else { '_' }).collect()
     };
-    // Two names can become the same label, which may be there once.
+    // Two keys can map to the same label, which must appear only once.
     let labels: BTreeMap<Cow<'_, str>, &str> = pairs.map(|(key, value)| (label(key), value)).collect();
     for (name, value) in labels {
         add_label(json, (prefix, &name), value);
@@ -132,17 +135,17 @@ fn add_metadata<'a>(json: &mut Vec<u8>, prefix: &str, pairs: impl Iterator<Item 
 }
 
 fn add_text(json: &mut Vec<u8>, text: &str) {
-    serde_json::to_writer(json, text).expect("a text can be written to memory");
+    serde_json::to_writer(json, text).expect("writing to memory cannot fail");
 }
 
-/// The metrics of some overlays as a response.
+/// The metrics response for the given clusters.
 pub fn metrics(overlays: &[&Directory]) -> HttpResponse {
     let mut page = Page::default();
     add_counts(&mut page, overlays);
     HttpResponse::new(CONTENT_TYPE, page.finish())
 }
 
-/// Adds the counts of all overlays of a daemon to its metrics.
+/// Adds the counts of all clusters to a metrics page.
 pub(crate) fn add_counts(page: &mut Page, directories: &[&Directory]) {
     let counts: Vec<(&str, Vec<Count>)> =
         directories.iter().map(|directory| (directory.overlay(), counts(directory))).collect();
@@ -157,7 +160,7 @@ pub(crate) fn add_counts(page: &mut Page, directories: &[&Directory]) {
     }
 }
 
-/// The members, services and checks in each state, also of states in which there is none.
+/// Counts the members, services and checks in each state, including states with a count of zero.
 pub fn counts(directory: &Directory) -> Vec<Count> {
     let mut members = [0; 4];
     let (mut services, mut checks) = ([0; 3], [0; 3]);
@@ -175,7 +178,7 @@ pub fn counts(directory: &Directory) -> Vec<Count> {
         states.into_iter().zip(values).map(move |(state, value)| Count { name, help, state, value })
     };
     let states = ["alive", "suspected", "failed", "left"];
-    let (name, help) = ("ovid_gossip_members", "Members of the overlay as this member sees them, by state.");
+    let (name, help) = ("ovid_gossip_members", "Members of the cluster as this member sees them, by state.");
     let members = states.into_iter().zip(members).map(|(state, value)| Count { name, help, state, value });
     let services = of_status(
         "ovid_gossip_services",

@@ -1,6 +1,7 @@
-//! Services and checks that clients have registered, as they are kept over a restart.
+//! Persists the services and checks that clients have registered.
 //!
-//! Each has a value of its own. So clients that change two of them at the same time do not undo each other's change.
+//! Each is stored under its own key, so that concurrent changes to different services or checks do not
+//! overwrite each other.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::kept::Kept;
 use super::model::{CheckDefinition, Command, Probe, Service};
 
-/// What a command changes of the values that are kept; nothing if it need not outlast a restart.
+/// The changes that a command makes to the persistent state. Empty if its effect need not survive a restart.
 pub(super) fn changes(kept: &Kept, overlay: &str, command: &Command) -> Vec<(String, Option<Bytes>)> {
     let checks_of = |service: &str| {
         let checks = values::<CheckDefinition>(kept, &check_key(overlay, ""));
@@ -34,8 +35,8 @@ pub(super) fn changes(kept: &Kept, overlay: &str, command: &Command) -> Vec<(Str
     }
 }
 
-/// The commands that register everything again. `from_files` has the ids of services that are registered already. Checks that run commands are
-/// left out unless clients may have them.
+/// The commands that restore all persisted registrations. `from_files` lists the services already registered
+/// from files. Script checks are skipped unless `allows_scripts` is set.
 pub(super) fn commands(
     kept: &Kept,
     overlay: &str,
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_that_was_stored_before_it_could_be_encrypted_is_read() {
+    fn a_stored_check_without_tls_fields_can_be_read() {
         let stored = r#"{"http": {"url": "http://a/", "method": "", "headers": {}, "body": "",
             "interval": {"secs": 5, "nanos": 0}, "timeout": {"secs": 1, "nanos": 0}}}"#;
         let probe: Probe = serde_json::from_str(stored).expect("a check");
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_have_registered_is_there_after_a_restart() {
+    fn registrations_survive_a_restart() {
         let mut kept = Kept::new(false);
         let mut carry_out = |command: &Command| {
             let values = changes(&kept, "o", command);

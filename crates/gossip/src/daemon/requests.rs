@@ -1,4 +1,4 @@
-//! Requests and packets of clients, each for one overlay of the daemon, and what the daemon answers.
+//! Routes network events, HTTP requests and DNS queries to the right cluster.
 
 #[cfg(test)]
 mod tests;
@@ -19,11 +19,11 @@ use super::overlay::Overlay;
 use super::settings::Settings;
 use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, refused};
 
-/// The overlay that a request is for.
+/// The cluster that a request addresses.
 enum Named {
-    /// The place of one whose members speak the protocol of this project.
+    /// The index of a cluster that uses the native protocol.
     Own(usize),
-    /// The name of one with the protocol of gossiperl.
+    /// The name of an overlay that uses gossiperl's protocol.
     Original(String),
 }
 
@@ -76,7 +76,7 @@ impl Gossip {
     }
 
     fn answer_dns(&mut self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        // A method would borrow the whole daemon, and an answer changes `dns`.
+        // Use the free function: the method would borrow all of `self`, but `dns` must be borrowed mutably.
         let directories = directories(&self.settings, &self.overlays, self.originals.as_ref());
         self.dns.as_mut()?.answer(&directories, question, transport)
     }
@@ -103,7 +103,7 @@ impl Gossip {
         out: &mut Outbox<NoMessage>,
     ) {
         if Originals::is_route(request) {
-            // These have users and tokens of their own.
+            // gossiperl's REST API has its own users and tokens.
             if let Some(originals) = &mut self.originals {
                 out.respond(exchange, originals.rest(now, request));
             }
@@ -141,7 +141,7 @@ impl Gossip {
         }
     }
 
-    /// Answers a request that concerns all overlays.
+    /// Handles the requests that cover all clusters.
     fn answer_for_all(&self, request: &HttpRequest) -> Option<HttpResponse> {
         if request.method != "GET" {
             return None;
@@ -157,7 +157,7 @@ impl Gossip {
         })
     }
 
-    /// Passes on a request for an overlay of gossiperl's protocol.
+    /// Forwards a request to an overlay that uses gossiperl's protocol.
     fn ask_original(
         &mut self,
         now: Time,
@@ -182,7 +182,7 @@ impl Gossip {
         }
     }
 
-    /// Whether a client may change something. On loopback all may, elsewhere those with the token.
+    /// Whether a request may change state. Loopback ports allow every request; other ports require the token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
         let at = self.settings.http.get((port.0 - HTTP.0) as usize);
         let Some(token) = self.settings.token.as_deref() else {
@@ -197,7 +197,8 @@ impl Gossip {
             || headers.into_iter().flatten().any(|given| is_same_secret(token, given))
     }
 
-    /// The overlay that a request names by `overlay` or, as clients of Consul do, by `dc`. Without a name it is the first one.
+    /// The cluster that a request names with `overlay` or with Consul's `dc` parameter. The default is the
+    /// first cluster.
     fn overlay_of(&self, request: &HttpRequest) -> Result<Named, HttpResponse> {
         let known: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
         let wanted = request.param("overlay").or_else(|| request.param("dc")).filter(|name| !name.is_empty());
@@ -215,7 +216,7 @@ impl Gossip {
             let wanted = wanted.unwrap_or_default();
             return Err(refused(
                 404,
-                format!("there is no overlay {wanted:?} here, but {}", known.join(", ")),
+                format!("unknown cluster {wanted:?}; this daemon has {}", known.join(", ")),
             ));
         };
         let own = self.overlays.iter().position(|overlay| overlay.name() == *name);
@@ -223,7 +224,8 @@ impl Gossip {
     }
 }
 
-/// What is known of each overlay: first those of the configuration in its order, then those that clients of gossiperl have added.
+/// The directories of all clusters: first the configured clusters in order, then the overlays that gossiperl
+/// clients have added.
 fn directories<'d>(
     settings: &Settings,
     overlays: &'d [Overlay],

@@ -1,4 +1,4 @@
-//! The attributes of the agent `gossip`.
+//! The configuration attributes of the `gossip` agent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -13,64 +13,64 @@ use super::gossiperl::{self, Access, Protocol};
 use super::handlers::Handler;
 use super::model::{CheckDefinition, Service};
 
-/// How a daemon is configured. `ovid gossip serve` makes this from its options.
+/// A daemon's configuration. `ovid gossip serve` generates it from its options.
 #[derive(Clone, Debug)]
 pub(super) struct Settings {
-    /// The name of this member in all overlays.
+    /// This member's name in all clusters.
     pub(super) name: String,
     pub(super) rack: String,
     pub(super) tags: BTreeMap<String, String>,
-    /// Addresses of the HTTP port: of the page, of the daemon's own API and of Consul's.
+    /// The HTTP addresses, which serve the web page, the native API and Consul's API.
     pub(super) http: Vec<SocketAddr>,
     pub(super) tls: bool,
-    /// Allows HTTP without encryption on other addresses than loopback.
+    /// Allows unencrypted HTTP on non-loopback addresses.
     pub(super) plain: bool,
-    /// What clients need to change something through an HTTP port that is not on loopback.
+    /// The token that clients need to make changes through a non-loopback HTTP port.
     pub(super) token: Option<String>,
     pub(super) dns: Option<SocketAddr>,
     pub(super) domain: String,
     pub(super) handlers: Vec<Handler>,
-    /// Whether clients may register checks that run commands. Those of files always may.
+    /// Whether clients may register script checks. Service files always may.
     pub(super) remote_scripts: bool,
     /// Services from files.
     pub(super) services: Vec<(Service, Vec<CheckDefinition>)>,
     pub(super) checks: Vec<CheckDefinition>,
-    /// The users of gossiperl's HTTP interface.
+    /// The users of gossiperl's REST API.
     pub(super) rest_user: Option<User>,
     pub(super) superuser: Option<User>,
-    /// The first one is that of clients that name none.
+    /// The clusters. The first is the default for clients that do not name one.
     pub(super) overlays: Vec<OverlaySettings>,
 }
 
-/// One overlay.
+/// The settings of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OverlaySettings {
     #[serde(default = "default_overlay")]
     pub(super) name: String,
-    /// The address for other daemons and for clients of gossiperl.
+    /// The listen address for other daemons and gossiperl clients.
     pub(super) at: SocketAddr,
-    /// The address at which others reach this member, if it differs.
+    /// The address that others use to reach this member, if it differs from `at`.
     #[serde(default)]
     pub(super) advertise: Option<SocketAddr>,
-    /// Whether this member follows when others see it at another address.
+    /// Whether to adopt a new address when other members observe one.
     #[serde(default)]
     pub(super) moves: bool,
-    /// What the members speak among themselves.
+    /// The protocol between members.
     #[serde(default = "own_protocol")]
     pub(super) wire: Protocol,
-    /// The key in base64. In an overlay of gossiperl's protocol it is any text.
+    /// The key in base64. With gossiperl's protocol it can be any string.
     pub(super) key: String,
-    /// What daemons of gossiperl show to each other, if it is not their default.
+    /// The shared secret of gossiperl daemons, if it is not gossiperl's default.
     #[serde(default)]
     pub(super) secret: Option<String>,
-    /// What clients of gossiperl have as their symmetric key, if that is not the text of `key`.
+    /// The symmetric key of gossiperl clients, if it is not the text of `key`.
     #[serde(default)]
     pub(super) client_key: Option<String>,
     /// Members to join through, as `host` or `host:port`.
     #[serde(default)]
     pub(super) join: Vec<String>,
-    /// The address of a multicast group in which members find each other.
+    /// The multicast group in which members discover each other.
     #[serde(default)]
     pub(super) discovery: Option<SocketAddr>,
 }
@@ -79,7 +79,7 @@ fn default_overlay() -> String {
     "default".to_owned()
 }
 
-/// Checks the name of an overlay. An error is a text for people.
+/// Validates a cluster name. The error is a user-facing message.
 pub fn check_overlay_name(name: &str) -> Result<(), String> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     if name.is_empty() || name.len() > OVERLAY_BYTES_MAX || !name.chars().all(is_allowed) {
@@ -92,13 +92,13 @@ fn own_protocol() -> Protocol {
     Protocol::Own
 }
 
-/// The longest name of an overlay.
+/// The maximum length of a cluster name.
 const OVERLAY_BYTES_MAX: usize = 64;
 
-/// The longest key and the longest secret of gossiperl.
+/// The maximum length of a gossiperl key or secret.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// A user of gossiperl's HTTP interface.
+/// A user of gossiperl's REST API.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct User {
     name: String,
@@ -106,7 +106,7 @@ pub(super) struct User {
 }
 
 impl Settings {
-    /// Who may use gossiperl's HTTP interface.
+    /// The credentials for gossiperl's REST API.
     pub(super) fn access(&self) -> Access {
         let pair = |user: &User| (user.name.clone(), user.password.clone());
         Access {
@@ -156,7 +156,7 @@ impl Settings {
 
     fn check(&self) -> Result<(), Mistake> {
         if self.token.as_deref() == Some("") {
-            return Err(Mistake::in_attr("token", "a token has at least one character"));
+            return Err(Mistake::in_attr("token", "the token must not be empty"));
         }
         for at in self.http.iter().filter(|at| !at.ip().is_loopback()) {
             if !self.tls && !self.plain {
@@ -167,7 +167,7 @@ impl Settings {
             }
             if self.token.is_none() {
                 let what = format!(
-                    "{at} is open to other hosts: it needs a \"token\", by which clients may change something"
+                    "{at} is open to other hosts: it needs a \"token\" to authorise changes"
                 );
                 return Err(Mistake::in_attr("http", what));
             }
@@ -180,9 +180,9 @@ impl Settings {
             overlay
                 .check()
                 .map_err(|what| Mistake::in_attr("overlays", format!("{}: {what}", overlay.name)))?;
-            // DNS and clients of Consul ignore the case.
+            // DNS and Consul clients treat names as case-insensitive.
             if !names.insert(overlay.name.to_ascii_lowercase()) {
-                return Err(Mistake::in_attr("overlays", format!("{:?} is there twice", overlay.name)));
+                return Err(Mistake::in_attr("overlays", format!("{:?} is listed twice", overlay.name)));
             }
         }
         Ok(())
@@ -190,7 +190,8 @@ impl Settings {
 }
 
 impl OverlaySettings {
-    /// Where the keys of the overlay are kept. Another key in the configuration begins anew.
+    /// The storage key for the cluster's keyring. It includes the configured key's fingerprint, so
+    /// configuring another key starts a new keyring.
     pub(super) fn keys_key(&self) -> String {
         let configured = Key::read(&self.key).map(|key| key.fingerprint()).unwrap_or_default();
         format!("keys/{}/{configured}", self.name)
@@ -202,7 +203,7 @@ impl OverlaySettings {
             return self.check_original();
         }
         if self.secret.is_some() {
-            return Err("only overlays of gossiperl's protocol have a secret beside the key".to_owned());
+            return Err("a secret is only valid with gossiperl's protocol".to_owned());
         }
         Key::read(&self.key).map_err(|error| error.to_string())?;
         let own = self.advertise.unwrap_or(self.at);
@@ -210,7 +211,7 @@ impl OverlaySettings {
             return Err(format!("others cannot reach this member at {own}: set the address to advertise"));
         }
         for contact in &self.join {
-            self.contact(contact).ok_or_else(|| format!("{contact:?} is no host or address"))?;
+            self.contact(contact).ok_or_else(|| format!("{contact:?} is not a host name or address"))?;
         }
         Ok(())
     }
@@ -218,15 +219,15 @@ impl OverlaySettings {
     fn check_original(&self) -> Result<(), String> {
         let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
         if !is_text(&self.key) || !self.secret.iter().all(is_text) {
-            return Err(format!("a key and a secret of gossiperl have 1 to {TEXT_BYTES_MAX} bytes"));
+            return Err(format!("a gossiperl key or secret must have 1 to {TEXT_BYTES_MAX} bytes"));
         }
         if self.discovery.is_some() {
-            return Err("daemons of gossiperl do not find each other on the local network".to_owned());
+            return Err("local network discovery is not supported with gossiperl's protocol".to_owned());
         }
         self.join.iter().try_for_each(|contact| seed(contact, self.at.port()).map(drop))
     }
 
-    /// The settings as those of a daemon of gossiperl. `seeds` are further members to join through.
+    /// Converts to gossiperl's settings. `seeds` are additional members to join through.
     pub(super) fn to_original(&self, daemon: &Settings, seeds: &[SocketAddr]) -> gossiperl::Settings {
         let defaults = gossiperl::Settings::default();
         let rack = if daemon.rack.is_empty() { defaults.rack_name } else { daemon.rack.clone() };
@@ -245,7 +246,7 @@ impl OverlaySettings {
         }
     }
 
-    /// The address of a member to join through. Without a port it has the same one as this member.
+    /// Parses the address of a member to join through. The port defaults to this member's port.
     pub(super) fn contact(&self, text: &str) -> Option<SocketAddr> {
         hosts::socket_of(text).or_else(|| {
             let host = text.trim_start_matches('[').trim_end_matches(']');

@@ -1,7 +1,7 @@
-//! Connections between the daemons of an overlay, for packets that are too long for a datagram.
+//! TCP connections between a cluster's daemons, for packets that are too large for a datagram.
 //!
-//! There is one connection to an address at most, whichever side has opened it. It carries sealed packets as frames, like datagrams, and it is
-//! closed when nothing was sent for a while.
+//! There is at most one connection per address, whichever side opened it. Each frame carries one sealed
+//! packet. Idle connections are closed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ use ovid_agent::{Conn, NetworkRequest, Stream};
 
 #[derive(Debug)]
 pub(super) struct Streams {
-    /// The number of the first dial; the others follow.
+    /// The token of the first outgoing connection. Later connections count up from it.
     first_token: u64,
     dials: u64,
     lines: BTreeMap<SocketAddr, Line>,
@@ -27,20 +27,20 @@ pub(super) struct Streams {
 #[derive(Debug)]
 struct Line {
     conn: Option<Conn>,
-    /// What waits until the connection is open.
+    /// Frames queued until the connection opens.
     waiting: Vec<Bytes>,
     used_at: Time,
 }
 
-/// The longest packet: everything that one member tells, or a part of a long list of members.
+/// The maximum packet size: all items of one member, or a chunk of a long member list.
 pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// Members need few connections at a time. More are those of strangers.
+/// Members need only a few connections at a time, so an excess must come from non-members.
 const CONNECTIONS_MAX: usize = 1024;
 const IDLE: Duration = Duration::from_secs(30);
 
 impl Streams {
-    /// The dials have the numbers `first_token` and above.
+    /// Outgoing connections use tokens from `first_token` upwards.
     pub(super) fn new(first_token: u64) -> Self {
         Self {
             first_token,
@@ -83,18 +83,18 @@ impl Streams {
         self.requests.push(NetworkRequest::HangUp { conn });
     }
 
-    /// Another daemon has opened a connection.
+    /// Handles an incoming connection.
     pub(super) fn accepted(&mut self, now: Time, conn: Conn, peer: SocketAddr) {
         if self.conns.len() >= CONNECTIONS_MAX {
             return self.hang_up(conn);
         }
         self.check_at.get_or_insert(now + IDLE);
         self.conns.insert(conn, peer);
-        // Answers go back on it.
+        // Replies to this peer use the same connection.
         self.lines.insert(peer, Line { conn: Some(conn), waiting: Vec::new(), used_at: now });
     }
 
-    /// A dial has succeeded. `false` if it was not for a packet.
+    /// Handles a successful connection attempt. Returns `false` if the token is not ours.
     pub(super) fn opened(&mut self, token: u64, conn: Conn) -> bool {
         let Some(to) = self.tokens.remove(&token) else { return false };
         self.conns.insert(conn, to);
@@ -106,13 +106,13 @@ impl Streams {
         true
     }
 
-    /// A dial has failed. `false` if it was not for a packet.
+    /// Handles a failed connection attempt. Returns `false` if the token is not ours.
     pub(super) fn unreachable(&mut self, token: u64) -> bool {
         let to = self.tokens.remove(&token);
         to.is_some_and(|to| self.lines.remove(&to).is_some())
     }
 
-    /// The other side of a connection, if it is one of these.
+    /// Marks a connection as used and returns its peer, or `None` if the connection is not ours.
     pub(super) fn peer(&mut self, now: Time, conn: Conn) -> Option<SocketAddr> {
         let peer = *self.conns.get(&conn)?;
         if let Some(line) = self.lines.get_mut(&peer) {
@@ -137,7 +137,7 @@ impl Streams {
         self.check_at
     }
 
-    /// Closes what is not used.
+    /// Closes idle connections.
     pub(super) fn timeout(&mut self, now: Time) {
         if self.check_at.is_none_or(|at| now < at) {
             return;

@@ -1,8 +1,8 @@
-//! Experiments with thousands of members of a gossip overlay: how soon a dead one is noticed, how often a living one is called dead, and
-//! what that costs.
+//! Experiments on gossip clusters with thousands of members. They measure failure detection time, false
+//! positives and bandwidth.
 //!
-//! The members know each other from the beginning. A [`Unit`] is one run with one seed, and all of them can run in parallel. Nothing here
-//! reads a clock or starts a thread; the command line does that.
+//! The members start with a complete membership table. A [`Unit`] is one run with one seed, and units can run
+//! in parallel. This module reads no clock and starts no thread; the command-line layer does that.
 
 mod beliefs;
 mod network;
@@ -19,20 +19,20 @@ use self::network::{Faults, Network, Traffic};
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) members: usize,
-    /// The first seed, and their number.
+    /// The first seed. `seeds` is the number of seeds.
     pub(crate) seed: u64,
     pub(crate) seeds: u64,
-    /// The mean time that a packet takes. Each one takes between half and one and a half of it.
+    /// The mean one-way latency. Each packet takes between 0.5 and 1.5 times as long.
     pub(crate) latency: Duration,
 }
 
-/// An experiment, which is repeated at several levels of a fault.
+/// An experiment, which is repeated at several fault levels.
 pub(crate) struct Experiment {
     pub(crate) name: &'static str,
-    /// What is done.
+    /// A description of the procedure.
     method: &'static str,
     levels: fn(&Setup) -> &'static [u64],
-    /// What a level stands for, with `{}` for the number.
+    /// The label of a level, with `{}` for its value.
     level: &'static str,
     run: fn(&mut Network, u64) -> Vec<Sample>,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Experiment {
 pub(crate) const ALL: [Experiment; 7] = [
     Experiment {
         name: "rest",
-        method: "Nothing happens for a minute.",
+        method: "The cluster is idle for a minute.",
         levels: |_| &[0],
         level: "",
         run: |network, _| {
@@ -85,7 +85,7 @@ pub(crate) const ALL: [Experiment; 7] = [
     },
     Experiment {
         name: "loss",
-        method: "Packets are lost for a minute. Then a member is killed, while packets still are lost.",
+        method: "Packets are lost for a minute. Then a member is killed while the loss continues.",
         levels: |_| &[1, 5, 10],
         level: "{} % of the packets lost",
         run: |network, percent| {
@@ -95,36 +95,36 @@ pub(crate) const ALL: [Experiment; 7] = [
     },
     Experiment {
         name: "one-way",
-        method: "Links work in one direction only, for a minute. Then a member is killed, while they still do.",
+        method: "Links work in one direction only, for a minute. Then a member is killed while the fault continues.",
         levels: |_| &[1, 10],
         level: "{} % of the links one-way",
         run: |network, percent| {
-            // Of such a pair one direction of two is cut.
+            // Each pair has two directions, so cut each direction with half the probability.
             network.faults.one_way = Probability::millionths(u32::try_from(percent * 5_000).expect("small"));
             faulty_minute(network)
         },
     },
     Experiment {
         name: "pause",
-        method: "One member of a hundred does not run for a while, all of them at the same time. What arrives meanwhile waits.",
+        method: "1 % of the members are paused at the same time. Their incoming packets are queued.",
         levels: |_| &[2, 5, 10],
         level: "paused for {} s",
         run: |network, seconds| paused(network, Duration::from_secs(seconds), 100),
     },
     Experiment {
         name: "partition",
-        method: "Some members and all others hear nothing of each other for a minute.",
-        // Each member learns of each death, which takes hours with halves of 10,000.
+        method: "Some members are partitioned from the rest for a minute.",
+        // Every member processes every failure, which takes hours when 10,000 members are split in half.
         levels: |setup| if setup.members > HALVED_MAX { &[1] } else { &[1, 50] },
         level: "{} % of the members cut off",
         run: partitioned,
     },
 ];
 
-/// The most members that are divided into halves.
+/// The largest cluster that is split in half.
 const HALVED_MAX: usize = 2_000;
 const MINUTE: Duration = Duration::from_secs(60);
-/// Members greet each other with longer packets than later.
+/// Members exchange larger packets at first, so measurement starts after this time.
 const WARM_UP: Duration = Duration::from_secs(15);
 
 impl Experiment {
@@ -172,7 +172,7 @@ fn called_dead(network: &Network) -> Sample {
     measured("living members that were called dead", float(network.beliefs.called_dead(|_| true) as u64))
 }
 
-/// What happens in a minute with faults.
+/// Measures one minute under the current faults, then a failure detection.
 fn faulty_minute(network: &mut Network) -> Vec<Sample> {
     let start = (network.traffic, network.now());
     network.run(MINUTE);
@@ -186,7 +186,7 @@ fn faulty_minute(network: &mut Network) -> Vec<Sample> {
     samples
 }
 
-/// One member of so many does not run for a while.
+/// Pauses one in every `one_of` members for `time`.
 fn paused(network: &mut Network, time: Duration, one_of: usize) -> Vec<Sample> {
     let mut members = network.living();
     network.rng.shuffle(&mut members);
@@ -196,7 +196,7 @@ fn paused(network: &mut Network, time: Duration, one_of: usize) -> Vec<Sample> {
     }
     network.run(time);
     let back = network.run_until(MINUTE, |network| network.beliefs.are_right());
-    // Late suspicions.
+    // Wait for late suspicions.
     network.run(Duration::from_secs(20));
     let count =
         |is_paused| network.beliefs.called_dead(|member| members.contains(&member) == is_paused) as u64;
@@ -236,12 +236,12 @@ fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sa
     ]
 }
 
-/// The level is added in the end.
+/// Creates a sample. [`Experiment::run`] fills in the level.
 fn measured(what: &str, value: f64) -> Sample {
     Sample::new(what, 0, value)
 }
 
-/// What has not happened in time counts as infinitely late.
+/// Converts to seconds. A timeout counts as infinity.
 fn seconds(time: Option<Duration>) -> f64 {
     time.map_or(f64::INFINITY, |time| time.as_secs_f64())
 }
@@ -260,7 +260,7 @@ fn cell(value: Option<f64>) -> String {
 mod tests {
     use super::*;
 
-    /// The worst value of a quantity in an experiment with one seed.
+    /// Runs an experiment with one seed and returns the worst value of the metric `what`.
     fn worst(members: usize, name: &str, level: u64, what: &str) -> f64 {
         let setup = Setup { members, seed: 1, seeds: 1, latency: Duration::from_micros(500) };
         let experiment = ALL.iter().find(|experiment| experiment.name == name).expect("one of them");
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn news_reaches_all_members_without_waiting_for_a_comparison_of_tables() {
+    fn an_update_reaches_all_members_without_anti_entropy() {
         let time = worst(400, "news", 0, "s until");
         assert!(time < 0.2, "{time} s");
     }
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn many_members_that_stop_for_two_seconds_can_all_defend_themselves() {
+    fn many_members_that_stop_for_two_seconds_can_all_refute() {
         let setup = Setup { members: 300, seed: 1, seeds: 1, latency: Duration::from_micros(500) };
         let mut network = Network::new(&setup, setup.seed);
         let samples = paused(&mut network, Duration::from_secs(2), 3);

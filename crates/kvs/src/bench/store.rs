@@ -1,4 +1,5 @@
-//! The processes of a measured store: four boxes, of which it uses up to three at first, and one box with its clients.
+//! The processes of a benchmarked store: four boxes for the store, of which up to three are used initially,
+//! and one box for the clients.
 
 use std::fmt::{self, Write as _};
 use std::io::{BufRead, BufReader, Write as _};
@@ -23,7 +24,8 @@ use crate::reloading::{self, retry};
 pub(super) enum Shape {
     /// One agent with a local log.
     Single,
-    /// Three agents with one log. Clients send to the leader, without a front.
+    /// Three agents with one replicated log. Clients send directly to the leader, without a front (the shard
+    /// router).
     Group,
     Shards(u32),
 }
@@ -65,7 +67,7 @@ impl Store {
         let processes = boxes.iter().map(start).collect::<anyhow::Result<_>>()?;
         let configuration = reloading::configuration(&file)?;
         reloading::settle(&configuration, LIMIT)?;
-        // Leaders take their places at once, and not in the middle of the measurement.
+        // Transfer leadership to the preferred leaders now, so that it does not move during the measurement.
         for (id, entry) in &configuration.agents {
             if entry.is_replicated() && entry.part().map_or(id.as_str() == "store-1", |part| part.leads) {
                 let control = configuration.settings_of(entry.on).control.context("a control port")?;
@@ -78,7 +80,7 @@ impl Store {
         Ok(Self { file, boxes, sessions, _processes: processes, _folder: folder })
     }
 
-    /// Each client puts these keys of its own, one after the other. Returns the number of puts.
+    /// Makes each client put its own copy of `keys`, one at a time. Returns the total number of puts.
     pub(super) fn put(&mut self, keys: Range<u64>, bytes: usize) -> anyhow::Result<u64> {
         let value = "v".repeat(bytes);
         for (client, session) in self.sessions.iter_mut().enumerate() {
@@ -92,7 +94,8 @@ impl Store {
         Ok((keys.end - keys.start) * self.sessions.len() as u64)
     }
 
-    /// Reads and checks the keys of the first client until `is_over`, and returns the time of the slowest read.
+    /// Reads and verifies the first client's keys until `is_over` is set. Returns the latency of the slowest
+    /// read.
     pub(super) fn longest_read(
         &mut self,
         keys: u64,
@@ -109,7 +112,7 @@ impl Store {
         Ok(longest)
     }
 
-    /// The configuration in which the fourth box has the place of the first.
+    /// The configuration with `shards` shards in which the fourth box replaces the first.
     pub(super) fn moved(&mut self, shards: u32) -> anyhow::Result<Configuration> {
         let layout =
             Layout { boxes: self.boxes[..CLIENTS].to_vec(), drain: vec![self.boxes[0]], replicas: 3, shards };
@@ -148,7 +151,8 @@ fn entries(shape: Shape, boxes: &[SocketAddr], clients: usize) -> BoxesFile {
     file
 }
 
-/// A free port for each box, from `base` on. A running box on one of them would get the configuration of the bench.
+/// One address per box, on consecutive ports from `base`. The ports must be free, or the benchmark would
+/// reconfigure whatever box is running there.
 fn addresses(base: u16) -> anyhow::Result<Vec<SocketAddr>> {
     let address = |number| {
         let at = SocketAddr::from((
@@ -182,12 +186,12 @@ impl Session {
 
     fn expect(&mut self, answer: &str) -> anyhow::Result<()> {
         let mut line = String::new();
-        self.0.read_line(&mut line).context("no answer of the store")?;
+        self.0.read_line(&mut line).context("no response from the store")?;
         ensure!(line.trim_end() == answer, "expected {answer:.40}, got {line:.200}");
         Ok(())
     }
 }
 
-/// The number of the clients' box.
+/// The index of the clients' box.
 const CLIENTS: usize = 4;
 const LIMIT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! The clients of the store. Each is a thread that sends commands to its own client agent, one at a time.
+//! The workload. Each client is a thread that sends one command at a time to its own client agent.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +23,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    /// Connects and starts all clients, which send their operations to `events`.
+    /// Connects and starts all clients. They report their operations to `events`.
     pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
         let mut seeds = Rng::new(options.seed ^ CLIENTS_SEED);
         let mut workers = Workers::default();
@@ -45,7 +45,7 @@ impl Clients {
         Ok(Self { workers })
     }
 
-    /// Ends all clients, after they have read every key once more.
+    /// Stops all clients after a final read of every key.
     pub fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
@@ -72,7 +72,8 @@ impl Client {
             self.ask(key, input)?;
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
-        // Each key is read by one client. All servers are healthy now, so a read without an answer is a bug in the store.
+        // Each key is read by exactly one client. All servers are healthy now, so a read that never succeeds
+        // is a bug in the store.
         for age in 0..=self.age() {
             for number in 0..KEYS {
                 if (age * KEYS + number) % (self.all as u64) == self.number as u64 {
@@ -83,7 +84,8 @@ impl Client {
         Ok(())
     }
 
-    /// Draws a command. Each key is used often for a while and then rarely, so that its history stays short enough to check.
+    /// Picks a random command. Each key is hot for a while and then rarely used, so that its history stays
+    /// short enough to check.
     fn draw(&mut self) -> (String, RegisterInput) {
         let now = self.age();
         let age = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
@@ -108,14 +110,14 @@ impl Client {
         while self.ask(key.to_owned(), RegisterInput::Get)?.is_none() {
             ensure!(
                 Instant::now() < limit,
-                "all servers run and reach each other, and {key} could not be read within {} s",
+                "all servers are running and connected, but {key} could not be read within {} s",
                 READ_LIMIT.as_secs()
             );
         }
         Ok(())
     }
 
-    /// Sends a command and waits for the answer; `None` if the outcome is unknown.
+    /// Sends a command and waits for the response. Returns `None` if the outcome is unknown.
     fn ask(&mut self, key: String, input: RegisterInput) -> anyhow::Result<Option<RegisterOutput>> {
         let command = match &input {
             RegisterInput::Put(value) => format!("put {key} {value}"),
@@ -127,7 +129,7 @@ impl Client {
         let answer = String::from_utf8_lossy(&answer);
         let output = RegisterOutput::of_answer(&answer);
         let known = output.is_some() || answer.starts_with("unknown ") || answer.starts_with("error ");
-        ensure!(known, "{answer:?} is no answer to {command:?}");
+        ensure!(known, "unexpected response {answer:?} to {command:?}");
         self.record(Event::Returned { client: self.number, output: output.clone(), at: Instant::now() })?;
         Ok(output)
     }
@@ -137,7 +139,7 @@ impl Client {
     }
 }
 
-/// Connects to the clients' box, with retries until it listens, and attaches the connection to the agent.
+/// Connects to the clients' box, retrying until it listens, and attaches the connection to `agent`.
 fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
     let limit = Instant::now() + CONNECT_LIMIT;
     let mut session = loop {
@@ -151,7 +153,7 @@ fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
     };
     let answer = session.ask(&format!("attach {agent}"))?;
     let answer = String::from_utf8_lossy(&answer);
-    ensure!(answer == format!("attached {agent}"), "{answer:?} is no answer to attach {agent}");
+    ensure!(answer == format!("attached {agent}"), "unexpected response {answer:?} to attach {agent}");
     Ok(session)
 }
 
@@ -159,13 +161,13 @@ fn key_of(age: u64, number: u64) -> String {
     format!("k{age}-{number}")
 }
 
-/// The number of keys that are in use at the same time.
+/// The number of keys that are hot at the same time.
 const KEYS: u64 = 4;
-/// How long the same keys are in use.
+/// How long one set of keys stays hot.
 const AGE_SECONDS: u64 = 2;
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
-/// The time limit for reading a key once all servers are healthy.
+/// The timeout for reading a key once all servers are healthy.
 const READ_LIMIT: Duration = Duration::from_secs(60);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
-/// Gives the clients other random numbers than the faults.
+/// Mixed into the seed so that the clients and the faults use different random streams.
 const CLIENTS_SEED: u64 = 0x00c1_1e17;

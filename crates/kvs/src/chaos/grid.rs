@@ -1,4 +1,4 @@
-//! The processes of a run: the boxes of the store, and one box for all clients, which gets no faults.
+//! The processes of a chaos run: the store's boxes, and one fault-free box for all clients.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -31,7 +31,7 @@ pub struct Grid {
 }
 
 impl Grid {
-    /// Writes the configuration. Starts nothing yet.
+    /// Writes the configuration without starting any box.
     pub fn new(options: &Options) -> anyhow::Result<Self> {
         check_ports(options.servers, options.base_port)?;
         let network =
@@ -60,7 +60,8 @@ impl Grid {
         Ok(grid)
     }
 
-    /// Replaces the stores in the configuration by one entry, which is to grow to so many shards.
+    /// Replaces the individual stores in the configuration with one sharded entry that will grow to `shards`
+    /// shards.
     pub(crate) fn growth(&self, clients: usize, shards: u32) -> anyhow::Result<Growth> {
         let mut file = BoxesFile::default();
         let boxes: Vec<SocketAddr> = (0..self.count).map(|server| self.address(server)).collect();
@@ -89,13 +90,13 @@ impl Grid {
         &mut self.servers
     }
 
-    /// Fails if a box has ended by itself.
+    /// Fails if a box has exited unexpectedly.
     pub fn check(&self) -> anyhow::Result<()> {
         self.servers.check()?;
         servers::check(self.clients.as_ref(), CLIENTS, &self.folder)
     }
 
-    /// Adds the end of a box to an error, as its possible cause.
+    /// If a box has exited unexpectedly, adds that to `error` as the likely cause.
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,
@@ -176,13 +177,13 @@ fn server_name(server: usize) -> String {
     format!("store-{}", server + 1)
 }
 
-/// Fails if the boxes need ports above the highest one.
+/// Fails if the boxes would need ports above 65535.
 pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
     let boxes = u16::try_from(servers + 1)?;
     let base_port_max = (u16::MAX - CONTROL_PORT_ABOVE).saturating_sub(boxes - 1);
     ensure!(
         (1..=base_port_max).contains(&base_port),
-        "--base-port {base_port}: expected 1 to {base_port_max}, since each of {boxes} boxes takes a port from there on, and another one {CONTROL_PORT_ABOVE} above"
+        "--base-port {base_port}: expected 1 to {base_port_max}, since each of {boxes} boxes needs one port from there upwards and a control port {CONTROL_PORT_ABOVE} higher"
     );
     Ok(())
 }

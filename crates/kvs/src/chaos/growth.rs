@@ -1,5 +1,5 @@
-//! An operator who changes a store during the faults: it gets more shards, other numbers of replicas, and boxes are
-//! drained and used again. No change waits for the one before.
+//! Simulates an operator who reconfigures the store during the faults: adding shards, changing the number of
+//! replicas, and draining and reusing boxes. A change does not wait for the previous change to finish.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -19,11 +19,11 @@ use crate::reloading;
 
 #[derive(Debug)]
 pub(crate) struct Growth {
-    /// All entries; that of the store is replaced.
+    /// The whole configuration. Only the store's entry changes.
     file: BoxesFile,
     path: PathBuf,
     layout: Layout,
-    /// The number of shards at the end.
+    /// The final number of shards.
     shards: u32,
 }
 
@@ -41,7 +41,7 @@ impl Growth {
         Ok(growth)
     }
 
-    /// Changes the store until `ending` is set, and then waits until all has moved.
+    /// Reconfigures the store until `ending` is set, then waits for all migrations to finish.
     pub(crate) fn run(mut self, options: &Options, ending: &AtomicBool) -> anyhow::Result<()> {
         let (begun, mut rng) = (Instant::now(), Rng::new(!options.seed));
         while !ending.load(Ordering::Relaxed) {
@@ -53,19 +53,20 @@ impl Growth {
             }
             let configuration = self.write()?;
             for on in configuration.boxes() {
-                // A box that is down reads the file when it starts, and one that is cut off is asked again.
+                // Ignore errors: a box that is down reads the file when it starts, and a partitioned box is
+                // retried in the next round.
                 let _ = reloading::reload(&configuration, on);
             }
             thread::sleep(Duration::from_millis(500));
         }
         self.layout.shards = self.shards;
         reloading::settle(&self.write()?, SETTLE_LIMIT)
-            .context("all servers run, and the store is not as configured")
+            .context("all servers are running, but the store did not reach its configured layout")
     }
 
     fn write(&mut self) -> anyhow::Result<Configuration> {
         self.file.set("store", self.layout.entry(&json!({})));
-        // Boxes may start at any moment, and must not read half a file.
+        // Write atomically, because a box may start and read the file at any moment.
         let next = self.path.with_extension("next");
         self.file.clone().write(&next)?;
         fs::rename(&next, &self.path).with_context(|| format!("cannot write {}", self.path.display()))?;
@@ -73,6 +74,6 @@ impl Growth {
     }
 }
 
-/// With fewer, an emptied disk would stop a shard.
+/// With fewer replicas, a wiped disk would make a shard unavailable.
 const REPLICAS: usize = 3;
 const SETTLE_LIMIT: Duration = Duration::from_secs(60);

@@ -1,4 +1,4 @@
-//! Records the operations of all clients in order, and checks that they are linearizable.
+//! Records the operations of all clients in order, and checks the history for linearizability.
 
 use std::collections::BTreeMap;
 use std::thread::{self, JoinHandle};
@@ -9,13 +9,13 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use ovid_sim::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
 use ovid_testbed::chaos::members::spread;
 
-/// The start or the end of an operation. A client sends it before the command and after the answer, so that the order in the channel is a possible order
-/// of the operations.
+/// The invocation or completion of an operation. Clients report the invocation before sending the command and
+/// the completion after the response, so the order in the channel is consistent with real time.
 #[derive(Debug)]
 pub enum Event {
-    /// A client sends a command.
+    /// A client is about to send a command.
     Called { client: usize, key: String, input: RegisterInput, at: Instant },
-    /// A client has received the answer.
+    /// A client has received the response.
     Returned {
         client: usize,
         /// `None` if the outcome is unknown.
@@ -24,17 +24,17 @@ pub enum Event {
     },
 }
 
-/// The figures of a run, and what is wrong.
+/// The statistics and violations of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
     /// The number of operations.
     pub operations: u64,
-    /// How many of them have an unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: u64,
     pub keys: usize,
-    /// The time until an answer: median, 99th percentile and maximum.
+    /// The median, 99th percentile and maximum latency.
     pub latency: [Duration; 3],
-    /// The longest time in which no client received an answer.
+    /// The longest interval in which no client received a response.
     pub longest_silence: Duration,
     /// The violations as text, one line per key.
     pub violations: Vec<String>,
@@ -43,7 +43,7 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Whether every key was checked, and there is no violation.
+    /// Whether every key was checked and no violation was found.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty() && self.undecided.is_empty()
     }
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_write_is_found() {
+    fn a_lost_write_is_detected() {
         let findings = findings_of(&[(0, "put a 1", Some("ok")), (1, "get a", Some("nothing"))]);
         assert_eq!(findings.violations.len(), 1, "{findings:?}");
         assert!(findings.violations[0].contains("Get of a was answered by Some(Nothing)"), "{findings:?}");

@@ -1,4 +1,4 @@
-//! `ovid bench shards`: measures the key-value store with replicas and shards.
+//! `ovid bench shards`: benchmarks the key-value store with replication and sharding.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -11,7 +11,7 @@ use crate::bench::{Options, run};
 
 #[derive(Debug, Args)]
 pub struct ShardsArgs {
-    /// The numbers of shards to measure with.
+    /// The shard counts to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 2, 4], value_name = "LIST", value_parser = value_parser!(u32).range(1..=256))]
     shards: Vec<u32>,
     /// The number of clients, each with one request in flight.
@@ -20,10 +20,10 @@ pub struct ShardsArgs {
     /// The duration of each measurement, in seconds.
     #[arg(long, default_value_t = 2)]
     seconds: u64,
-    /// How often each measurement is repeated.
+    /// How many times to repeat each measurement.
     #[arg(long, default_value_t = 5, value_name = "COUNT", value_parser = value_parser!(u16).range(1..))]
     repeats: u16,
-    /// The size of the shard that is moved, of which up to five copies are in memory; 0 skips this phase.
+    /// The size of the shard to migrate; up to five copies are held in memory. 0 skips the migration.
     #[arg(long, default_value_t = 100, value_name = "MIB")]
     move_mib: u32,
     /// The data folder of the servers [default: the system's temporary folder].

@@ -1,4 +1,4 @@
-//! `ovid chaos --service kvs`: its options and its result.
+//! `ovid chaos --service kvs`: option validation and the report.
 
 use ovid_testbed::chaos::engine::Engine;
 use ovid_testbed::chaos::faults::FaultKind;

@@ -1,4 +1,4 @@
-//! The client alone: its inputs, requests and answers.
+//! Unit tests of the client, without a real store.
 
 use ovid_agent::{Attrs, Commands, Dest, Output, Session, Taken};
 
@@ -52,7 +52,7 @@ impl Desk {
         self.input(Input::Message { from: STORE_PEER, port: Port::ANSWERS, message });
     }
 
-    /// The last message of the client, which has to be a request.
+    /// Takes the client's last message, which must be a request.
     fn last_request(&mut self) -> Ask {
         match self.sent.pop() {
             Some((_, ClientMessage::Kvs(KvsMessage::Ask(ask)))) => ask,
@@ -135,12 +135,12 @@ fn after_a_refusal_the_next_store_gets_the_same_request() {
     assert_eq!(desk.answers, ["ok"]);
     desk.sent.clear();
     desk.command("get k");
-    assert_eq!(desk.sent[0].0, next, "the first store is not asked any more");
+    assert_eq!(desk.sent[0].0, next, "the client stays with the store that responded");
     let get = desk.last_request();
     desk.answer(&get, Answer::Refused("no space".into()));
     assert_eq!(desk.sent.pop().map(|(to, _)| to), Some(Dest::from("kvs-1")));
     desk.answer(&get, Answer::Refused("no space either".into()));
-    assert_eq!(desk.answers[1], "error no space either", "all have been asked");
+    assert_eq!(desk.answers[1], "error no space either", "all stores were tried");
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn answers_to_earlier_requests_are_ignored() {
 }
 
 #[test]
-fn a_forgotten_client_reports_it_and_opens_a_new_session() {
+fn an_evicted_client_reports_it_and_opens_a_new_session() {
     let mut desk = Desk::new(&["kvs"]);
     desk.command("put k v");
     desk.open();
@@ -241,7 +241,7 @@ fn the_port_distinguishes_text_from_answers() {
 }
 
 #[test]
-fn mistakes_in_a_configuration_are_found() {
+fn configuration_errors_are_reported() {
     let made = |attrs: &str, routes: &[&str]| {
         let attrs: Attrs = serde_json::from_str(attrs).expect("an object");
         let routes: Vec<String> = routes.iter().map(ToString::to_string).collect();

@@ -1,16 +1,17 @@
-//! The scenario `boxes`: whole boxes of a configuration, with their links, disks and ports, and users who reach them
-//! over simulated byte streams. Three boxes have a key-value store on a replicated log. Each further box has a client of
-//! the store, which one user drives: in a session, through a port for lines, or by HTTP (`gate`).
+//! The `boxes` scenario, which simulates whole boxes with their links, disks and ports. Three boxes run a
+//! key-value store on a replicated log. Each further box runs a client of the store, which one user drives
+//! over a simulated byte stream: through a control session, a line-based port or HTTP (`gate`).
 //!
-//! Rules:
-//! - *linearizable*: the answers that users get are those of a single copy that handles one command at a time.
-//! - *answered*: nobody gets an answer without a command.
-//! - *served*: within 30 s of simulated time after all faults have ended, every user whose box runs can read every key.
-//!   The limit covers blocked streams that continue after as long as the outage (3 s), abandoned dials (3 s), and the
-//!   beginning of a log without its third member (10 s).
+//! Checked properties:
+//! - *linearizable*: users get the responses that a single store executing one command at a time would give.
+//! - *answered*: no user gets a response without having sent a command.
+//! - *served*: within 30 s of simulated time after the last fault, every user whose box is running can read
+//!   every key. The limit allows for blocked streams that take as long as the outage to resume (3 s),
+//!   abandoned connection attempts (3 s), and bootstrapping a log without its third member (10 s).
 //!
-//! In `boxes-growing` the store is one entry of the configuration, which an operator changes (`growth`). There the same
-//! limit also holds for *moved*: all keys and replicas are where the last configuration wants them.
+//! In `boxes-growing`, the store is a single configuration entry that an operator keeps changing (`growth`).
+//! The same limit then also applies to *moved*: all keys and replicas end up where the final configuration
+//! places them.
 
 mod gate;
 mod growth;
@@ -36,18 +37,18 @@ use self::gate::Gate;
 use self::growth::Growth;
 use self::users::{Failure, Users};
 
-/// The number of boxes with a store. The boxes with clients follow them.
+/// The number of store boxes. The client boxes are numbered after them.
 const STORES: u16 = 3;
-/// The number of keys. It is small, so that users access the same ones.
+/// The number of keys. It is small so that users contend for them.
 const KEYS: u64 = 4;
 /// How soon after healing every user must have read every key.
 const SERVED_LIMIT: Duration = Duration::from_secs(30);
 /// The interval between commands after healing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest time between the starts of two boxes.
+/// The maximum delay between starting one box and the next.
 const STARTS_APART: Duration = Duration::from_millis(100);
 
-/// The scenario.
+/// The scenario `boxes`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BoxesScenario;
 
@@ -108,12 +109,12 @@ impl Scenario for GrowingScenario {
     }
 }
 
-/// The types of agents in this scenario.
+/// The agent types used in this scenario.
 fn registry() -> Registry {
     crate::registry().with::<Gate>("gate")
 }
 
-/// One run.
+/// The state of one simulation run.
 struct Run<'a> {
     plan: &'a Plan,
     world: ServerWorld,
@@ -127,7 +128,7 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Starts the boxes, whose agents are of the types in `registry`.
+    /// Starts the boxes, using the agent types in `registry`.
     fn new(plan: &'a Plan, registry: Registry, grows: bool, trace: Option<&'a mut Vec<Event>>) -> Self {
         let stores = if grows { growth::BOXES } else { STORES };
         let clients =
@@ -144,14 +145,14 @@ impl<'a> Run<'a> {
         let maker = boxes(configuration, registry, move |settings, setup| {
             setup.configuration = file.borrow().clone();
             settings.tracing = tracing;
-            // Short-lived sessions count against the limit until a paused box learns that they have left.
+            // Short-lived sessions count against the limit until a paused box notices that they have closed.
             settings.masters_max = 10_000;
         });
         let mut world = ServerWorld::new(addresses, streams, rng.number(), maker);
         if tracing {
             world.watch();
         }
-        // Disks are slow, so that crashes often occur between a write and its confirmation.
+        // Use slow disks, so that crashes often happen between a write and its sync.
         world.set_disks(Delay::uniform_ms(0, 20), plan.faults.contains(&Fault::Torn));
         let mut starts = rng.fork();
         for id in 0..stores + clients {
@@ -160,7 +161,7 @@ impl<'a> Run<'a> {
         }
         let users = Users::new(&mut world, stores, clients);
         let (pace, acts) = (rng.fork(), rng.fork());
-        // The users' machines take part in faults of the network.
+        // Network faults also affect the users' machines.
         let faults = ServerFaults::new(plan, stores + 2 * clients, rng.fork());
         Self { plan, world, users, growth, faults, pace, acts, step: 0, trace }
     }
@@ -190,7 +191,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Ends all faults, and lets every user read every key.
+    /// Heals all faults, then checks that every user can read every key.
     fn settle(&mut self) -> Result<(), Failure> {
         self.faults.heal(&mut self.world);
         self.observe()?;
@@ -210,7 +211,7 @@ impl<'a> Run<'a> {
 
     fn finish_growth(&mut self) -> Result<(), Failure> {
         let Some(mut growth) = self.growth.take() else { return Ok(()) };
-        // Earlier reloads arrive first.
+        // Let earlier reloads arrive first.
         self.run_for(CHECK_INTERVAL * 10)?;
         growth.finish(&mut self.world);
         let give_up = self.world.now() + SERVED_LIMIT;
@@ -223,7 +224,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Advances the time, ends the faults that are due on the way, and passes answers to the users.
+    /// Advances time, healing faults as they expire and delivering responses to the users.
     fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
         let until = self.world.now() + duration;
         loop {
@@ -240,7 +241,7 @@ impl<'a> Run<'a> {
 
     fn observe(&mut self) -> Result<(), Failure> {
         if let Some(trace) = &mut self.trace {
-            // The boxes' own traces have their starts and links.
+            // Starts and link changes already appear in the boxes' own traces.
             let is_new =
                 |what: &Seen| !matches!(what, Seen::Started { .. } | Seen::Up { .. } | Seen::Down { .. });
             let happenings = self.world.take_happenings();
@@ -266,7 +267,7 @@ fn ip(first: u32, number: u16) -> IpAddr {
 const FIRST_BOX: u32 = 0x0A00_0001;
 const FIRST_USER: u32 = 0x0A01_0001;
 
-/// The configuration with the stores and this many clients.
+/// Builds the configuration with the stores and `clients` clients.
 fn configuration(clients: u16, registry: &Registry, rng: &mut Rng) -> Configuration {
     let names: Vec<String> = (0..STORES).map(|id| format!("store-{id}")).collect();
     let mut attrs = store_attrs(clients, rng);
@@ -281,20 +282,20 @@ fn configuration(clients: u16, registry: &Registry, rng: &mut Rng) -> Configurat
 }
 
 fn store_attrs(clients: u16, rng: &mut Rng) -> Value {
-    // In two thirds of the runs the logs are so short that a box which was down for a while must copy the rows of
-    // another one.
+    // In two thirds of the runs, logs are compacted so early that a box which was down for a while must
+    // install another box's snapshot.
     let (compact_bytes, keep_after_ms) = ([400, 2_000, 1_000_000][rng.index(3)], [20, 200][rng.index(2)]);
-    // So few clients are remembered that restarts of clients make the store forget some.
+    // Keep the session limit low, so that client restarts cause evictions.
     json!({"clients": clients + 2, "log": {"compact_bytes": compact_bytes, "keep_after_ms": keep_after_ms}})
 }
 
-/// Puts a client with these routes, and its gate, on each of `boxes`.
+/// Adds a client with `routes`, and its gate, to each of `boxes`.
 fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Value) {
     for id in boxes {
         let mut add = |name: String, kind: &str, attrs: Value, routes: &Value| {
             entries.insert(name, json!({"type": kind, "box": address(id), "attrs": attrs, "routes": routes}));
         };
-        // Clients give up now and then, so that there are also commands without an answer.
+        // Make clients give up occasionally, so that some commands have an unknown outcome.
         let patience = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
         add(client_name(id), "client", patience, routes);
         add(

@@ -1,4 +1,4 @@
-//! The rules for a store and its clients.
+//! The checkers for a store and its clients.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use ovid_store::scan;
 use super::node::{Node, ServiceMessage};
 use super::{STORE, Users};
 
-/// The answers that clients received are those of a single copy that handles one operation at a time.
+/// Checks that clients get the responses that a single store executing one operation at a time would give.
 pub(super) struct Linearizable {
     histories: Histories,
     open: BTreeMap<(Peer, Request), Asked>,
@@ -67,7 +67,7 @@ impl<M: ServiceMessage> Checker<Node<M>> for Linearizable {
     }
 }
 
-/// No committed record is lost when the store restarts.
+/// Checks that no committed record is lost when the store restarts.
 #[derive(Default)]
 pub(super) struct Durable {
     committed: Index,
@@ -95,10 +95,10 @@ impl<M: ServiceMessage> Checker<Node<M>> for Durable {
     }
 }
 
-/// In the end every command of a running client is answered, and the last commands, sent after all faults
-/// have ended, are answered successfully.
+/// Checks that every command of a running client eventually gets a response, and that the final commands,
+/// sent after all faults have ended, succeed.
 pub(super) struct Answered {
-    /// The commands without an answer, and whether each is one of the last.
+    /// The pending commands, each with a flag that marks a final command.
     open: BTreeMap<(Peer, Request), (String, bool)>,
     users: Rc<RefCell<Users>>,
 }

@@ -1,4 +1,4 @@
-//! Stores, fronts and clients as agents of one type, since a world hosts only one type.
+//! Wraps stores, fronts and clients in one agent type, because a simulated world hosts only one type.
 
 use std::convert::Infallible;
 
@@ -10,14 +10,14 @@ use ovid_log::shard::ShardMessage;
 
 use crate::{Client, ClientMessage, KvsMessage};
 
-/// A store, or an agent that replaces it in tests.
+/// A store, or a test double.
 pub(crate) type Store<M = KvsMessage> = Box<dyn Agent<Msg = M>>;
 
-/// The messages of such a world, which include those between clients and stores.
+/// A world's message type, which must be able to carry a [`KvsMessage`].
 pub trait ServiceMessage: Wire {
     fn of(message: KvsMessage) -> Self;
 
-    /// The message between a client and a store; `None` if it is of another kind.
+    /// The contained [`KvsMessage`], or `None` for any other kind of message.
     fn kvs(self) -> Option<KvsMessage>;
 }
 
@@ -117,12 +117,12 @@ fn bytes_of(message: &impl Wire) -> AgentBytes {
     AgentBytes { kind: Wire::kind(message), bytes: bytes.into() }
 }
 
-/// A front passes on what clients and stores have sent.
+/// Decodes a message from a front, which only forwards client and store messages.
 fn of_bytes<M: ServiceMessage>(message: &AgentBytes) -> M {
     M::decode(Port::ANSWERS, &message.bytes).expect("a message of a client or a store")
 }
 
-/// Converts an input for the client; `None` if the client would ignore it.
+/// Converts an input for the client. Returns `None` if the client would ignore it.
 fn for_client<M: ServiceMessage>(input: Input<'_, M>) -> Option<Input<'_, ClientMessage>> {
     Some(match input {
         Input::Start => Input::Start,
@@ -135,7 +135,7 @@ fn for_client<M: ServiceMessage>(input: Input<'_, M>) -> Option<Input<'_, Client
     })
 }
 
-/// Converts an output of a client. Clients have no terminal here.
+/// Converts a client's output. Simulated clients have no terminal.
 fn of_client<M: ServiceMessage>(output: Output<ClientMessage>, out: &mut Outbox<M>) {
     match output {
         Output::Send { to, message: ClientMessage::Kvs(message) } => out.send(to, M::of(message)),

@@ -1,8 +1,9 @@
-//! The scenario `kvs-sharded`: a key-value store whose keys are divided among shards of three stores each, with fronts
-//! between them and the clients. Its rules are those of the other stores, for each key.
+//! The `kvs-sharded` scenario: the keys are divided among shards of three replicas each, and fronts route the
+//! clients' requests to them. It checks the same per-key properties as the other store scenarios.
 //!
-//! The store begins with one shard. Each front gets routes to more of them at random steps, so keys move during all
-//! other faults. One more rule, *moved*: after all faults have ended, every move finishes.
+//! The store starts with one shard. Each front gets routes to more shards at random steps, so keys migrate
+//! while the other faults are injected. One additional property is checked, *moved*: every migration finishes
+//! once all faults have ended.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,15 +61,15 @@ const FRONTS: u32 = 2;
 const FIRST_FRONT: u32 = SHARDS * REPLICAS;
 const FIRST_CLIENT: u32 = FIRST_FRONT + FRONTS;
 
-/// Stores, fronts and clients, in this order.
+/// The scenario's agents, numbered in the order stores, fronts, clients.
 pub(super) struct Sharded<A> {
     clients: u32,
     seed: u64,
-    /// On carriers without links: as [`Identity::greets`].
+    /// Set only for carriers without links. See [`Identity::greets`].
     greets: Option<(Duration, usize)>,
-    /// The number of shards in the routes of each front.
+    /// How many shards each front has routes to.
     shards: BTreeMap<Peer, u32>,
-    /// Tests break the stores by this.
+    /// Lets tests inject bugs into the stores.
     wrap: fn(Kvs) -> A,
     users: Rc<RefCell<Users>>,
 }
@@ -94,7 +95,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
         let name = name_of(peer);
         let names: Vec<String> = shard_of(peer).map(name_of).collect();
         let raft = Raft::new(options(self.seed), &name, &names, seed).with_identity();
-        // So few clients are remembered that restarts of clients make the store forget some.
+        // Keep the session limit low, so that client restarts cause evictions.
         let kvs = Kvs::new(self.clients + 2);
         let kvs = if peer.0 < REPLICAS { kvs } else { kvs.of_later_shard() };
         let shard = Shard::new((self.wrap)(kvs), peer.0 / REPLICAS, LogKeeper::Members);
@@ -106,7 +107,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
         )
     }
 
-    /// Gives a front routes to `more` further shards, as far as there are any.
+    /// Gives a front routes to `more` additional shards, up to `SHARDS` in total.
     fn grow(&mut self, world: &mut World<Node<Msg>>, front: Peer, more: u32) {
         let shards = self.shards.entry(front).or_default();
         let known = (*shards * REPLICAS) as usize;
@@ -125,13 +126,13 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Sharded<A> {
     }
 }
 
-/// The stores of the same shard.
+/// All replicas of the shard that `store` belongs to.
 fn shard_of(store: Peer) -> impl Iterator<Item = Peer> + Clone {
     let first = store.0 / REPLICAS * REPLICAS;
     (first..first + REPLICAS).map(Peer)
 }
 
-/// The routes of a front, each with its store.
+/// A front's route names, each with its target store.
 fn routes(shards: u32) -> impl Iterator<Item = (String, Peer)> {
     (0..shards * REPLICAS)
         .map(|store| (route(REQUESTS, (store / REPLICAS) as usize, store % REPLICAS), Peer(store)))
@@ -156,7 +157,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
                 let patience = Patience {
                     first: Duration::from_millis(40),
                     longest: Duration::from_millis(300),
-                    // A read may have to wait for elections in two shards, and for a batch between them.
+                    // A read may have to wait for elections in two shards, and for a batch of keys to migrate
+                    // between them.
                     give_up: Duration::from_secs(5),
                 };
                 Node::Client(Box::new(Client::new(Rng::new(seed), patience, &["kvs".to_owned()])))
@@ -167,7 +169,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     fn build(&mut self, world: &mut World<Node<Msg>>, _: &Plan) {
         for peer in (0..FIRST_CLIENT + self.clients).map(Peer) {
             let agent = self.make(peer, world.seed_for(peer));
-            assert_eq!(world.add(agent), peer, "agents are numbered in the order in which they come");
+            assert_eq!(world.add(agent), peer, "agents are numbered in the order added");
             world.name(peer, name_of(peer));
         }
         for store in (0..FIRST_FRONT).map(Peer) {
@@ -195,7 +197,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         self.users.borrow_mut().act(world, self.clients(), step, rng);
         let most = self.shards.values().copied().max().unwrap_or_default();
         for (front, shards) in self.shards.clone() {
-            // A front soon gets the configuration that another one has.
+            // A front soon catches up with the newest configuration of any other front.
             if shards < most && rng.chance(Probability::percent(20)) {
                 self.grow(world, front, most - shards);
             } else if rng.chance(Probability::percent(1)) {
@@ -235,7 +237,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         Severity { per_step: Probability::percent(40), longest, disks: true, ..usual }
     }
 
-    /// Of each shard, one disk at a time may be damaged.
+    /// Allows only one damaged disk per shard at a time.
     fn spares(&self, world: &World<Node<Msg>>, peer: Peer) -> bool {
         peer.0 < FIRST_FRONT
             && !shard_of(peer).filter(|store| *store != peer).all(|store| world.is_sound_member(store))
@@ -244,7 +246,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.syncing = Delay::uniform_ms(0, 20);
-        // Without faults no client may have to give up: a session and a request take eight messages here.
+        // Without faults no client should time out, although opening a session and sending a request takes
+        // eight messages here.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 20;
         }
@@ -252,7 +255,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     }
 }
 
-/// In the end each front knows that the keys are divided among all of its shards.
+/// Checks that every front eventually sees the keys divided among all of its shards.
 struct Moved;
 
 impl Checker<Node<Msg>> for Moved {

@@ -1,4 +1,5 @@
-//! Runs of the correct store, and of stores with one bug each, which prove that the checkers can fail.
+//! Runs the scenario with the correct store, and with deliberately broken stores to prove that each checker
+//! can fail.
 
 mod replicated;
 mod sharded;
@@ -16,7 +17,7 @@ use super::node::{Node, Store};
 use super::{Cluster, KvsScenario, STORE, USER, run_service};
 use crate::{Answer, Kvs, KvsMessage, Operation};
 
-/// Answers before the record is committed.
+/// Injected bug: responds before the record is committed.
 struct Hasty {
     kvs: Kvs,
     next: u64,
@@ -52,11 +53,11 @@ impl Agent for Hasty {
     }
 }
 
-/// Takes every request for a new one: it gives each a new number.
+/// Injected bug: renumbers every request, which defeats duplicate detection.
 struct Forgetful {
     kvs: Kvs,
     number: u64,
-    /// The clients' numbers for the requests in progress.
+    /// The clients' original sequence numbers for the requests in progress.
     theirs: BTreeMap<u64, u64>,
 }
 
@@ -76,7 +77,7 @@ impl Agent for Forgetful {
                 self.theirs.insert(self.number, ask.number);
                 ask.number = self.number;
             }
-            // After a crash it continues from the numbers in its log.
+            // After a crash, continue from the highest number in the log.
             Input::Committed { record, .. } => {
                 if let Ok(KvsMessage::Ask(ask)) = serde_json::from_slice(record) {
                     self.number = self.number.max(ask.number);
@@ -95,7 +96,7 @@ impl Agent for Forgetful {
     }
 }
 
-/// Answers reads at once, from a copy that is one change behind.
+/// Injected bug: serves reads immediately from a copy that is one write behind.
 struct Stale {
     kvs: Kvs,
     copy: BTreeMap<String, String>,
@@ -137,7 +138,7 @@ impl Agent for Stale {
     }
 }
 
-/// Never answers one of its clients.
+/// Injected bug: ignores one of its clients.
 struct Silent {
     kvs: Kvs,
 }
@@ -164,7 +165,7 @@ fn plan(carrier: Carrier, seed: u64) -> Plan {
     Plan { seed, carrier, faults, failure_model, wire: seed.is_multiple_of(3), ..KvsScenario.default_plan() }
 }
 
-/// The violations in runs with these seeds.
+/// The violations found with `SEEDS` different seeds.
 fn violations(carrier: Carrier, make_store: fn(u32) -> Store, forgetful_disks: bool) -> Vec<Violation> {
     let runs = (1..=SEEDS).map(|seed| {
         let plan = plan(carrier, seed);
@@ -175,13 +176,12 @@ fn violations(carrier: Carrier, make_store: fn(u32) -> Store, forgetful_disks: b
     runs.flatten().collect()
 }
 
-/// Checks that some of these runs fail on both carriers, and returns the names of the checkers that found
-/// them.
+/// Asserts that some runs fail on each carrier, and returns the names of the checkers that failed.
 fn caught(make_store: fn(u32) -> Store, forgetful_disks: bool) -> Vec<&'static str> {
     let mut checkers: Vec<&str> = Vec::new();
     for carrier in [Carrier::Stream, Carrier::Datagram] {
         let violations = violations(carrier, make_store, forgetful_disks);
-        assert!(!violations.is_empty(), "nobody noticed on {}", carrier.name());
+        assert!(!violations.is_empty(), "no checker failed on {}", carrier.name());
         checkers.extend(violations.iter().map(|violation| violation.checker));
     }
 
@@ -209,12 +209,12 @@ fn a_store_that_answers_before_the_record_is_committed_is_caught() {
 }
 
 #[test]
-fn a_store_that_forgets_which_requests_it_has_done_is_caught() {
+fn a_store_that_applies_duplicates_is_caught() {
     assert_eq!(caught(Forgetful::store, false), ["linearizable"]);
 }
 
 #[test]
-fn a_store_that_answers_reads_with_the_past_is_caught() {
+fn a_store_that_serves_stale_reads_is_caught() {
     assert_eq!(caught(Stale::store, false), ["linearizable"]);
 }
 
@@ -241,7 +241,7 @@ fn runs_contain_all_kinds_of_answers() {
             _ => None,
         }));
     }
-    // Values, missing values, calls with an unknown result, and clients that the store had forgotten.
+    // Expect values, missing values, unknown outcomes and evicted sessions.
     for beginning in ["ok", "value", "nothing", "unknown no answer", "unknown the store", "error no answer"] {
         assert!(answers.iter().any(|answer| answer.starts_with(beginning)), "{beginning}");
     }
@@ -256,21 +256,22 @@ fn the_same_plan_gives_the_same_run_on_every_machine() {
     assert_eq!(digests, GOLDEN.map(|(carrier, digest)| (carrier, digest.to_owned())));
 }
 
-/// Recorded once. If these change, runs have changed, and seeds that users have noted are worthless.
+/// Golden digests. If they change, the simulation has changed and users' recorded seeds no longer reproduce
+/// their runs.
 const GOLDEN: [(Carrier, &str); 2] =
     [(Carrier::Stream, "40d036ea6cf77017"), (Carrier::Datagram, "b0c5d46e9a6e9325")];
 
 #[test]
-fn a_plan_with_one_server_has_a_client_all_the_same() {
+fn a_plan_with_one_server_still_has_a_client() {
     let plan = Plan { servers: 1, faults: [Fault::Crash].into(), ..KvsScenario.default_plan() };
     assert_eq!(KvsScenario.run(&plan, None).violation, None);
 }
 
-/// A world without faults, in which a client has put a value under each of three keys.
+/// A fault-free world in which a client has written three keys.
 struct Bench {
     world: World<Node>,
     cluster: Cluster,
-    /// The store's log after that.
+    /// The store's log after those writes.
     log: Vec<u8>,
 }
 
@@ -301,7 +302,7 @@ impl Bench {
         self.world.happened().answers[0].line.clone()
     }
 
-    /// The store's answers for the three keys after it restarts with this log.
+    /// Restarts the store with `log` and reads the three keys.
     fn values(&mut self, log: &[u8]) -> [String; 3] {
         self.world.crash(STORE);
         *self.world.log_mut(STORE) = log.to_vec();
@@ -316,7 +317,7 @@ fn a_truncated_log_keeps_its_complete_records() {
     let mut bench = Bench::new();
     let log = bench.log.clone();
     for cut in 0..=log.len() {
-        // The first record is the client's session.
+        // The first record opens the client's session.
         let whole = scan(&log[..cut]).records.len().saturating_sub(1);
         let mut expected = ["nothing"; 3];
         expected[..whole].copy_from_slice(&VALUES[..whole]);

@@ -1,8 +1,8 @@
-//! Keys that move to another shard, and the sessions that go with them.
+//! Migrates keys to another shard, together with the client sessions.
 //!
-//! **Invariant.** A store that remembers a client knows a number at least as great as that of each request of the client
-//! that has changed one of its keys, here or in the shards that had the key before. So a client that either store has
-//! forgotten is forgotten afterwards.
+//! **Invariant.** If a shard has a session, the session's sequence number is at least that of every request
+//! from the session that has written one of the shard's keys, including writes at the keys' previous shards.
+//! A session that either shard has evicted must therefore be evicted after the migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,17 +12,17 @@ use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 
 use super::{Answer, Remembered, State};
 
-/// What one shard sends another. It stands in the log of the receiver.
+/// A batch that one shard sends to another. It is stored in the receiver's log.
 struct Exported {
     entries: Vec<(String, String)>,
     clients: BTreeMap<u64, Client>,
-    /// Sessions up to this one are forgotten, unless they are in `clients`.
+    /// Sessions up to this index count as evicted, unless they are in `clients`.
     forgotten: u64,
 }
 
 struct Client {
     nonce: u64,
-    /// The number of its last change, and whether the answer was `Done` rather than `Nothing`.
+    /// The sequence number of the last write, and whether its response was `Done` instead of `Nothing`.
     last: Option<(u64, bool)>,
 }
 
@@ -44,7 +44,7 @@ impl State {
         };
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
-        // The first shard has opened every session, so those that it does not have are forgotten.
+        // The first shard opens every session, so any session that it no longer has was evicted.
         let forgotten = newest.fold(self.guests.unwrap_or(self.applied.0), u64::max);
         Exported { entries: keys.iter().filter_map(entry).collect(), clients, forgotten }.encoded()
     }
@@ -89,5 +89,6 @@ impl State {
     }
 }
 
-/// At most 30 bytes each. Clients that were silent for longer have to open new sessions.
+/// The maximum number of sessions in a batch, at up to 30 bytes each. Less recently used clients must open
+/// new sessions.
 const CLIENTS_EXPORTED_MAX: usize = 10_000;

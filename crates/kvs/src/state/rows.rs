@@ -1,7 +1,8 @@
-//! The state of a store as rows: tracks which have changed, and restores a store from them.
+//! Stores the state as rows, the key-value pairs of an incremental snapshot: tracks which rows have changed,
+//! and restores the state from rows.
 //!
-//! The row of a key holds its value unchanged. The row of a client holds its state as JSON. One more row lists the
-//! missing records, and one holds what a store knows as a shard. Everything else in the state is derived from these.
+//! A key's row holds its raw value, and a client's row holds its session as JSON. One more row lists the
+//! missing records, and another holds the shard metadata. The rest of the state is derived from these rows.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use ovid_agent::{Index, Row};
 
 use super::State;
 
-/// The changes since the last request for rows.
+/// The changes since the last call of [`State::take_rows`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
     keys: BTreeSet<String>,
@@ -20,7 +21,7 @@ pub(super) struct Changed {
 }
 
 impl State {
-    /// The rows that have changed since the last call or the last restore; all rows if there was neither.
+    /// The rows changed since the last call or restore. If there was neither, returns all rows.
     pub(crate) fn take_rows(&mut self) -> Vec<Row> {
         let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
             keys: self.entries.keys().cloned().collect(),
@@ -60,33 +61,33 @@ impl State {
         taken.is_some()
     }
 
-    /// All rows are restored. They cover the records up to `last`.
+    /// Finishes a restore whose rows cover the records up to `last`.
     pub(crate) fn end_restoring(&mut self, last: Index) {
         self.applied = last;
     }
 
-    /// Notes that a key was set or deleted.
+    /// Marks a key's row as changed.
     pub(super) fn key_changed(&mut self, key: &str) {
         if let Some(changed) = self.changed.as_mut().filter(|changed| !changed.keys.contains(key)) {
             changed.keys.insert(key.to_owned());
         }
     }
 
-    /// Notes that the state of a client has changed.
+    /// Marks a client's row as changed.
     pub(super) fn client_changed(&mut self, index: u64) {
         if let Some(changed) = &mut self.changed {
             changed.clients.insert(index);
         }
     }
 
-    /// Notes that more records are missing.
+    /// Marks the row of missing records as changed.
     pub(super) fn missing_changed(&mut self) {
         if let Some(changed) = &mut self.changed {
             changed.missing = true;
         }
     }
 
-    /// Notes that the row about shards has changed.
+    /// Marks the shard metadata row as changed.
     pub(super) fn shards_changed(&mut self) {
         if let Some(changed) = &mut self.changed {
             changed.shards = true;
@@ -122,13 +123,13 @@ fn json(value: &impl serde::Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and texts only").into()
 }
 
-/// The first byte in the row of a key.
+/// The prefix of a key's row.
 const KEY: u8 = b'k';
-/// The first byte in the row of a client. The index of the session follows.
+/// The prefix of a client's row, which is followed by the session index.
 const CLIENT: u8 = b'c';
 /// The row that lists the missing records.
 const MISSING: &[u8] = b"missing";
-/// The row with the number of shards, and the greatest number of a forgotten session of another store.
+/// The row with the initial shard count and the highest evicted session index.
 const SHARDS: &[u8] = b"shards";
 
 #[cfg(test)]
@@ -141,7 +142,7 @@ mod tests {
     use super::super::super::message::{Ask, ClientSession, KvsMessage, Operation};
     use super::*;
 
-    /// A step of a test: a record of a client about a key, a missing record, or a request for rows.
+    /// One step of the property test: a record, a gap in the log, or a call of `take_rows`.
     #[derive(Clone, Debug)]
     enum Step {
         Open,
@@ -209,7 +210,7 @@ mod tests {
             let (mut index, mut sessions) = (0, Vec::new());
             for (place, step) in steps.iter().enumerate() {
                 if place == from {
-                    // Another store, restored from the rows, replaces this one.
+                    // Replace the store with a new store restored from the rows.
                     kept.take(state.take_rows());
                     let applied = state.applied();
                     state = kept.restored(new(), applied);

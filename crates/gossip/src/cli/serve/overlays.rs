@@ -1,4 +1,5 @@
-//! The overlays of `ovid gossip serve`: one by its flags, and further ones by `--also`. Each has a port and a key of its own.
+//! The clusters of `ovid gossip serve`, which its flags call overlays. The top-level flags configure the
+//! first cluster, and each `--also` adds another. Every cluster has its own port and key.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,20 +16,20 @@ use serde_json::{Value, json};
 
 use crate::daemon::{Key, check_overlay_name};
 
-/// An overlay as the command line has it.
+/// The command-line settings of one cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct OverlayOptions {
     pub(super) name: String,
     pub(super) port: u16,
     pub(super) join: Vec<String>,
-    /// The key, or a file that has it.
+    /// The key, or the path of a file containing it.
     pub(super) key: Option<String>,
     pub(super) wire: Wire,
     pub(super) secret: Option<String>,
     pub(super) lan: bool,
 }
 
-/// What the members of an overlay speak among themselves.
+/// The protocol that the members of a cluster use with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(super) enum Wire {
     #[default]
@@ -36,26 +37,27 @@ pub(super) enum Wire {
     Gossiperl,
 }
 
-/// The key of an overlay.
+/// A cluster's key and its storage location.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FoundKey {
     pub(super) text: String,
-    /// Where it is kept for the next start.
+    /// Where the key is saved for the next start.
     pub(super) file: PathBuf,
-    /// Whether this start has made it.
+    /// Whether the key was generated during this start.
     pub(super) is_new: bool,
 }
 
-/// The file with the key of the first overlay. Those of several overlays have their names in those of their files.
+/// The key file of a daemon with a single cluster. With several clusters, each file name includes the
+/// cluster's name.
 const KEY_FILE: &str = "gossip.key";
-/// The group in which members find each other on the local network.
+/// The multicast group for discovery on the local network.
 const DISCOVERY: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(239, 192, 79, 46)), 7947);
 
 impl FromStr for OverlayOptions {
     type Err = String;
 
-    /// Reads `NAME,port=PORT`, which other settings may follow.
+    /// Parses `NAME,port=PORT`, optionally followed by other settings.
     fn from_str(text: &str) -> Result<Self, String> {
         let mut parts = text.split(',');
         let name = parts.next().unwrap_or_default().to_owned();
@@ -66,33 +68,33 @@ impl FromStr for OverlayOptions {
                 Some(("join", contact)) => join.push(contact.to_owned()),
                 Some((setting @ ("port" | "key" | "wire" | "secret"), value)) => {
                     if given.insert(setting, value).is_some() {
-                        return Err(format!("{setting} is there twice"));
+                        return Err(format!("{setting} is given twice"));
                     }
                 }
                 None if part == "lan" => lan = true,
                 _ => {
                     return Err(format!(
-                        "{part:?} is no setting: expected port=PORT, join=HOST, key=KEY, lan, wire=gossiperl or secret=TEXT; a key with a comma has to be in a file"
+                        "{part:?} is not a valid setting: expected port=PORT, join=HOST, key=KEY, lan, wire=gossiperl or secret=TEXT; put a key that contains a comma in a file"
                     ));
                 }
             }
         }
         let port = given.get("port").ok_or_else(|| {
             format!(
-                "the overlay {name} needs a port of its own, the same on all hosts, such as {name},port=7956"
+                "the cluster {name} needs a port of its own, the same on all hosts, such as {name},port=7956"
             )
         })?;
         let port =
-            port.parse().ok().filter(|port| *port > 0).ok_or_else(|| format!("{port:?} is no port"))?;
+            port.parse().ok().filter(|port| *port > 0).ok_or_else(|| format!("{port:?} is not a valid port"))?;
         let wire = given.get("wire").map_or(Ok(Wire::Ovid), |wire| Wire::from_str(wire, false));
-        let wire = wire.map_err(|_| "the wire is ovid or gossiperl".to_owned())?;
+        let wire = wire.map_err(|_| "wire must be ovid or gossiperl".to_owned())?;
         let text = |setting: &str| given.get(setting).map(|text| (*text).to_owned());
         Ok(Self { name, port, join, key: text("key"), wire, secret: text("secret"), lan })
     }
 }
 
 impl OverlayOptions {
-    /// The settings for the daemon.
+    /// This cluster's section of the daemon's configuration.
     pub(super) fn to_json(&self, key: &str, at: SocketAddr, advertised: SocketAddr, moves: bool) -> Value {
         let mut overlay = json!({
             "name": self.name,
@@ -110,7 +112,8 @@ impl OverlayOptions {
         overlay
     }
 
-    /// The options by which the next host joins this overlay. `is_first` if its flags name it there, too.
+    /// The options with which another host joins this cluster: top-level flags if `is_first`, otherwise
+    /// `--also`.
     pub(super) fn join_line(&self, advertised: SocketAddr, key: &str, is_first: bool) -> String {
         let Self { name, port, secret, .. } = self;
         let (ip, is_gossiperl) = (advertised.ip(), self.wire == Wire::Gossiperl);
@@ -130,9 +133,9 @@ impl OverlayOptions {
         }
     }
 
-    /// The key from the arguments, from the last start, or a new one.
+    /// Returns the key given on the command line, else the key saved by the previous run, else a new key.
     fn find_key(&self, folder: &Path, is_first: bool, is_alone: bool) -> anyhow::Result<FoundKey> {
-        // An overlay of gossiperl's protocol has a key of another kind.
+        // gossiperl uses a different key format, so its key has a separate file.
         let is_own = self.wire == Wire::Ovid;
         let kind = if is_own { "gossip" } else { "gossiperl" };
         let own = folder.join(format!("{kind}-{}.key", self.name));
@@ -150,7 +153,7 @@ impl OverlayOptions {
                     let (option, name) =
                         if is_first { ("--key KEY", KEY_FILE) } else { ("key=KEY", "its data folder") };
                     bail!(
-                        "joining needs the key of the overlay: {option}, which `ovid gossip serve` printed on the first host, where {name} has it, too"
+                        "joining needs the key of the cluster: pass {option}; `ovid gossip serve` printed the key on the first host and saved it in {name}"
                     )
                 }
                 Err(_) => {
@@ -161,18 +164,18 @@ impl OverlayOptions {
         };
         let text = match self.wire {
             Wire::Ovid => {
-                Key::read(&text).with_context(|| format!("the key of the overlay {}", self.name))?.to_text()
+                Key::read(&text).with_context(|| format!("the key of the cluster {}", self.name))?.to_text()
             }
             Wire::Gossiperl => text.trim_end_matches(['\r', '\n']).to_owned(),
         };
         Ok(FoundKey { text, file, is_new })
     }
 
-    /// The key that an argument has or names.
+    /// Reads a key argument, which is either the key itself or a file path.
     fn read_key(&self, given: &str) -> anyhow::Result<String> {
         let is_key = match self.wire {
             Wire::Ovid => Key::read(given).is_ok(),
-            // Any other text can be a key there.
+            // gossiperl accepts any string as a key.
             Wire::Gossiperl => !given.starts_with(['/', '.']) && !Path::new(given).is_file(),
         };
         if is_key {
@@ -182,33 +185,33 @@ impl OverlayOptions {
     }
 }
 
-/// Refuses overlays that cannot be told apart.
+/// Rejects clusters whose names or ports conflict.
 pub(super) fn check(overlays: &[OverlayOptions]) -> anyhow::Result<()> {
     for (place, one) in overlays.iter().enumerate() {
         if overlays.iter().any(|other| other.lan) && one.port == DISCOVERY.port() {
-            bail!("the overlay {} needs another port: {} is the one of --lan", one.name, one.port);
+            bail!("the cluster {} needs another port: {} is used by --lan", one.name, one.port);
         }
         for other in &overlays[..place] {
             if one.name.eq_ignore_ascii_case(&other.name) {
-                bail!("there are two overlays with the name {}", one.name);
+                bail!("there are two clusters with the name {}", one.name);
             }
             if one.port == other.port {
-                bail!("the overlays {} and {} both have the port {}", other.name, one.name, one.port);
+                bail!("the clusters {} and {} both have the port {}", other.name, one.name, one.port);
             }
         }
     }
     Ok(())
 }
 
-/// The keys of all overlays, in their order.
+/// The keys of all clusters, in the same order.
 pub(super) fn find_keys(overlays: &[OverlayOptions], folder: &Path) -> anyhow::Result<Vec<FoundKey>> {
     let mut keys: Vec<FoundKey> = Vec::new();
     for (place, overlay) in overlays.iter().enumerate() {
         let key = overlay.find_key(folder, place == 0, overlays.len() == 1)?;
         if let Some(same) = keys.iter().position(|known| known.text == key.text) {
-            // One wrong port would be enough to make them one overlay.
+            // With a shared key, one mistyped port would merge the two clusters.
             bail!(
-                "the overlays {} and {} have the same key: each needs its own",
+                "the clusters {} and {} have the same key: each needs its own",
                 overlays[same].name,
                 overlay.name
             );
@@ -218,7 +221,7 @@ pub(super) fn find_keys(overlays: &[OverlayOptions], folder: &Path) -> anyhow::R
     Ok(keys)
 }
 
-/// Keeps the keys for the next start.
+/// Saves the keys for the next start.
 pub(super) fn store_keys(keys: &[FoundKey]) -> anyhow::Result<()> {
     for FoundKey { text, file, .. } in keys {
         if fs::read_to_string(file).ok().as_deref().map(str::trim_end) != Some(text) {
@@ -261,21 +264,21 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_is_named() {
+    fn invalid_settings_are_explained() {
         for (text, why) in [
             ("", "a name has"),
             ("../x,port=1", "a name has"),
-            ("b", "the overlay b needs a port of its own"),
-            ("b,port=0", "\"0\" is no port"),
-            ("b,port=1,port=2", "port is there twice"),
-            ("b,port=1,colour=red", "\"colour=red\" is no setting"),
-            ("b,port=1,wire=serf", "the wire is ovid or gossiperl"),
+            ("b", "the cluster b needs a port of its own"),
+            ("b,port=0", "\"0\" is not a valid port"),
+            ("b,port=1,port=2", "port is given twice"),
+            ("b,port=1,colour=red", "\"colour=red\" is not a valid setting"),
+            ("b,port=1,wire=serf", "wire must be ovid or gossiperl"),
         ] {
             let error = text.parse::<OverlayOptions>().expect_err(text);
             assert!(error.starts_with(why), "{error}");
         }
         for (others, why) in [
-            (["b,port=1", "B,port=2"], "two overlays with the name B"),
+            (["b,port=1", "B,port=2"], "two clusters with the name B"),
             (["b,port=1", "c,port=1"], "b and c both have the port 1"),
             (["b,port=1,lan", "c,port=7947"], "c needs another port"),
         ] {
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn each_overlay_keeps_its_key_whatever_their_order_is() {
+    fn each_overlay_keeps_its_key_regardless_of_order() {
         let folder = tempfile::tempdir().expect("a folder");
         let start = |overlays: &[&str]| {
             let overlays: Vec<OverlayOptions> = overlays.iter().map(|text| overlay(text)).collect();
@@ -306,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_gossiperl_is_any_text_or_in_a_file() {
+    fn a_gossiperl_key_is_any_string_or_a_file() {
         let folder = tempfile::tempdir().expect("a folder");
         let file = folder.path().join("key");
         fs::write(&file, "my key, with a comma\n").expect("written");

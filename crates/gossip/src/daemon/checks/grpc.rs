@@ -1,7 +1,7 @@
-//! Checks by gRPC: the call `grpc.health.v1.Health/Check`, which servers of gRPC offer.
+//! gRPC health checks, using the standard `grpc.health.v1.Health/Check` call.
 //!
-//! A call is a request by HTTP/2. A message has a byte for its compression and four for its length before it, and the status of the call follows the
-//! answer in a trailer.
+//! A call is an HTTP/2 request. Each message is prefixed with a compression flag (1 byte) and its length (4
+//! bytes). The call's status follows the response in a trailer.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ovid_agent::grid::hosts;
@@ -32,12 +32,13 @@ enum State {
     NoSuchService = 3,
 }
 
-/// The length of what stands before a message.
+/// The length of a message's prefix.
 const HEADING_BYTES: usize = 5;
 const NOT_FOUND: &str = "5";
 const UNIMPLEMENTED: &str = "12";
 
-/// The call for `target`, which is `host:port` or `host:port/service`. An error says what is wrong with it.
+/// Builds the call for `target`, which is `host:port` or `host:port/service`. The error explains an invalid
+/// target.
 pub(super) fn request(target: &str, encrypted: bool) -> Result<Fetch, String> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
     hosts::socket_of(address)
@@ -60,7 +61,7 @@ fn framed(message: &impl Message) -> Bytes {
     bytes.freeze()
 }
 
-/// A service that serves is passing, and any other critical.
+/// Maps `SERVING` to passing and every other response to critical.
 pub(super) fn finding(response: &HttpResponse) -> Finding {
     let why = match response.header("grpc-status") {
         Some("0") => {
@@ -72,13 +73,13 @@ pub(super) fn finding(response: &HttpResponse) -> Finding {
             }
         }
         Some(NOT_FOUND) => "the server does not know this service".to_owned(),
-        Some(UNIMPLEMENTED) => "the server has no health checks (grpc.health.v1.Health)".to_owned(),
+        Some(UNIMPLEMENTED) => "the server does not implement grpc.health.v1.Health".to_owned(),
         Some(status) => {
             let message = response.header("grpc-message").unwrap_or_default();
             let message = percent_encoding::percent_decode_str(message).decode_utf8_lossy();
             format!("the call failed with status {status}: {message}")
         }
-        None => format!("this is no server of gRPC: it answered with status {}", response.status),
+        None => format!("not a gRPC server: it responded with HTTP status {}", response.status),
     };
     (Status::Critical, beginning(why))
 }
@@ -118,7 +119,7 @@ mod tests {
         let web = finding(&HttpResponse::text("hello"));
         assert_eq!(
             web,
-            (Status::Critical, "this is no server of gRPC: it answered with status 200".to_owned())
+            (Status::Critical, "not a gRPC server: it responded with HTTP status 200".to_owned())
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Checks by HTTP: what they send, and what they make of the response.
+//! HTTP health checks: builds requests, follows redirects and interprets responses.
 
 use std::collections::BTreeMap;
 
@@ -13,23 +13,23 @@ use percent_encoding::percent_decode_str;
 use super::output::{Finding, OUTPUT_BYTES_MAX, beginning};
 use crate::daemon::model::Status;
 
-/// How often a check is sent elsewhere before it gives up.
+/// The maximum number of redirects that a check follows.
 const REDIRECTS_MAX: u8 = 10;
 
-/// The address of a request. Its parts are valid, so that the host can use it.
+/// A parsed and validated URL.
 #[derive(Debug)]
 struct Target {
     scheme: &'static str,
-    /// The host, and the port if the address names one.
+    /// The host, with the port if the URL has one.
     host: String,
-    /// With the query.
+    /// The path and query string.
     path: String,
     /// `name:password`.
     user: Option<String>,
 }
 
 impl Target {
-    /// An error says what is wrong with the address.
+    /// Parses a URL. The error explains why it is invalid.
     fn parse(url: &str) -> Result<Self, String> {
         let uri: Uri = url.parse().map_err(|error| format!("{url:?}: {error}"))?;
         let scheme = match uri.scheme_str() {
@@ -37,14 +37,14 @@ impl Target {
             Some("https") => "https",
             _ => return Err(format!("expected http://host:port/path or https://..., not {url:?}")),
         };
-        let authority = uri.authority().ok_or_else(|| format!("{url:?} names no host"))?.as_str();
+        let authority = uri.authority().ok_or_else(|| format!("{url:?} has no host"))?.as_str();
         let (user, host) =
             authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
         let name = uri.host().unwrap_or_default();
         let name = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-        hosts::address_of(name).ok_or_else(|| format!("{name:?} is no host"))?;
+        hosts::address_of(name).ok_or_else(|| format!("{name:?} is not a valid host"))?;
         if let Some((_, port)) = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')) {
-            port.parse::<u16>().map_err(|_| format!("{port:?} is no port"))?;
+            port.parse::<u16>().map_err(|_| format!("{port:?} is not a valid port"))?;
         }
         let user = user.map(|user| percent_decode_str(user).decode_utf8_lossy().into_owned());
         let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -56,7 +56,7 @@ impl Target {
         format!("{}://{}{}", self.scheme, self.host, self.path)
     }
 
-    /// The target of a redirection, which may be relative to this one (RFC 3986, section 5.2).
+    /// Resolves a redirect's location, which may be relative to this URL (RFC 3986, section 5.2).
     fn join(&self, location: &str) -> Result<Self, String> {
         let Self { scheme, host, .. } = self;
         let path = self.path.split('?').next().unwrap_or_default();
@@ -76,7 +76,7 @@ impl Target {
     }
 }
 
-/// The request of a check. An error names the field that is wrong.
+/// Builds a check's request. The error names the invalid field.
 pub(super) fn request(
     url: &str,
     method: &str,
@@ -84,15 +84,15 @@ pub(super) fn request(
 ) -> Result<Fetch, (&'static str, String)> {
     let target = Target::parse(url).map_err(|why| ("HTTP", why))?;
     let method = if method.is_empty() { "GET" } else { method };
-    Method::from_bytes(method.as_bytes()).map_err(|_| ("Method", format!("{method:?} is none")))?;
+    Method::from_bytes(method.as_bytes()).map_err(|_| ("Method", format!("{method:?} is not an HTTP method")))?;
     let mut fetch = Fetch::new(method, target.url());
     for (name, values) in headers {
         HeaderName::from_bytes(name.as_bytes())
-            .map_err(|_| ("Header", format!("{name:?} is no name of a header")))?;
+            .map_err(|_| ("Header", format!("{name:?} is not a valid header name")))?;
         for value in values {
-            // A header must not become two.
+            // Reject line breaks, which would inject another header.
             HeaderValue::from_bytes(value.as_bytes()).map_err(|_| {
-                ("Header", format!("the value of {name} has characters that headers cannot have"))
+                ("Header", format!("the value of {name} contains characters not allowed in a header"))
             })?;
             fetch.headers.push((name.clone(), value.clone()));
         }
@@ -110,7 +110,7 @@ pub(super) fn request(
     Ok(fetch)
 }
 
-/// The next request, if a response sends the client elsewhere.
+/// The follow-up request, if the response is a redirect.
 pub(super) fn redirected(
     request: &Fetch,
     response: &HttpResponse,
@@ -119,13 +119,13 @@ pub(super) fn redirected(
     let location =
         response.header("location").filter(|_| matches!(response.status, 301..=303 | 307 | 308))?;
     if so_far >= REDIRECTS_MAX {
-        return Some(Err(format!("more than {REDIRECTS_MAX} redirections")));
+        return Some(Err(format!("more than {REDIRECTS_MAX} redirects")));
     }
     let former = Target::parse(&request.url).expect("it was sent");
     Some(former.join(location).map(|target| {
         let mut next = Fetch { url: target.url(), ..request.clone() };
         if (target.scheme, &target.host) != (former.scheme, &former.host) {
-            // They may have passwords for the first host.
+            // The other headers may contain credentials for the original host.
             let is_harmless = |name: &str| ["user-agent", "accept"].contains(&&*name.to_ascii_lowercase());
             next.headers.retain(|(name, _)| is_harmless(name));
         }
@@ -136,7 +136,7 @@ pub(super) fn redirected(
     }))
 }
 
-/// Status 2xx means passing, 429 warning, any other critical.
+/// Maps status 2xx to passing, 429 to warning, and everything else to critical.
 pub(super) fn finding(request: &Fetch, response: &HttpResponse) -> Finding {
     let status = match response.status {
         200..=299 => Status::Passing,
@@ -148,7 +148,7 @@ pub(super) fn finding(request: &Fetch, response: &HttpResponse) -> Finding {
     (status, beginning(format!("{}: {code}\n{body}", shown(request)).trim_end().to_owned()))
 }
 
-/// The request as people write it.
+/// Formats the request as `METHOD URL`.
 pub(super) fn shown(request: &Fetch) -> String {
     format!("{} {}", request.method, request.url)
 }

@@ -1,14 +1,15 @@
-//! The text that a check shows.
+//! Truncation of check output.
 
 use crate::daemon::model::Status;
 
-/// What a run has found out.
+/// The status and output of one run.
 pub(super) type Finding = (Status, String);
 
-/// The longest output that other members get, in bytes. Each of them keeps it for each check.
+/// The maximum output size that is gossiped, in bytes. Every member stores the output of every check.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1024;
 
-/// The end of an output of `written` bytes, as text, and how much of it that is. `bytes` may be a part already.
+/// Returns the tail of an output that was `written` bytes long, with a note if it is truncated. `bytes` may
+/// already be truncated.
 pub(super) fn shown(bytes: &[u8], written: u64) -> String {
     let text = String::from_utf8_lossy(bytes);
     let text = text.trim_end();
@@ -23,7 +24,7 @@ pub(super) fn shown(bytes: &[u8], written: u64) -> String {
     heading + &text[from..]
 }
 
-/// The beginning of a text, which a response may make too long.
+/// Truncates text, such as a response body, to the output limit.
 pub(super) fn beginning(mut text: String) -> String {
     let mut until = text.len().min(OUTPUT_BYTES_MAX);
     while !text.is_char_boundary(until) {

@@ -1,4 +1,4 @@
-//! How a check is made, read from its definition once, when it is registered.
+//! The validated form of a check definition, built once at registration.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,28 +27,28 @@ pub(super) enum Task {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pace {
-    /// From the end of a run to the next one.
+    /// The time from the end of one run to the start of the next.
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
 }
 
 /// Shorter intervals are rounded up to this.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// A year. Nobody means more, and a sum of times must not overflow.
+/// Durations are capped at a year so that adding them cannot overflow.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The limits of definitions without one.
+/// Default timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Plan {
-    /// An error names the field that is wrong.
+    /// Validates a probe definition. The error names the invalid field.
     pub(super) fn of(probe: &Probe) -> Result<Self, CheckError> {
         Ok(match probe {
-            Probe::Ttl { ttl } if ttl.is_zero() => return Err(wrong("TTL", "it has to be above 0")),
+            Probe::Ttl { ttl } if ttl.is_zero() => return Err(wrong("TTL", "must be greater than 0")),
             Probe::Ttl { ttl } => Self::Ttl((*ttl).min(TIME_MAX)),
             Probe::Script { command, interval, timeout } => {
                 if command.first().is_none_or(String::is_empty) {
-                    return Err(wrong("Args", "there is none"));
+                    return Err(wrong("Args", "must not be empty"));
                 }
                 let pace = Pace::of(*interval, *timeout, COMMAND_TIMEOUT)?;
                 let mut command = HostCommand::new(command);
@@ -78,7 +78,7 @@ impl Plan {
         })
     }
 
-    /// How long a report of a program is valid; `None` for a check that runs by itself.
+    /// The TTL, or `None` if this is not a TTL check.
     pub(super) fn ttl(&self) -> Option<Duration> {
         match self {
             Self::Ttl(ttl) => Some(*ttl),
@@ -95,16 +95,16 @@ impl Plan {
 }
 
 impl Pace {
-    fn of(interval: Duration, timeout: Duration, usual_timeout: Duration) -> Result<Self, CheckError> {
+    fn of(interval: Duration, timeout: Duration, default_timeout: Duration) -> Result<Self, CheckError> {
         if interval.is_zero() {
-            return Err(wrong("Interval", "it has to be above 0"));
+            return Err(wrong("Interval", "must be greater than 0"));
         }
-        let timeout = if timeout.is_zero() { usual_timeout } else { timeout };
+        let timeout = if timeout.is_zero() { default_timeout } else { timeout };
         Ok(Self { interval: interval.clamp(INTERVAL_MIN, TIME_MAX), timeout: timeout.min(TIME_MAX) })
     }
 }
 
-/// A request with its limit and the certificate that it accepts.
+/// Applies the timeout and the TLS verification settings to a request.
 fn sent(request: Fetch, pace: Pace, tls: &Tls) -> Fetch {
     let certificate = match tls {
         Tls { any_certificate: true, .. } => ServerCertificate::Any,

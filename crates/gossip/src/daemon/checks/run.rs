@@ -14,39 +14,41 @@ use super::plan::{Pace, Plan, Task};
 use super::{CheckOutput, Checks, grpc, http};
 use crate::daemon::model::Status;
 
-/// A run that has not ended.
+/// A run in progress.
 #[derive(Debug)]
 pub(super) struct Run {
     token: u64,
-    /// When it is given up.
+    /// When the run is abandoned.
     pub(super) limit: Time,
     conn: Option<Conn>,
-    /// How often a connection was tried.
+    /// The number of connection attempts so far.
     attempts: u8,
-    /// The HTTP request, after how many redirections, and when its answer is of no use any more.
+    /// The current HTTP request, the number of redirects so far, and the deadline for the response.
     request: Option<(Box<Fetch>, u8, Time)>,
 }
 
-/// The host ends a command or request that takes too long, and says so. It gets this much longer, since it may have to wait for others first.
+/// The host enforces the timeout of a command or request and reports it. A run is abandoned only after this
+/// extra time, because the work may be queued behind other work.
 const GRACE: Duration = Duration::from_secs(60);
-/// How often a host name is tried: it may have several addresses, and the host takes the next one each time.
+/// Connection attempts per host name. A name may resolve to several addresses, and each attempt uses the next
+/// address.
 const ATTEMPTS_MAX: u8 = 4;
 
 impl Checks {
-    /// Takes the result of a command or request. `false` if it is not for a check.
+    /// Handles the result of a command or request. Returns `false` if the token does not belong to a check.
     pub fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         if let Some(id) = self.running.get(&token).cloned() {
             match done {
                 Done::Ran(result) => self.finish(now, &id, finding_of(result)),
                 Done::Fetched(response) => self.answered(now, &id, response),
                 Done::Failed(why) => self.failed(now, &id, why),
-                _ => self.failed(now, &id, "the host has not done it"),
+                _ => self.failed(now, &id, "the host did not run the check"),
             }
         }
         self.tokens.contains(&token)
     }
 
-    /// Takes what has happened to a connection. `false` if it is not one of a check.
+    /// Handles a connection event. Returns `false` if the connection does not belong to a check.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>) -> bool {
         match event {
             NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. } if self.tokens.contains(token) => {
@@ -75,7 +77,6 @@ impl Checks {
         true
     }
 
-    /// Starts a run.
     pub(super) fn start(&mut self, now: Time, id: &str) {
         let token = self.new_token();
         let Some(entry) = self.checks.get_mut(id) else { return };
@@ -97,19 +98,19 @@ impl Checks {
         self.outputs.push_back(output);
     }
 
-    /// Gives up a run that takes too long.
+    /// Abandons a run that has timed out.
     pub(super) fn run_timed_out(&mut self, now: Time, id: &str) {
         let Some(entry) = self.checks.get(id) else { return };
         let Plan::Run { pace, task } = &entry.plan else { return };
         let why = match task {
-            Task::Command(_) => "the host has not run the command in time".to_owned(),
-            Task::Http { .. } | Task::Grpc(_) => "the host has not sent the request in time".to_owned(),
+            Task::Command(_) => "the host did not run the command in time".to_owned(),
+            Task::Http { .. } | Task::Grpc(_) => "the host did not send the request in time".to_owned(),
             Task::Connect(_) => format!("no connection within {:?}", pace.timeout),
         };
         self.finish(now, id, (Status::Critical, why));
     }
 
-    /// Forgets the run of a check, and closes its connection.
+    /// Discards a check's current run and closes its connection.
     pub(super) fn end_run(&mut self, id: &str) {
         let Some(run) = self.checks.get_mut(id).and_then(|entry| entry.run.take()) else { return };
         self.running.remove(&run.token);
@@ -154,7 +155,7 @@ impl Checks {
         let follows = matches!(task, Task::Http { no_redirects: false, .. });
         match http::redirected(request, response, *redirects).filter(|_| follows) {
             Some(Err(why)) => self.failed(now, id, &why),
-            Some(Ok(_)) if *until <= now => self.failed(now, id, "the redirections take too long"),
+            Some(Ok(_)) if *until <= now => self.failed(now, id, "timed out following redirects"),
             Some(Ok(next)) => {
                 let next = Box::new(Fetch { time_max: until.since(now), ..next });
                 let request = (next, redirects + 1, *until);
@@ -170,7 +171,7 @@ impl Checks {
         }
     }
 
-    /// Follows a redirection within the time of the same run.
+    /// Follows a redirect within the current run's timeout.
     fn follow(&mut self, id: &str, request: (Box<Fetch>, u8, Time)) {
         let token = self.new_token();
         let Some(run) = self.run_mut(id) else { return };

@@ -1,4 +1,4 @@
-//! A host with checks of a service that fails in every way, in the simulated world.
+//! Runs the checks in the simulated world against a service that fails in every possible way.
 
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -65,11 +65,11 @@ impl Agent for Host {
     }
 }
 
-/// What the service does with requests.
+/// How the service responds to requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Service {
     Answers(u16),
-    /// Nothing listens.
+    /// Nothing is listening on the port.
     Stopped,
 }
 
@@ -83,7 +83,8 @@ impl Service {
     }
 }
 
-/// Changes the service again and again, while connections break and stall. After each quiet time, the members know the truth.
+/// Repeatedly changes the service's behaviour while connections break and stall. After each quiet period, the
+/// announced statuses must be correct.
 fn changes(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut settings = Settings::new(rng.number(), Carrier::Stream);
@@ -126,7 +127,7 @@ fn changes(seed: u64) {
                 world.break_connection(id);
             }
         }
-        // A run that began before, the pause after it, and one more run.
+        // Wait for a run already in progress, the interval after it, and one more run.
         world.run_until(world.now() + TIMEOUT * 2 + INTERVAL + Duration::from_secs(1));
         let script =
             [Status::Passing, Status::Warning, Status::Critical][usize::try_from(code).expect("small")];
@@ -141,6 +142,6 @@ fn changes(seed: u64) {
 }
 
 #[test]
-fn the_members_know_the_truth_after_each_change_of_a_service() {
+fn announced_statuses_converge_after_each_service_change() {
     (0..100).for_each(changes);
 }

@@ -11,7 +11,7 @@ use crate::daemon::model::{Probe, Tls};
 const TOKENS: Range<u64> = 1_000_000..2_000_000;
 
 impl Checks {
-    /// All results, as new as this host knows them: outputs may be newer than those that were announced.
+    /// The latest local results. Their outputs may be newer than the announced outputs.
     fn results(&self) -> impl Iterator<Item = &Check> {
         self.checks.values().map(|entry| &entry.check)
     }
@@ -21,7 +21,7 @@ impl Checks {
 struct Host {
     checks: Checks,
     now: Time,
-    /// What the members have got: the id, the state and the output.
+    /// The announcements so far: check id, status and output.
     announced: Vec<(String, Option<(Status, String)>)>,
     commands: Vec<Command>,
     works: Vec<(u64, Work)>,
@@ -73,7 +73,7 @@ impl Host {
         self.now = until;
     }
 
-    /// Lets time pass until the next run begins.
+    /// Advances time until the next run starts.
     fn begin_run(&mut self) {
         self.take();
         while self.works.is_empty() && self.requests.is_empty() {
@@ -83,19 +83,19 @@ impl Host {
         }
     }
 
-    /// What this host knows of its only check.
+    /// The local output of the only check.
     fn output(&self) -> String {
         self.checks.results().next().expect("one").output.clone()
     }
 
-    /// The state that the members have got last.
+    /// The last announced status and output.
     fn state(&self) -> (Status, &str) {
         let (_, check) = self.announced.last().expect("something has changed");
         let (status, output) = check.as_ref().expect("it is registered");
         (*status, output)
     }
 
-    /// Ends the command that runs.
+    /// Completes the running command.
     fn end_command(&mut self, exit: CommandExit, output: &str) {
         let (token, _) = self.works.pop().expect("a command runs");
         let result = CommandResult { exit, ..CommandResult::exited(0, output.to_owned()) };
@@ -109,7 +109,7 @@ impl Host {
         is_own
     }
 
-    /// Opens the connection that was asked for. Returns its number and its address.
+    /// Accepts the requested connection. Returns its id and address.
     fn open(&mut self) -> (Conn, SocketAddr) {
         let Some(NetworkRequest::Connect { token, to, stream }) = self.requests.pop() else {
             panic!("no connection")
@@ -121,7 +121,7 @@ impl Host {
         (conn, to)
     }
 
-    /// The HTTP request that is on its way.
+    /// The HTTP request in flight.
     fn sent(&self) -> &Fetch {
         match self.works.last() {
             Some((_, Work::Fetch(request))) => request,
@@ -129,7 +129,7 @@ impl Host {
         }
     }
 
-    /// Ends the HTTP request that is on its way.
+    /// Completes the HTTP request in flight.
     fn answer(&mut self, done: &Done) {
         let (token, _) = self.works.pop().expect("a request is on its way");
         assert!(self.checks.computed(self.now, token, done));
@@ -162,7 +162,7 @@ fn http(url: &str) -> CheckDefinition {
 }
 
 #[test]
-fn exit_statuses_of_a_script_are_its_states() {
+fn script_exit_codes_map_to_statuses() {
     let mut host = Host::with(script(10));
     let cases = [
         (CommandExit::Status(0), "fine\n", Status::Passing, "fine"),
@@ -199,17 +199,17 @@ fn first_runs_are_spread_over_the_interval_and_a_check_never_runs_twice_at_a_tim
 }
 
 #[test]
-fn a_command_that_the_host_never_ends_is_critical() {
+fn a_command_that_never_completes_is_critical() {
     let mut host = Host::with(CheckDefinition { status: Status::Passing, ..script(10) });
     host.wait(10);
     let (late, _) = host.works.pop().expect("a command runs");
     host.wait(70);
-    assert_eq!(host.state(), (Status::Critical, "the host has not run the command in time"));
+    assert_eq!(host.state(), (Status::Critical, "the host did not run the command in time"));
     let announced = host.announced.len();
     assert!(host.checks.computed(host.now, late, &Done::Ran(CommandResult::exited(0, ""))));
     host.take();
     assert_eq!(host.announced.len(), announced, "its late result changes nothing");
-    assert!(!host.checks.computed(host.now, 5, &Done::Matches(true)), "the work of others");
+    assert!(!host.checks.computed(host.now, 5, &Done::Matches(true)), "the token does not belong to a check");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_check_with_a_ttl_is_critical_without_reports() {
     }
     assert_eq!(host.state(), (Status::Passing, "alive"));
     host.wait(1);
-    assert_eq!(host.state(), (Status::Critical, "no report within 10s; the last one: alive"));
+    assert_eq!(host.state(), (Status::Critical, "no report within 10s; last output: alive"));
     let announced = host.announced.len();
     host.wait(300);
     assert_eq!(host.announced.len(), announced);
@@ -250,7 +250,7 @@ fn a_check_with_a_ttl_is_critical_without_reports() {
     assert_eq!(unknown, Err(CheckError::Unknown("no".to_owned())));
     let mut host = Host::with(script(10));
     let error =
-        host.checks.report(host.now, "service:web", Status::Passing, "").expect_err("it runs by itself");
+        host.checks.report(host.now, "service:web", Status::Passing, "").expect_err("not a TTL check");
     assert_eq!(error, CheckError::NotReported("service:web".to_owned()));
 }
 
@@ -318,7 +318,7 @@ fn an_http_check_sends_its_request_and_shows_the_answer() {
 }
 
 #[test]
-fn every_end_of_an_http_check_is_a_state() {
+fn every_http_outcome_maps_to_a_status() {
     let mut host = Host::with(http("https://127.0.0.1/"));
     let status = |status| Done::Fetched(HttpResponse::text("so").with_status(status));
     let cases = [
@@ -362,7 +362,7 @@ fn an_http_check_follows_redirections_but_not_for_ever() {
         host.answer(&to(307, "/"));
     }
     assert!(host.works.is_empty());
-    assert!(host.output().contains("more than 10 redirections"));
+    assert!(host.output().contains("more than 10 redirects"));
 
     let mut stays = http("http://127.0.0.1/");
     let Probe::Http { no_redirects, .. } = &mut stays.probe else { unreachable!() };
@@ -374,7 +374,7 @@ fn an_http_check_follows_redirections_but_not_for_ever() {
 }
 
 #[test]
-fn redirections_share_the_time_of_their_check() {
+fn redirects_count_towards_the_timeout() {
     let mut host = Host::with(http("http://127.0.0.1/"));
     host.begin_run();
     let again = Done::Fetched(HttpResponse::empty(302).with_header("location", "/"));
@@ -383,16 +383,16 @@ fn redirections_share_the_time_of_their_check() {
     assert_eq!(host.sent().time_max, Duration::from_millis(500));
     host.now = host.now + Duration::from_millis(500);
     host.answer(&again);
-    assert!(host.output().contains("take too long"), "{}", host.output());
+    assert!(host.output().contains("timed out following redirects"), "{}", host.output());
 }
 
 #[test]
-fn a_request_that_the_host_never_ends_is_critical() {
+fn a_request_that_never_completes_is_critical() {
     let mut host = Host::with(http("http://127.0.0.1/"));
     host.begin_run();
     let (late, _) = host.works.pop().expect("a request is on its way");
     host.wait(63);
-    let missing = (Status::Critical, "the host has not sent the request in time");
+    let missing = (Status::Critical, "the host did not send the request in time");
     assert_eq!((host.announced.len(), host.state()), (1, missing), "the first output does not wait");
     assert!(host.checks.computed(host.now, late, &Done::Fetched(HttpResponse::text("late"))));
     host.take();
@@ -400,7 +400,7 @@ fn a_request_that_the_host_never_ends_is_critical() {
 }
 
 #[test]
-fn a_check_by_grpc_asks_for_its_service() {
+fn a_grpc_check_queries_its_service() {
     let (interval, timeout) = (Duration::from_secs(10), Duration::ZERO);
     let tls = Some(Tls { server_name: "db.example".to_owned(), any_certificate: false });
     let mut host = Host::with(check(Probe::Grpc { target: "db:1/my".to_owned(), interval, timeout, tls }));
@@ -457,12 +457,12 @@ fn a_tcp_check_passes_if_it_can_connect_and_tries_all_addresses_of_a_name() {
 }
 
 #[test]
-fn a_check_that_cannot_work_is_refused_with_its_field() {
+fn an_invalid_check_is_rejected_naming_the_field() {
     let mut host = Host::new();
     let mut error = |definition| host.register(definition).expect_err("it cannot work").to_string();
     assert_eq!(error(CheckDefinition { id: String::new(), ..ttl(1) }), "a check needs an id");
-    assert_eq!(error(ttl(0)), "TTL: it has to be above 0");
-    assert_eq!(error(script(0)), "Interval: it has to be above 0");
+    assert_eq!(error(ttl(0)), "TTL: must be greater than 0");
+    assert_eq!(error(script(0)), "Interval: must be greater than 0");
     for url in [
         "",
         "/health",
@@ -485,12 +485,12 @@ fn a_check_that_cannot_work_is_refused_with_its_field() {
         assert!(error(check(probe)).starts_with("TCP: expected host:port"), "{address}");
     }
     let probe = Probe::Script { command: vec![], interval: Duration::from_secs(1), timeout: Duration::ZERO };
-    assert_eq!(error(check(probe)), "Args: there is none");
+    assert_eq!(error(check(probe)), "Args: must not be empty");
     assert_eq!(host.announced, []);
 }
 
 #[test]
-fn only_the_end_of_a_long_output_travels() {
+fn only_the_tail_of_a_long_output_is_announced() {
     let mut host = Host::with(ttl(10));
     let long = "ä".repeat(5000) + "the reason\n";
     host.checks.report(host.now, "service:web", Status::Passing, &long).expect("it has a TTL");

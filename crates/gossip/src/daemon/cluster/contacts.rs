@@ -1,4 +1,4 @@
-//! Finding others: contacts that were named by an operator, members that have failed, and the local network.
+//! Discovery: sends `Hello` to the seed members that the operator configured, and to the local network.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -10,26 +10,26 @@ use ovid_agent::time::Time;
 use super::MemberId;
 use super::keys::Way;
 
-/// Whom to greet, and when.
+/// The seed members and the schedule for contacting them.
 #[derive(Debug)]
 pub(super) struct Contacts {
     contacts: Vec<Contact>,
-    /// Whether to greet the local network, too.
+    /// Whether to also send `Hello` by multicast.
     multicast: bool,
     next_at: Time,
-    /// How long to wait after the next greeting of all that have not answered.
+    /// The current backoff between rounds of `Hello` messages.
     pause: Duration,
 }
 
 #[derive(Debug)]
 struct Contact {
     address: SocketAddr,
-    /// The member that has answered there.
+    /// The member that responded at this address.
     member: Option<MemberId>,
     attempts: u32,
 }
 
-/// A greeting to send. Without an address it is for the local network.
+/// A `Hello` to send. Without an address it is sent by multicast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub(super) to: Option<SocketAddr>,
@@ -39,9 +39,9 @@ pub(super) struct Greeting {
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// The number of a greeting that is not for a contact.
+/// The greeting number of a `Hello` that is not for a seed member.
 pub(super) const OTHER: u32 = u32::MAX;
-/// The number of a greeting for the local network.
+/// The greeting number of a multicast `Hello`.
 pub(super) const EVERYBODY: u32 = u32::MAX - 1;
 
 impl Contacts {
@@ -60,7 +60,7 @@ impl Contacts {
         (self.next_at, self.pause) = (now, PAUSE_MIN);
     }
 
-    /// A member has answered a greeting with this number.
+    /// Records that `member` responded to the `Hello` with this number.
     pub(super) fn answered(&mut self, number: u32, member: MemberId) {
         let contact = usize::try_from(number).ok().and_then(|index| self.contacts.get_mut(index));
         if let Some(contact) = contact {
@@ -68,7 +68,8 @@ impl Contacts {
         }
     }
 
-    /// The greetings that are due. A contact is greeted until it has answered, and again once the member there is no longer alive.
+    /// The `Hello` messages that are due. A seed is retried until it responds, and again if that member is no
+    /// longer alive.
     pub(super) fn due(
         &mut self,
         now: Time,
@@ -85,7 +86,8 @@ impl Contacts {
                 continue;
             }
             contact.attempts += 1;
-            // Connections look up the names of hosts. Every other attempt takes one anyway: some networks drop datagrams.
+            // Only TCP connections resolve host names. Every second attempt uses TCP anyway, because some
+            // networks drop UDP.
             let by_stream =
                 hosts::name_of(contact.address.ip()).is_some() || contact.attempts.is_multiple_of(2);
             let way = if by_stream { Way::Stream } else { Way::Datagram };

@@ -1,25 +1,27 @@
-//! An ordered map whose clones share memory until they differ (copy on write).
+//! A copy-on-write ordered map: clones share memory until they diverge.
 //!
-//! A simulation of 10,000 members has as many tables with as many entries, of which nearly all are equal. The entries lie in sorted leaves.
-//! A change copies one leaf, if another map has it, too.
+//! A simulation of 10,000 members has 10,000 tables of 10,000 entries each, and the tables are nearly
+//! identical. Entries are stored in sorted leaves. A write copies only the affected leaf, and only if another
+//! map shares it.
 
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub(super) struct CowMap<K, V> {
-    /// None of them is empty.
+    /// No leaf is empty.
     leaves: Vec<Leaf<K, V>>,
     len: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Leaf<K, V> {
-    /// At most the first key of this leaf, and above all keys of the leaf before. Searching needs no other memory.
+    /// A lower bound for this leaf's keys, above all keys of the previous leaf. Stored inline so that a
+    /// search does not dereference `entries`.
     floor: K,
     entries: Arc<Vec<(K, V)>>,
 }
 
-/// The most entries of a leaf.
+/// The maximum number of entries per leaf.
 const LEAF_MAX: usize = 32;
 
 impl<K, V> Default for CowMap<K, V> {
@@ -43,7 +45,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[place].1)
     }
 
-    /// Returns the former value.
+    /// Returns the previous value.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (at, place) = match self.find(key) {
             Ok((leaf, place)) => {
@@ -86,7 +88,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         self.leaves.iter().flat_map(|leaf| leaf.entries.iter()).map(|(key, value)| (*key, value))
     }
 
-    /// The entries behind `key`, and then those before it.
+    /// Iterates in ring order: the entries after `key`, then the entries before it.
     pub(super) fn ring_after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
         let (leaf, place) = match self.find(key) {
             Ok((leaf, place)) => (leaf, place + 1),
@@ -102,7 +104,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         first.iter().chain(behind).chain(before).map(|(key, value)| (*key, value))
     }
 
-    /// The leaf and the place in it: of the key, or where it would be.
+    /// Returns the leaf and index of `key`, or of its insertion point.
     fn find(&self, key: K) -> Result<(usize, usize), (usize, usize)> {
         let leaf = self.leaves.partition_point(|leaf| leaf.floor <= key).saturating_sub(1);
         let Some(found) = self.leaves.get(leaf) else { return Err((0, 0)) };
@@ -123,7 +125,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_map_does_and_clones_do_not_change(
+        fn behaves_like_a_btree_map_and_clones_are_isolated(
             changes in prop::collection::vec((0u16..300, prop::option::weighted(0.7, any::<u8>())), 0..900),
             at in 0u16..300,
         ) {

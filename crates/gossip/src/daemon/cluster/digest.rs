@@ -1,7 +1,7 @@
-//! Digests of the table of members. Two members with the same digest know the same.
+//! Digests of the membership table. Two members with the same digest have the same view.
 //!
-//! Each member belongs to a bucket. The digest of a bucket is the sum (exclusive or) of those of its members, so that a change costs the same
-//! however many there are.
+//! Each member belongs to a bucket. A bucket's digest is the XOR of its members' hashes, so an update takes
+//! constant time.
 
 use ovid_agent::hash::{GOLDEN_RATIO, scramble};
 
@@ -18,7 +18,7 @@ impl Default for Digests {
 }
 
 impl Digests {
-    /// Adds a member that is not in yet, or removes one that is.
+    /// Adds a member's hash to its bucket, or removes the hash if it is already included.
     pub(super) fn toggle(&mut self, Line { member, incarnation, state, version }: Line) {
         let mut hash = member.0;
         for value in [incarnation, u64::from(state), version] {
@@ -27,7 +27,7 @@ impl Digests {
         self.0[bucket_of(member)] ^= u32::try_from(hash >> 32).expect("half of it");
     }
 
-    /// The digest of everything. Each bucket counts at its place, so that equal buckets do not cancel each other out.
+    /// The digest of the whole table. It depends on bucket order, so that equal buckets do not cancel out.
     pub(super) fn whole(&self) -> u32 {
         self.0.iter().fold(0, |sum: u32, digest| sum.wrapping_mul(31).wrapping_add(*digest))
     }
@@ -36,7 +36,7 @@ impl Digests {
         &self.0
     }
 
-    /// The buckets that differ, one bit each.
+    /// A bitmask of the buckets that differ.
     pub(super) fn differing(&self, theirs: &[u32; BUCKETS]) -> u64 {
         self.0
             .iter()
@@ -48,7 +48,7 @@ impl Digests {
     }
 }
 
-/// The upper bits of an id stand for its rack, so the lower ones decide.
+/// Uses the lower bits of the id, because the upper bits identify the rack.
 pub(super) fn bucket_of(member: MemberId) -> usize {
     // Ids are odd.
     usize::try_from((member.0 >> 1) % BUCKETS as u64).expect("small")

@@ -1,4 +1,5 @@
-//! Members that know each other from the beginning, for simulations. Ten thousand of them would need longer to join than for all that follows.
+//! Bootstraps simulated clusters with a complete membership table. Joining ten thousand members normally
+//! would take longer than the rest of the experiment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use super::members::Members;
 use super::{Cluster, MemberId};
 
 impl Cluster {
-    /// Lets members know each other, as after a long time together. They were just made, and have greeted nobody.
+    /// Gives every member the converged membership table. The members must be newly created and must not have
+    /// sent anything.
     pub(crate) fn introduce(clusters: &mut [Self]) {
         let (mut members, mut names) = (Members::default(), BTreeMap::new());
         for cluster in &*clusters {

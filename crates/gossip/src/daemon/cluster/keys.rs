@@ -1,14 +1,16 @@
-//! Sealing packets: each one is encrypted and authenticated, and is accepted once, by the member that it was sent to.
+//! Packet encryption and replay protection. Each packet is sealed (encrypted and authenticated), and only its
+//! intended receiver accepts it, at most once.
 //!
-//! A packet is `[key and kind, 1 byte][sender, 8][number, 6][contents, encrypted][tag, 16]`, with AES-256-GCM.
+//! The layout is `[key hint and flags, 1 byte][sender, 8][sequence number, 6][ciphertext][tag, 16]`, using
+//! AES-256-GCM.
 //!
 //! **Invariants.**
-//! - No two packets use the same key with the same nonce. Each life of a member has a random id, and seals with a key that is derived
-//!   from the overlay's key and that id. The nonce is the number of the packet.
-//! - A packet that was recorded changes nothing when it is sent again. Its receiver has seen its number, and others, and later lives of the
-//!   receiver, cannot open it: the id of the receiver is authenticated with the packet. Only a greeting is for everybody, and its receivers
-//!   only answer it.
-//! - Members have several keys while keys are changed: they seal with the first one and open with any.
+//! - No two packets use the same key and nonce. Each life of a member has a random id and seals with a key
+//!   derived from the cluster key and that id. The nonce is the packet's sequence number.
+//! - Replaying a packet has no effect. The receiver has already seen its sequence number. Other members, and
+//!   later lives of the receiver, cannot open it because the receiver's id is authenticated with the packet.
+//!   Only a `Hello` can be opened by anyone, and receivers merely reply to it.
+//! - During key rotation a member has several keys. It seals with the primary key and opens with any key.
 
 use std::fmt;
 
@@ -20,63 +22,64 @@ use thiserror::Error;
 
 use super::MemberId;
 
-/// The key of an overlay.
+/// A cluster's encryption key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key([u8; 32]);
 
-/// A text that is not a key.
+/// The error for a string that is not a valid key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("a key has 32 bytes in base64, which are 44 characters")]
+#[error("a key must be 32 bytes in base64 (44 characters)")]
 pub struct KeyError;
 
-/// The keys of an overlay. There is at least one.
+/// A cluster's keys. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyring {
-    /// The first one seals.
+    /// The first key is the primary key, which seals outgoing packets.
     keys: Vec<Key>,
     /// The hint of each key.
     hints: Vec<u8>,
 }
 
-/// How a packet travels. Each way has its own numbers, since one can be much slower than the other.
+/// The transport of a packet. Each transport has its own sequence numbers, because one can lag far behind the
+/// other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
     Datagram,
     Stream,
 }
 
-/// For whom a packet is sealed.
+/// The receiver that a packet is sealed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Receiver {
-    /// Anyone with the key: a greeting.
+    /// Anyone who has the key. Used only for `Hello`.
     Anyone,
     Member(MemberId),
 }
 
-/// The sealing side of one member.
+/// Seals one member's outgoing packets.
 pub(super) struct Sealer {
     own: MemberId,
-    /// The key that seals nearly all packets.
+    /// The primary key, which seals nearly all packets.
     first: Key,
-    /// Its hint, and what it seals with.
+    /// The primary key's hint and the AEAD key derived from it.
     sealing: (u8, LessSafeKey),
     datagrams: u64,
     streams: u64,
 }
 
-/// An opened packet.
+/// A decrypted and authenticated packet.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Opened<'p> {
     pub(super) sender: MemberId,
     pub(super) receiver: Receiver,
     pub(super) way: Way,
     pub(super) number: u64,
-    /// The key with which it was sealed.
+    /// The key that the packet was sealed with.
     pub(super) key: Key,
     pub(super) contents: &'p [u8],
 }
 
-/// The numbers that have arrived from one sender.
+/// A sliding window of the sequence numbers received from one sender.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Window {
     newest: u64,
@@ -87,11 +90,11 @@ pub(super) struct Window {
 const TAG_BYTES: usize = 16;
 const HEADER_BYTES: usize = 15;
 const AAD_BYTES: usize = HEADER_BYTES + 8;
-/// How much longer a packet is than its contents.
+/// The number of bytes that sealing adds.
 pub(super) const SEAL_BYTES: usize = HEADER_BYTES + TAG_BYTES;
-/// The most keys at a time.
+/// The maximum number of keys in a keyring.
 const KEYS_MAX: usize = 8;
-/// The bits of the first byte.
+/// The flags and the key hint in a packet's first byte.
 const FOR_ANYONE: u8 = 0x80;
 const BY_STREAM: u8 = 0x40;
 const HINT: u8 = 0x3f;
@@ -106,7 +109,7 @@ impl Key {
         bytes.try_into().map(Self).map_err(|_| KeyError)
     }
 
-    /// The key as text. It is a secret.
+    /// The key in base64. Treat the result as a secret.
     pub fn to_text(self) -> String {
         STANDARD.encode(self.0)
     }
@@ -115,13 +118,13 @@ impl Key {
         &self.0
     }
 
-    /// A short name of the key, which may be shown.
+    /// A short identifier of the key that is safe to display.
     pub fn fingerprint(&self) -> String {
         let tag = self.derive(b"fingerprint");
         format!("{:08x}", u32::from_be_bytes([tag[0], tag[1], tag[2], tag[3]]))
     }
 
-    /// Another key, which cannot be guessed without this one.
+    /// Derives a subkey for `purpose`.
     pub(in crate::daemon) fn derived(&self, purpose: &[u8]) -> Self {
         Self(self.derive(purpose))
     }
@@ -131,19 +134,19 @@ impl Key {
         tag.as_ref().try_into().expect("a tag of SHA-256 has 32 bytes")
     }
 
-    /// The key with which this member seals.
+    /// The AEAD key that `member` seals with.
     fn of(&self, member: MemberId) -> LessSafeKey {
         let mut purpose = *b"packets of ........";
         purpose[11..].copy_from_slice(&member.0.to_be_bytes());
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &self.derive(&purpose)).expect("32 bytes"))
     }
 
-    /// The hint, and the key with which `own` seals.
+    /// The hint and the AEAD key that `own` seals with.
     fn sealing(&self, own: MemberId) -> (u8, LessSafeKey) {
         (self.hint(), self.of(own))
     }
 
-    /// Opens the contents of a packet in place.
+    /// Decrypts and authenticates a packet's contents in place.
     fn open<'p>(
         &self,
         sender: MemberId,
@@ -155,14 +158,14 @@ impl Key {
         self.of(sender).open_in_place(nonce, Aad::from(aad), sealed).ok().map(|contents| &*contents)
     }
 
-    /// A few bits in each packet, which save the attempts with other keys.
+    /// A few bits that identify the key in each packet, so that the receiver rarely has to try several keys.
     fn hint(&self) -> u8 {
         self.derive(b"hint")[0] & HINT
     }
 }
 
 impl fmt::Debug for Key {
-    /// Leaves out the key.
+    /// Omits the key material.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key({})", self.fingerprint())
     }
@@ -180,7 +183,7 @@ impl Keyring {
         Self { keys, hints }
     }
 
-    /// The key that seals.
+    /// The primary key, which seals outgoing packets.
     pub fn first(&self) -> Key {
         self.keys[0]
     }
@@ -189,7 +192,8 @@ impl Keyring {
         &self.keys
     }
 
-    /// Opens a packet that is for `own`. Returns `None` if it is for another member, was changed on its way, or is none at all.
+    /// Opens a packet addressed to `own`. Returns `None` if it is for another member, was tampered with, or
+    /// is malformed.
     pub(super) fn open<'p>(&self, own: MemberId, packet: &'p mut [u8]) -> Option<Opened<'p>> {
         let (header, _) = packet.split_first_chunk::<HEADER_BYTES>()?;
         let header = *header;
@@ -201,7 +205,8 @@ impl Keyring {
             let keys = self.keys.iter().zip(&self.hints);
             keys.filter(|(_, hint)| **hint == header[0] & HINT).map(|(key, _)| key)
         };
-        // An attempt with a wrong key destroys the packet. So if several keys have the same hint, they are tried on copies.
+        // A failed in-place decryption destroys the packet, so keys that share a hint are first tried on
+        // copies.
         let key = if hinted().nth(1).is_none() {
             hinted().next()?
         } else {
@@ -221,13 +226,13 @@ impl Sealer {
         Self { own, first, sealing: first.sealing(own), datagrams: 0, streams: 0 }
     }
 
-    /// Seals with another key from now on.
+    /// Switches to the keyring's primary key.
     pub(super) fn use_keys(&mut self, keyring: &Keyring) {
         self.first = keyring.first();
         self.sealing = self.first.sealing(self.own);
     }
 
-    /// The number of the next datagram.
+    /// The sequence number of the next datagram.
     pub(super) fn next_datagram(&self) -> u64 {
         self.datagrams + 1
     }
@@ -258,7 +263,7 @@ impl Sealer {
 }
 
 impl fmt::Debug for Sealer {
-    /// Leaves out the key.
+    /// Omits the key material.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Sealer").field("own", &self.own).finish_non_exhaustive()
     }
@@ -271,7 +276,7 @@ fn nonce_of(header: &[u8; HEADER_BYTES]) -> [u8; NONCE_LEN] {
     nonce
 }
 
-/// What is authenticated without being encrypted: the header, and the receiver, which the packet does not name.
+/// The additional authenticated data: the header, plus the receiver's id, which is not transmitted.
 fn aad_of(header: &[u8; HEADER_BYTES], receiver: Receiver) -> [u8; AAD_BYTES] {
     let receiver = if let Receiver::Member(id) = receiver { id.0 } else { 0 };
     let mut aad = [0; AAD_BYTES];
@@ -281,7 +286,8 @@ fn aad_of(header: &[u8; HEADER_BYTES], receiver: Receiver) -> [u8; AAD_BYTES] {
 }
 
 impl Window {
-    /// Whether the packet with this number has not arrived before. One that is much older than the newest counts as seen.
+    /// Records a sequence number and returns whether it is new. Numbers older than the window count as
+    /// replays.
     pub(super) fn accept(&mut self, number: u64) -> bool {
         if number > self.newest {
             let shift = u32::try_from(number - self.newest).unwrap_or(u32::MAX);
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn members_understand_each_other_while_keys_are_changed() {
+    fn members_can_communicate_during_key_rotation() {
         let (old, both, new) = (ring(1, &[2]), ring(2, &[1]), ring(2, &[]));
         for (sender, receiver) in [(&old, &both), (&both, &old), (&both, &new), (&new, &both)] {
             let mut packet =
@@ -362,7 +368,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_packet_is_refused(contents: Vec<u8>, at: prop::sample::Index, by in 1u8..) {
+        fn a_tampered_packet_is_rejected(contents: Vec<u8>, at: prop::sample::Index, by in 1u8..) {
             let keys = ring(1, &[2]);
             let mut packet = Sealer::new(ANNA, &keys).seal(key(1), Receiver::Member(BERTA), Way::Datagram, &contents);
             let at = at.index(packet.len());

@@ -1,4 +1,4 @@
-//! Statements about members: which are news, and what they change.
+//! Applies membership updates: decides whether an update is new, and performs the state transition.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,16 +11,17 @@ use super::packet::{About, Part, Record, Statement};
 use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
 use crate::daemon::model::MemberState;
 
-/// A member that is called dead by others is believed dead at once only if that is news. Otherwise the two sides of a healed partition would
-/// call each other dead, although both are alive.
+/// A report that a suspected member has failed is accepted immediately only if the failure is this recent.
+/// Otherwise the two sides of a healed partition would declare each other dead, although both are alive.
 const NEWS: Duration = Duration::from_secs(10);
-/// Incarnations begin with the time in milliseconds. A greater one would leave no room to defend oneself.
+/// Incarnation numbers start at the Unix time in milliseconds. Larger values than this are rejected, because
+/// they would leave no room to refute.
 const INCARNATION_MAX: u64 = 1 << 62;
-/// The longest name of a member or a rack, in bytes.
+/// The maximum length of a member or rack name, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
 
 impl Cluster {
-    /// Takes a statement of another member.
+    /// Applies a membership update received from another member.
     pub(super) fn learn(&mut self, now: Time, statement: Statement) {
         let Statement { member, incarnation, about } = statement;
         if incarnation > INCARNATION_MAX {
@@ -40,12 +41,12 @@ impl Cluster {
                 }
             }
             About::Suspected { by } => {
-                if (incarnation, 1) >= known && entry.state.is_alive() {
+                if (incarnation, rank_of(MemberState::Suspected)) >= known && entry.state.is_alive() {
                     self.suspect(now, member, incarnation, &by);
                 }
             }
             About::Failed { age_s, by, .. } => {
-                if (incarnation, 2) <= known {
+                if (incarnation, rank_of(MemberState::Failed)) <= known {
                     return;
                 }
                 let age = Duration::from_secs(age_s);
@@ -58,7 +59,7 @@ impl Cluster {
                     self.members.change(member, |entry| entry.incarnation = incarnation);
                     self.set_state(now, member, MemberState::Failed, age);
                 } else {
-                    // It learns of this, too, and defends itself if it is alive.
+                    // Only suspect the member. It is told about the suspicion, and refutes it if it is alive.
                     self.suspect(now, member, incarnation, &[by]);
                     if age < NEWS && !heard {
                         self.suspicions.hurry(now, member, self.time_to_defend());
@@ -67,7 +68,7 @@ impl Cluster {
                 }
             }
             About::Left { age_s, .. } => {
-                if (incarnation, 3) > known {
+                if (incarnation, rank_of(MemberState::Left)) > known {
                     self.members.change(member, |entry| entry.incarnation = incarnation);
                     self.set_state(now, member, MemberState::Left, Duration::from_secs(age_s));
                 }
@@ -75,7 +76,7 @@ impl Cluster {
         }
     }
 
-    /// A member has defended itself, or tells something new about itself.
+    /// Handles an `Alive` update: the member has refuted a suspicion or changed its record.
     fn revive(&mut self, now: Time, member: MemberId, incarnation: u64, record: Record) {
         if !is_valid(&record) || !self.may_have_name(now, member, incarnation, &record) {
             return;
@@ -122,14 +123,15 @@ impl Cluster {
         };
         let Some(record) = record.filter(is_valid) else { return };
         let keep = self.settings.keep(state);
-        // Ages are rounded, and other members forget it at about the same time.
+        // Skip a member that is about to be reaped. Ages are rounded, and the others reap it at about the
+        // same time.
         if age.saturating_add(UPKEEP * 2) >= keep && state != MemberState::Alive
             || !self.may_have_name(now, member, incarnation, &record)
         {
             return;
         }
         let name = record.name.clone();
-        // What it told in its former life stays until it tells more.
+        // Keep the items of the member's previous life until it publishes new items.
         let former = Arc::make_mut(&mut self.names)
             .insert(name.clone(), member)
             .and_then(|former| self.drop_member(former));
@@ -154,7 +156,8 @@ impl Cluster {
         }
     }
 
-    /// Whether a member may have this name. Of two lives with one name the newer one has it, unless it is the name of this member, which lives.
+    /// Resolves name conflicts and returns whether `member` gets the name. The higher incarnation number
+    /// wins, except that the local member never gives up its name here.
     fn may_have_name(&mut self, now: Time, member: MemberId, incarnation: u64, record: &Record) -> bool {
         let Record { name, address, .. } = record;
         let Some(holder) = self.names.get(name).copied().filter(|holder| *holder != member) else {
@@ -162,7 +165,8 @@ impl Cluster {
         };
         let known = self.members.get(holder).map_or(0, |entry| entry.incarnation);
         if holder != self.own {
-            // A new life whose clock is behind learns of the former one, and says that it is newer.
+            // A restarted member's clock may be behind. Tell it about its previous life so that it raises its
+            // incarnation number.
             if incarnation <= known && self.transport.may_tell(now, member) {
                 let statement = self.statement(now, holder, true);
                 if let Some(statement) = statement {
@@ -172,7 +176,7 @@ impl Cluster {
             }
             return incarnation > known;
         }
-        warn!("gossip: another member has the name of this one name={name}");
+        warn!("gossip: another member has the same name name={name}");
         if incarnation >= known {
             self.raise_incarnation(now, incarnation + 1);
         }
@@ -181,24 +185,24 @@ impl Cluster {
         false
     }
 
-    /// Answers a statement about this member, if it says that the member is not alive.
+    /// Refutes an update that claims that this member is not alive.
     fn defend(&mut self, now: Time, incarnation: u64, about: &About) {
         let own = self.members.get(self.own).expect("it is in its table");
         if self.has_left || incarnation < own.incarnation || matches!(about, About::Alive(_)) {
             return;
         }
-        debug!("gossip: defending this member against {about:?}");
+        debug!("gossip: refuting {about:?}");
         self.probes.health.worse();
         self.raise_incarnation(now, incarnation + 1);
     }
 
-    /// Says that this member is alive, whatever was said before.
+    /// Announces that this member is alive, with an incarnation number that overrides earlier updates.
     pub(super) fn raise_incarnation(&mut self, now: Time, incarnation: u64) {
         self.members.change(self.own, |own| own.incarnation = incarnation.max(own.incarnation + 1));
         self.rumours.add_state(now, self.own);
     }
 
-    /// Others, or this member, have not reached a member.
+    /// Records that the members in `by`, which may include this member, failed to reach `member`.
     pub(super) fn suspect(&mut self, now: Time, member: MemberId, incarnation: u64, by: &[MemberId]) {
         let others = self.members.alive().saturating_sub(2);
         if !self.suspicions.add(now, member, by, self.time_to_defend(), others) {
@@ -216,21 +220,21 @@ impl Cluster {
         if was_alive == Some(true) {
             debug!("gossip: member suspected name={}", self.name_of(member));
             self.push_event(ClusterEvent::Member(member));
-            // Those who watch it find out for themselves.
+            // The member's watchers probe it to confirm the suspicion independently.
             if self.watched(2 * super::probes::WATCHED).contains(&member) && !self.probes.is_running(member) {
                 self.probe(now, member);
             }
         }
     }
 
-    /// The shortest time in which a suspected member can defend itself. Among many it is longer, since each mistake costs more. News reaches
-    /// ten thousand members in a fraction of it, so it does not grow for ever.
+    /// The minimum suspicion timeout. It grows with the cluster, because each false positive costs more. It
+    /// is capped because gossip reaches ten thousand members in a fraction of that time.
     fn time_to_defend(&self) -> Duration {
         let members = self.members.alive().clamp(10, 100);
         self.settings.suspicion * members.ilog2() / 10_u32.ilog2()
     }
 
-    /// A member has failed or left, so long ago.
+    /// Records that a member failed or left `age` ago.
     pub(super) fn set_state(&mut self, now: Time, member: MemberId, state: MemberState, age: Duration) {
         let forget_at = now + self.settings.keep(state).saturating_sub(age);
         self.members.change(member, |entry| {
@@ -243,7 +247,7 @@ impl Cluster {
         self.push_event(ClusterEvent::Member(member));
     }
 
-    /// Tells a member what others think of it, so that it can defend itself.
+    /// Sends a member our view of its state, so that it can refute it.
     pub(super) fn tell_about_itself(&mut self, now: Time, member: MemberId) {
         if self.transport.may_tell(now, member)
             && let Some(at) = self.address_of(member)
@@ -269,17 +273,17 @@ impl Cluster {
         self.members.get(member).map_or("", |entry| &entry.record.name)
     }
 
-    /// Lets a living member be drawn by [`Cluster::draw`].
+    /// Makes a live member a candidate for [`Cluster::draw`].
     pub(super) fn add_to_draw(&mut self, member: MemberId) {
         let list = if member.is_in_rack_of(self.own) { &mut self.mates } else { &mut self.strangers };
-        // A member that comes back may still be there, since dead ones are removed when they are drawn.
+        // A returning member may still be listed, because dead members are removed lazily.
         if !list.contains(&member) {
             list.push(member);
         }
     }
 }
 
-/// Statements of the same incarnation replace those of a lower rank.
+/// For equal incarnation numbers, the state with the higher rank wins.
 fn rank_of(state: MemberState) -> u8 {
     match state {
         MemberState::Alive => 0,
@@ -289,7 +293,7 @@ fn rank_of(state: MemberState) -> u8 {
     }
 }
 
-/// A state that ends the life of a member, as the log has it.
+/// The word that the log output uses for a failed or departed member.
 fn word_for(state: MemberState) -> &'static str {
     if state == MemberState::Left { "left" } else { "failed" }
 }

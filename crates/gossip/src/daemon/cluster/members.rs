@@ -1,4 +1,4 @@
-//! The table of all members, with the items that each of them owns.
+//! The membership table, including the items that each member owns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,32 +12,33 @@ use super::digest::Digests;
 use super::packet::{Item, Line, Record};
 use crate::daemon::model::MemberState;
 
-/// A member as this one knows it.
+/// The local view of one member.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) record: Arc<Record>,
     pub(super) incarnation: u64,
     pub(super) state: MemberState,
-    /// When it came into this state, as this member has noticed.
+    /// When the local member saw it enter this state.
     pub(super) since: Time,
-    /// When it is forgotten, if it has failed or left. All members forget it at about the same time.
+    /// When a failed or departed member is reaped. All members reap it at about the same time.
     pub(super) forget_at: Time,
-    /// Shared by the tables of simulated members.
+    /// In simulations, the tables of all members share this allocation.
     pub(super) items: Arc<Items>,
 }
 
 /// The items of one member, up to a version.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Items {
-    /// The version of the last change that is known.
+    /// The version of the latest known change.
     pub(super) version: u64,
     items: BTreeMap<Arc<str>, Item>,
-    /// Removed items up to this version are forgotten. Copies that are older have to be replaced as a whole.
+    /// Tombstones up to this version have been discarded. An older replica needs a full copy.
     floor: u64,
     removed: usize,
 }
 
-/// All members, this one included. The upper bits of an id stand for the rack, so members of one rack are neighbours here.
+/// All members, including the local member. Ids start with the rack's bits, so the members of a rack are
+/// adjacent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Members {
     entries: CowMap<MemberId, Entry>,
@@ -45,7 +46,7 @@ pub(super) struct Members {
     alive: usize,
 }
 
-/// How many removed items of a member are remembered, so that copies can catch up by changes alone.
+/// The maximum number of tombstones per member. They let replicas catch up with a delta.
 const REMOVED_MAX: usize = 256;
 
 impl Entry {
@@ -68,18 +69,18 @@ impl Items {
         self.items.iter().filter_map(|(key, item)| Some((key, item.value.as_ref()?)))
     }
 
-    /// The bytes of all keys and values.
+    /// The total size of all keys and values.
     pub(super) fn bytes(&self) -> usize {
         self.iter().map(|(key, value)| key.len() + value.len()).sum()
     }
 
-    /// The owner changes an item.
+    /// Sets or removes an item. Only the owner calls this.
     pub(super) fn set(&mut self, key: &str, value: Option<Bytes>) {
         self.version += 1;
         self.put(key.into(), Item { version: self.version, value });
     }
 
-    /// What has changed after the version `from`: the version from which the changes go on, and the items.
+    /// The delta after version `from`: its base version (0 for a full copy) and the changed items.
     pub(super) fn since(&self, from: u64) -> (u64, Vec<(Arc<str>, Item)>) {
         let from = if from < self.floor { 0 } else { from };
         let is_new = |item: &Item| item.version > from && (from > 0 || item.value.is_some());
@@ -87,8 +88,8 @@ impl Items {
         (from, items.map(|(key, item)| (key.clone(), item.clone())).collect())
     }
 
-    /// Takes changes that the owner has made. Returns the keys that have changed, in the order of their changes; `None` if there is a gap
-    /// before them.
+    /// Applies a delta from the owner. Returns the changed keys in version order, or `None` if there is a gap
+    /// before the delta.
     pub(super) fn apply(
         &mut self,
         from: u64,
@@ -120,7 +121,7 @@ impl Items {
             }
         }
         if from == 0 {
-            // Which items were removed before is not known here.
+            // A full copy contains no tombstones, so earlier removals are unknown.
             self.floor = self.floor.max(to);
         }
         self.version = to;
@@ -128,7 +129,8 @@ impl Items {
         Some(changed.into_iter().map(|(_, key)| key).collect())
     }
 
-    /// The items of a member that has started again: clients see the former ones until the new ones arrive.
+    /// The items to carry over when a member restarts. Clients see the old values until the new values
+    /// arrive.
     pub(super) fn of_next_life(&self) -> Self {
         let mut items = self.items.clone();
         items.retain(|_, item| item.value.is_some());
@@ -164,7 +166,7 @@ impl Members {
         self.entries.iter()
     }
 
-    /// How many members are alive or suspected, this one included.
+    /// The number of alive or suspected members, including the local member.
     pub(super) fn alive(&self) -> usize {
         self.alive
     }
@@ -187,7 +189,7 @@ impl Members {
         Some(entry)
     }
 
-    /// Changes a member, and keeps the digests true.
+    /// Modifies a member's entry and keeps the digests up to date.
     pub(super) fn change<T>(&mut self, id: MemberId, act: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let entry = self.entries.get_mut(id)?;
         self.digests.toggle(entry.line(id));
@@ -198,12 +200,12 @@ impl Members {
         Some(result)
     }
 
-    /// The members behind `id`, in a ring, up to `id` itself.
+    /// All other members in ring order, starting after `id`.
     pub(super) fn after(&self, id: MemberId) -> impl Iterator<Item = (MemberId, &Entry)> {
         self.entries.ring_after(id)
     }
 
-    /// Those that have failed or left long enough ago to be forgotten.
+    /// The failed or departed members that are due to be reaped.
     pub(super) fn outdated(&self, now: Time) -> Vec<MemberId> {
         if self.alive == self.len() {
             return Vec::new();
@@ -238,7 +240,7 @@ mod tests {
             assert_eq!(copy.version, own.version);
             assert!(copy.iter().eq(own.iter()));
         }
-        assert!(own.items.len() < 1700, "removed items are forgotten after a while");
+        assert!(own.items.len() < 1700, "old tombstones are discarded");
     }
 
     #[test]

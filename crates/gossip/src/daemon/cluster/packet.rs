@@ -1,4 +1,4 @@
-//! What members say to each other. A packet has one or several [`Part`]s, which are handled in order.
+//! The messages between members. A packet holds one or more [`Part`]s, which are handled in order.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,30 +10,31 @@ use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 use super::MemberId;
 use crate::daemon::coordinate::Coordinate;
 
-/// How many buckets the table of members has. See [`super::digest`].
+/// The number of buckets in the membership table. See [`super::digest`].
 pub(super) const BUCKETS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
-    /// Is anyone there? Sealed for anyone, so it says nothing that a receiver would keep. The number comes back with the answer.
+    /// Discovers the member at an address. It is sealed for anyone and can be replayed, so receivers store
+    /// nothing from it. `Welcome` echoes the number.
     Hello {
         greeting: u32,
     },
-    /// The answer to a greeting.
+    /// The reply to `Hello`.
     Welcome {
         greeting: u32,
     },
-    /// The sender does not know the receiver, and wants to be told about it.
+    /// The sender does not know the receiver and requests its record.
     WhoAreYou,
-    /// The receiver appears to be at this address.
+    /// The sender sees the receiver's packets coming from this address.
     YouAreAt {
         address: SocketAddr,
     },
-    /// The receiver has the name of the sender, which runs for this many milliseconds.
+    /// The receiver uses the same name as the sender, which has been up for `uptime_ms`.
     NameTaken {
         uptime_ms: u64,
     },
-    /// Are you alive? The number of the packet comes back with the answer.
+    /// A liveness probe. `Ack` echoes the packet's sequence number.
     Ping {
         digest: u32,
     },
@@ -42,7 +43,7 @@ pub(super) enum Part {
         digest: u32,
         coordinate: Option<Coordinate>,
     },
-    /// Please ask this member for the sender, and send `Reached` or `NotReached`.
+    /// Asks the receiver to probe `member` on the sender's behalf, and to reply with `IndirectAck` or `Nack`.
     Reach {
         member: MemberId,
         address: SocketAddr,
@@ -53,36 +54,37 @@ pub(super) enum Part {
     NotReached {
         member: MemberId,
     },
-    /// The state of a member, as the sender knows it.
+    /// The sender's view of a member's state.
     Member(Statement),
-    /// What has changed of a member's items after the version `from`, up to the version `to`. Zero means everything.
+    /// The changes to a member's items after version `from`, up to version `to`. If `from` is zero, this is a
+    /// full copy.
     Items {
         member: MemberId,
         from: u64,
         to: u64,
         items: Vec<(Arc<str>, Item)>,
     },
-    /// The sender has items of this version, which are too long to come along.
+    /// The sender has a member's items up to this version, but they are too large to piggyback.
     Newer {
         member: MemberId,
         version: u64,
     },
-    /// Please send what is newer than these versions.
+    /// Requests all changes after these versions.
     Want(Vec<(MemberId, u64)>),
-    /// What differs? These are the digests of the sender.
+    /// Starts anti-entropy with the sender's bucket digests.
     Buckets(Box<[u32; BUCKETS]>),
-    /// The members in the buckets that differ: all of the sender's.
+    /// The reply to `Buckets`: every member that the sender has in the differing buckets.
     Summary {
         buckets: u64,
         members: Vec<Line>,
     },
-    /// A message for the receiver alone.
+    /// An application message for the receiver only.
     Direct {
         payload: Bytes,
     },
 }
 
-/// A member's state. Of two statements the one with the greater incarnation is newer, then the one with the greater state.
+/// A member's state. Of two updates, the higher incarnation number wins, and on a tie the worse state wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Statement {
     pub(super) member: MemberId,
@@ -92,17 +94,18 @@ pub(super) struct Statement {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum About {
-    /// It is alive, and this is what it says about itself.
+    /// The member is alive and advertises this record.
     Alive(Record),
-    /// It has not answered these members.
+    /// The member did not respond to probes from the members in `by`.
     Suspected { by: Vec<MemberId> },
-    /// It has failed, this long ago, as `by` has found. The record is for members that have never known it.
+    /// `by` declared the member failed `age_s` seconds ago. The record is for receivers that do not know the
+    /// member.
     Failed { age_s: u64, by: MemberId, record: Option<Record> },
-    /// It has left, this long ago.
+    /// The member left `age_s` seconds ago.
     Left { age_s: u64, record: Option<Record> },
 }
 
-/// What a member says about itself.
+/// The name, rack and address that a member advertises.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub name: Arc<str>,
@@ -114,11 +117,11 @@ pub struct Record {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) version: u64,
-    /// `None` if the owner has removed it.
+    /// `None` is a tombstone: the owner has removed the item.
     pub(super) value: Option<Bytes>,
 }
 
-/// A member in a summary.
+/// One member's entry in a `Summary`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Line {
     pub(super) member: MemberId,
@@ -180,7 +183,7 @@ impl Encoded for Coordinate {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, WireError> {
-        Self::decode(&reader.array()?).ok_or_else(|| WireError::new("no coordinate that a member can have"))
+        Self::decode(&reader.array()?).ok_or_else(|| WireError::new("invalid coordinate"))
     }
 }
 

@@ -1,11 +1,14 @@
-//! Probes: which members this one watches, and whether they answer.
+//! Failure detection: tracks outstanding probes and indirect probe requests.
 //!
-//! Each member watches the next two in a ring, so that each is watched by two others, and a dead one is noticed within one interval. (SWIM
-//! probes members at random; then some dead ones wait for three intervals or longer.) Now and then it also probes a random one, which
-//! compares what the two know. A probe without an answer is repeated, and others help, before a member is suspected ([`Attempt`]).
+//! Each member watches the next two members in a ring. Every member is therefore watched by two others, and a
+//! failure is noticed within one probe interval. (SWIM picks targets at random, so some failures go unnoticed
+//! for three intervals or more.) A member also probes a random member occasionally, to compare digests. An
+//! unanswered probe is retried, first directly and then indirectly, before the target is suspected
+//! ([`Attempt`]).
 //!
-//! Lifeguard (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", DSN-W 2018): a member
-//! that is slow itself waits longer before it suspects others. Its [`Health`] says how slow it is.
+//! Lifeguard (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
+//! Detection", DSN-W 2018): a member that is slow itself waits longer before it suspects others. [`Health`]
+//! is its local health score.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,67 +20,68 @@ use super::MemberId;
 #[derive(Debug)]
 pub(super) struct Probes {
     probes: BTreeMap<MemberId, Probe>,
-    /// Requests of others: the member to reach, for whom, and until when.
+    /// The deadlines of indirect probes run for other members, by target and requester.
     errands: BTreeMap<(MemberId, MemberId), Time>,
     pub(super) next_at: Time,
     pub(super) turn: u32,
-    /// How many members behind this one are watched. It grows while they die one after the other.
+    /// How many ring successors are watched. The number grows while successive probes fail.
     pub(super) reach: usize,
     pub(super) health: Health,
-    /// The usual time until an answer.
+    /// The smoothed round-trip time.
     pub(super) usual: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// The number of the packet that asks.
+    /// The sequence number of the ping.
     number: u64,
     sent_at: Time,
-    /// The packet before, which may still be answered.
+    /// The previous ping, whose ack may still arrive.
     former: Option<(u64, Time)>,
     deadline: Time,
     attempt: Attempt,
-    /// How many members were asked to reach it, too, and have not answered at all.
+    /// How many helpers were sent a `PingReq` and have not replied at all.
     silent: u8,
 }
 
-/// A probe is repeated, since packets are lost. So a suspicion, of which all members hear, is seldom wrong.
+/// Probes are retried because packets get lost. Suspicions are gossiped to every member, so they should
+/// rarely be wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Attempt {
     First,
     Second,
-    /// Together with others.
+    /// Also probes indirectly, through helpers.
     Third,
-    /// Together with yet others: the links of the former may be broken.
+    /// Uses a new set of helpers, in case the previous helpers' links are broken.
     Fourth,
 }
 
-/// How slow this member or its network is: 0 is as it should be.
+/// Lifeguard's local health score: how slow this member or its network is. 0 is healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health(u8);
 
-/// What to do about a probe that is due.
+/// The action to take when a probe times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Overdue {
     Again(MemberId, Attempt),
-    /// Neither this member nor others have reached it.
+    /// Both direct and indirect probes have failed.
     Suspect(MemberId),
-    /// Tell the asker that the member has not answered.
+    /// Tell the requester of an indirect probe that the target did not respond.
     NotReached {
         member: MemberId,
         asker: MemberId,
     },
 }
 
-/// How many members behind this one are watched.
+/// How many ring successors are normally watched.
 pub(super) const WATCHED: usize = 2;
-/// The longest stretch that is watched after many failures.
+/// The maximum number of successors watched after repeated failures.
 const REACH_MAX: usize = 64;
-/// The shortest and the longest time to wait for an answer, before health counts.
+/// The bounds of the ack timeout, before the local health multiplier is applied.
 const ANSWER_MIN: Duration = Duration::from_millis(200);
 const ANSWER_MAX: Duration = Duration::from_millis(800);
 const HEALTH_MAX: u8 = 7;
-/// Requests of others that are remembered.
+/// The maximum number of concurrent indirect probes for other members.
 const ERRANDS_MAX: usize = 256;
 
 impl Health {
@@ -89,7 +93,7 @@ impl Health {
         self.0 = self.0.saturating_sub(1);
     }
 
-    /// By which factor this member takes its time.
+    /// The local health multiplier, which scales timeouts.
     pub(super) fn factor(self) -> u32 {
         1 + u32::from(self.0)
     }
@@ -108,7 +112,7 @@ impl Probes {
         }
     }
 
-    /// How long to wait for an answer.
+    /// How long to wait for an ack.
     fn patience(&self) -> Duration {
         (self.usual * 4).clamp(ANSWER_MIN, ANSWER_MAX) * self.health.factor()
     }
@@ -118,13 +122,13 @@ impl Probes {
         self.probes.contains_key(&member)
     }
 
-    /// The packet with this number asks a member, and so do others.
+    /// Records that ping `number` was sent to `member`, and that `others` helpers were asked to probe it.
     pub(super) fn sent(&mut self, now: Time, member: MemberId, number: u64, attempt: Attempt, others: u8) {
         let time = match attempt {
             Attempt::First | Attempt::Second => self.patience() / 2,
             Attempt::Third | Attempt::Fourth => self.patience() * 3 / 4,
         };
-        // Those who are asked last have no time to answer that they have not reached it.
+        // The last attempt's helpers have no time to send a nack, so keep the previous count.
         let former = self.probes.get(&member).copied();
         let silent = if attempt == Attempt::Fourth { former.map_or(0, |probe| probe.silent) } else { others };
         let former = former.map(|probe| (probe.number, probe.sent_at));
@@ -132,7 +136,7 @@ impl Probes {
         self.probes.insert(member, probe);
     }
 
-    /// A packet of a member has arrived, so it is alive.
+    /// Completes the probe of `member`: any packet from it proves that it is alive.
     pub(super) fn heard(&mut self, member: MemberId) {
         if self.probes.remove(&member).is_some_and(|probe| probe.attempt == Attempt::First) {
             self.health.better();
@@ -142,7 +146,7 @@ impl Probes {
         }
     }
 
-    /// The time that an answer has taken, if it answers one of the last two packets of a probe.
+    /// Measures the round-trip time, if `number` is one of the probe's last two pings.
     pub(super) fn time_of(&mut self, now: Time, member: MemberId, number: u64) -> Option<Duration> {
         let probe = self.probes.get(&member)?;
         let packets = [Some((probe.number, probe.sent_at)), probe.former];
@@ -152,24 +156,24 @@ impl Probes {
         Some(time)
     }
 
-    /// A member that was asked to reach another one has answered that it cannot.
+    /// Records a helper's nack for `member`.
     pub(super) fn not_reached(&mut self, member: MemberId) {
         if let Some(probe) = self.probes.get_mut(&member) {
             probe.silent = probe.silent.saturating_sub(1);
         }
     }
 
-    /// Another member asks whether `member` is alive. `false` if too many do.
+    /// Accepts a request to probe `member` indirectly. Returns `false` if too many are in progress.
     pub(super) fn accept_errand(&mut self, now: Time, member: MemberId, asker: MemberId) -> bool {
         let has_room = self.errands.len() < ERRANDS_MAX;
         if has_room {
-            // A repeated request does not put off the answer.
+            // A repeated request does not extend the deadline.
             self.errands.entry((member, asker)).or_insert(now + ANSWER_MIN);
         }
         has_room
     }
 
-    /// Those who have asked for a member that has just been heard.
+    /// Removes and returns the requesters of indirect probes of `member`, which has just been heard from.
     pub(super) fn take_askers(&mut self, member: MemberId) -> Vec<MemberId> {
         let of_member = self.errands.range((member, MemberId::default())..=(member, MemberId(u64::MAX)));
         let askers: Vec<MemberId> = of_member.map(|((_, asker), _)| *asker).collect();
@@ -183,7 +187,7 @@ impl Probes {
         self.probes.remove(&member);
     }
 
-    /// Takes what is due.
+    /// Collects the probes and indirect probes that have timed out.
     pub(super) fn overdue(&mut self, now: Time) -> Vec<Overdue> {
         let due = self.probes.iter().filter(|(_, probe)| probe.deadline <= now);
         let due: Vec<(MemberId, Probe)> = due.map(|(member, probe)| (*member, *probe)).collect();
@@ -200,7 +204,7 @@ impl Probes {
             } else {
                 self.probes.remove(&member);
                 self.reach = (self.reach * 2).min(REACH_MAX);
-                // Members that do not answer either are a sign that this one is cut off.
+                // Missing nacks suggest that the local member is the one that is isolated.
                 if probe.silent > 0 {
                     self.health.worse();
                 }
@@ -216,7 +220,7 @@ impl Probes {
         overdue
     }
 
-    /// This member has slept for so long. Nobody else is to blame for that.
+    /// Extends all probe deadlines after a local stall, so that other members are not blamed for it.
     pub(super) fn delay_all(&mut self, by: Duration) {
         self.probes.values_mut().for_each(|probe| probe.deadline = probe.deadline + by);
     }

@@ -1,4 +1,4 @@
-//! Packets that arrive.
+//! Handles incoming packets.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use super::syncing::INTERVAL as SYNC_INTERVAL;
 use super::{Cluster, ClusterEvent, MemberId};
 use crate::daemon::model::MemberState;
 
-/// How many members answer a greeting on the local network.
+/// The expected number of members that reply to a multicast `Hello`.
 const ANSWERS: usize = 5;
 
-/// Where a packet comes from.
+/// The sender and transport details of a received packet.
 #[derive(Clone, Copy, Debug)]
 struct Arrival {
     peer: MemberId,
@@ -27,7 +27,7 @@ struct Arrival {
 }
 
 impl Cluster {
-    /// Handles a packet. Returns `false` if it is none of this overlay, or not for this member.
+    /// Handles a packet. Returns `false` if it does not belong to this cluster or is not for this member.
     pub fn received(&mut self, now: Time, from: SocketAddr, packet: &mut [u8]) -> bool {
         if self.has_left {
             return true;
@@ -47,7 +47,8 @@ impl Cluster {
         };
         if receiver == Receiver::Anyone {
             if let [Part::Hello { greeting }] = parts[..] {
-                // A greeting can be old or repeated, so nothing is kept of it. Few answers are enough for one that all have got.
+                // A `Hello` may be a replay, so store nothing from it. A multicast `Hello` needs only a few
+                // replies.
                 let answers = greeting != EVERYBODY || self.rng.index(self.members.alive()) < ANSWERS;
                 if answers {
                     self.transport.send_with(key, way, peer, from, &Part::Welcome { greeting }.encoded());
@@ -59,7 +60,7 @@ impl Cluster {
         for part in parts {
             self.handle(now, Arrival { peer, from, way, number }, part);
         }
-        // After the answers to probes, which give the times.
+        // Complete the probe only now, because handling an ack needs it to measure the round-trip time.
         self.probes.heard(peer);
         if self.members.get(peer).is_none() && self.transport.may_tell(now, peer) {
             self.transport.send(peer, from, &[Part::WhoAreYou]);
@@ -86,7 +87,7 @@ impl Cluster {
             Part::Welcome { greeting } => {
                 self.contacts.answered(greeting, peer);
                 let mut contents = self.own_statement(now).encoded();
-                // Several members may answer at the same time, and one is asked for everything.
+                // Several members may reply at the same time. Sync the full state from only one of them.
                 if self.synced_at == self.started_at || now.since(self.synced_at) >= SYNC_INTERVAL {
                     self.synced_at = now;
                     Part::Buckets(Box::new(*self.members.digests.buckets())).put(&mut contents);
@@ -137,7 +138,7 @@ impl Cluster {
     }
 
     fn acknowledge(&mut self, now: Time, peer: MemberId, from: SocketAddr, ping: u64) {
-        // Distances change slowly.
+        // Coordinates change slowly, so only some acks carry them.
         let coordinate = self.rng.below(8) == 0;
         let coordinate = (coordinate || ping < 8).then(|| self.position.coordinate());
         let mut contents = Part::Ack { ping, digest: self.digest(), coordinate }.encoded();
@@ -148,7 +149,8 @@ impl Cluster {
         self.send_with_rumours(now, peer, from, contents);
     }
 
-    /// Another member sees this one at an address. Hosts move, and some have several addresses, so two members have to say the same.
+    /// Handles a report that this member's packets come from `address`. Hosts move, but some have several
+    /// addresses, so two members must agree before the address changes.
     fn appear_at(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
         let own = self.members.get(self.own).expect("it is in its table").record.clone();
         if !self.settings.moves || own.address == address || address.ip().is_loopback() {
@@ -171,7 +173,8 @@ impl Cluster {
         u64::try_from(now.since(self.started_at).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Another member has the name of this one. The one that runs for longer keeps it. Both would otherwise replace each other for ever.
+    /// Resolves a name conflict: the member with the longer uptime keeps the name. Otherwise the two would
+    /// keep replacing each other.
     fn yield_name(&mut self, now: Time, (peer, by): (MemberId, SocketAddr), uptime_ms: u64) {
         if (uptime_ms, peer) > (self.uptime_ms(now), self.own) {
             self.has_left = true;

@@ -1,7 +1,7 @@
-//! What is being spread. Each member sends news to a few others, which do the same.
+//! The queue of updates to gossip. Each member forwards an update to a few others, which do the same.
 //!
-//! The queue names what is new, not how it is written: a packet always carries the newest state. A member that a rumour misses learns of it
-//! soon after, when digests are compared.
+//! The queue records which members have changed, not encoded messages, so a packet always carries the latest
+//! state. A member that misses a rumour catches up soon afterwards through anti-entropy.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,35 +14,36 @@ use super::MemberId;
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
     rumours: BTreeMap<MemberId, Rumour>,
-    /// Where the next packet begins, so that each rumour has its turn.
+    /// Where the next packet starts in the queue, so that rumours are sent round-robin.
     cursor: MemberId,
-    /// When the next packets are due that carry only rumours.
+    /// When the next gossip round is due. A round sends packets that carry only rumours.
     pub(super) wave_at: Option<Time>,
-    /// How many waves there were.
+    /// The number of gossip rounds so far.
     pub(super) waves: usize,
-    /// No wave begins before this.
+    /// The earliest time for the next round.
     rests_until: Time,
     /// Whether the last packet had no room for all rumours.
     was_full: bool,
 }
 
-/// News about one member.
+/// The pending updates about one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rumour {
-    /// Its state, and how often to send that.
+    /// The remaining transmissions of the member's state.
     pub(super) state: u8,
-    /// Its items after this version, and how often to send them.
+    /// Items after this version are gossiped. `items` is the number of remaining transmissions.
     pub(super) items_from: u64,
     pub(super) items: u8,
 }
 
-/// How often each member sends a rumour: to the next two in the ring, and to four at random. Hardly any member is missed by all of them.
+/// How many times each member transmits a rumour: to its two ring successors and to four random members. This
+/// reaches almost every member.
 const TIMES: u8 = 6;
-/// Rumours that arrive together leave together.
+/// A short delay that batches rumours arriving at about the same time.
 const GATHER: Duration = Duration::from_millis(4);
-/// The time between two waves that have the same rumours.
+/// The interval between gossip rounds that retransmit the same rumours.
 const WAVE: Duration = Duration::from_millis(100);
-/// The shortest time between two waves. When much happens at once, packets are full instead of many.
+/// The minimum interval between rounds. Under load, this gives fewer and fuller packets.
 const REST: Duration = Duration::from_millis(20);
 
 impl Rumours {
@@ -73,15 +74,15 @@ impl Rumours {
         self.wave_at = Some(self.wave_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// Plans the next wave, after one was sent.
+    /// Schedules the next round after a round was sent.
     pub(super) fn plan(&mut self, now: Time) {
         self.rests_until = now + REST;
         let pause = if self.was_full { REST } else { WAVE };
         self.wave_at = (!self.is_empty()).then(|| now + pause);
     }
 
-    /// Offers each rumour once, and first of all that about `own`, with which this member defends itself. `write` returns what it has used;
-    /// that is sent less often from now on.
+    /// Passes each rumour to `write` once, starting with the rumour about `own`, which may be a refutation.
+    /// `write` returns the parts that it wrote, and their remaining transmissions are decremented.
     pub(super) fn offer(&mut self, own: MemberId, mut write: impl FnMut(MemberId, &Rumour) -> Written) {
         let behind = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
         let others = behind.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);
@@ -105,16 +106,16 @@ impl Rumours {
     }
 }
 
-/// What a packet has taken of a rumour.
+/// Which parts of a rumour were written to a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Written {
     Parts {
         state: bool,
         items: bool,
     },
-    /// There is no room left.
+    /// The packet is full.
     Full,
 }
 
-/// More do not fit into one packet.
+/// No packet has room for more rumours than this.
 const OFFERS_MAX: usize = 64;

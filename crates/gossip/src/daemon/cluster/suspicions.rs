@@ -1,7 +1,7 @@
-//! Suspected members: how long each has to defend itself.
+//! Suspicion timers: how long each suspected member has to refute.
 //!
-//! Lifeguard: the time begins long, and shrinks with every member that confirms the suspicion on its own. So a member that is cut off alone
-//! suspects others for long, and a dead one is noticed soon.
+//! As in Lifeguard, the timeout starts long and shrinks with each independent confirmation. An isolated
+//! member therefore takes a long time to declare others dead, while a real failure is confirmed quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::MemberId;
 pub(super) struct Suspicions {
     own: MemberId,
     suspicions: BTreeMap<MemberId, Suspicion>,
-    /// When each of them ends.
+    /// The suspicions ordered by expiry time.
     ends: BTreeSet<(Time, MemberId)>,
 }
 
@@ -25,12 +25,13 @@ struct Suspicion {
     ends_at: Time,
 }
 
-/// Confirmations after which the time is shortest.
+/// The number of confirmations at which the timeout reaches its minimum.
 const CONFIRMATIONS: usize = 2;
-/// How much longer the time is without confirmations.
+/// The maximum timeout as a multiple of the minimum. It applies while there are no confirmations.
 const LONGEST: u32 = 5;
 
-/// Members that have probed a member in vain call it dead first. The others wait longer, since they may have missed its defence.
+/// Extra time for members that have not probed the suspect themselves, since they may have missed its
+/// refutation. The members whose probes failed declare it dead first.
 const UNPROBED_DELAY: Duration = Duration::from_millis(1500);
 
 impl Suspicions {
@@ -38,7 +39,8 @@ impl Suspicions {
         Self { own, suspicions: BTreeMap::new(), ends: BTreeSet::new() }
     }
 
-    /// Members suspect `member`. Returns whether that is new: the suspicion, or one of those who have it.
+    /// Records that the members in `by` suspect `member`. Returns whether the suspicion or any confirmation
+    /// is new.
     pub(super) fn add(
         &mut self,
         now: Time,
@@ -60,14 +62,14 @@ impl Suspicions {
         }
         let is_new = suspicion.by.len() > known;
         if is_new {
-            // Few others can confirm it in a small overlay.
+            // In a small cluster, fewer members are available to confirm.
             let needed = CONFIRMATIONS.min(others.saturating_sub(1));
             let confirmations = suspicion.by.len() - 1;
             let longest = shortest * LONGEST;
             let ends_at = suspicion.since
                 + match needed.saturating_sub(confirmations) {
                     0 => shortest,
-                    // The first confirmation saves most of it: ln(2) / ln(3) with two.
+                    // The first of two confirmations removes ln(2) / ln(3), or 63%, of the extra time.
                     1 if needed == CONFIRMATIONS => (longest * 37 + shortest * 63) / 100,
                     _ => longest,
                 };
@@ -79,7 +81,7 @@ impl Suspicions {
         is_new
     }
 
-    /// Others call the member dead: it has the shortest time from now on.
+    /// Caps the remaining time at `shortest`, because another member has declared `member` dead.
     pub(super) fn hurry(&mut self, now: Time, member: MemberId, shortest: Duration) {
         if let Some(suspicion) = self.suspicions.get_mut(&member) {
             self.ends.remove(&(suspicion.ends_at, member));
@@ -88,7 +90,7 @@ impl Suspicions {
         }
     }
 
-    /// Those who suspect a member.
+    /// The members that suspect `member`.
     pub(super) fn by(&self, member: MemberId) -> Vec<MemberId> {
         self.suspicions.get(&member).map(|suspicion| suspicion.by.clone()).unwrap_or_default()
     }
@@ -99,7 +101,7 @@ impl Suspicions {
         }
     }
 
-    /// Takes the members whose time is over.
+    /// Removes and returns the members whose suspicion has timed out.
     pub(super) fn overdue(&mut self, now: Time) -> Vec<MemberId> {
         let mut due = Vec::new();
         while let Some((_, member)) = self.ends.first().copied().filter(|(at, _)| *at <= now) {
@@ -109,7 +111,7 @@ impl Suspicions {
         due
     }
 
-    /// Gives all of them more time.
+    /// Extends every suspicion timeout by `by`.
     pub(super) fn delay_all(&mut self, by: Duration) {
         for suspicion in self.suspicions.values_mut() {
             (suspicion.since, suspicion.ends_at) = (suspicion.since + by, suspicion.ends_at + by);
@@ -127,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_who_have_probed_a_member_call_it_dead_first() {
+    fn members_that_probed_the_suspect_declare_it_dead_first() {
         let ends_at = |by: u64| {
             let mut suspicions = Suspicions::new(MemberId(1));
             suspicions.add(Time::ZERO, MemberId(9), &[MemberId(by)], Duration::from_secs(1), 8);

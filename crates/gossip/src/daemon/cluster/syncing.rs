@@ -1,7 +1,8 @@
-//! Exchanging what one of two members lacks.
+//! Anti-entropy: two members exchange the state that one of them lacks.
 //!
-//! Whose digest differs for a while asks: `Buckets` names the digests of 64 parts of the table, `Summary` lists the members in those that
-//! differ, and then each side sends what is newer on its side, or wants it.
+//! A member whose digest has differed from its peers' for a while sends `Buckets`, the digests of the table's
+//! 64 buckets. The peer replies with a `Summary` of its members in the differing buckets. Each side then
+//! pushes the entries for which it is newer, and requests the rest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +13,15 @@ use super::digest::bucket_of;
 use super::packet::{BUCKETS, Item, Line, Part};
 use super::{Cluster, ClusterEvent, MemberId};
 
-/// News is under way everywhere, so digests differ for a moment after each change.
+/// Digests differ briefly after every change while the rumour spreads. Wait this long before syncing.
 const GRACE: Duration = Duration::from_millis(250);
-/// The shortest time between two exchanges that one member begins.
+/// The minimum interval between exchanges started by one member.
 pub(super) const INTERVAL: Duration = Duration::from_millis(400);
-/// How many members a request may name.
+/// The maximum number of members in one request.
 const WANTED_MAX: usize = 20_000;
 
 impl Cluster {
-    /// A member has told the digest of its table.
+    /// Compares a peer's digest with ours, and starts an exchange if they have differed for long enough.
     pub(super) fn compare(&mut self, now: Time, peer: MemberId, digest: u32) {
         if digest == self.members.digests.whole() {
             self.differs_since = None;
@@ -40,7 +41,7 @@ impl Cluster {
         }
     }
 
-    /// A member wants to know what differs.
+    /// Replies to a peer's bucket digests with a summary of the buckets that differ.
     pub(super) fn summarise(&mut self, peer: MemberId, theirs: &[u32; BUCKETS]) {
         let buckets = self.members.digests.differing(theirs);
         if buckets == 0 {
@@ -53,7 +54,7 @@ impl Cluster {
         }
     }
 
-    /// A member has listed what it knows in some buckets.
+    /// Compares a peer's summary with our table: pushes our newer entries and requests the peer's.
     pub(super) fn settle(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<Line>) {
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
@@ -93,11 +94,11 @@ impl Cluster {
         }
     }
 
-    /// A member lacks what is newer than these versions.
+    /// Sends a peer the changes after the versions that it requested.
     pub(super) fn answer_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (member, version) in wanted.iter().take(WANTED_MAX) {
-            // The rest is asked for again.
+            // The peer will request the rest again.
             if bytes > ANSWER_BYTES_MAX {
                 break;
             }
@@ -120,7 +121,7 @@ impl Cluster {
         Part::Items { member, from, to: entry.items.version, items }
     }
 
-    /// Changes of a member's items have arrived.
+    /// Applies a delta of a member's items.
     pub(super) fn take_items(
         &mut self,
         now: Time,
@@ -132,7 +133,7 @@ impl Cluster {
         if member == self.own {
             return;
         }
-        // Rumours arrive several times.
+        // Rumours are usually received more than once.
         if self.members.get(member).is_some_and(|entry| entry.items.version >= to) {
             return;
         }
@@ -141,7 +142,7 @@ impl Cluster {
             Some((known, Arc::make_mut(&mut entry.items).apply(from, to, items)?))
         });
         match changes {
-            // The member itself is unknown as well.
+            // The member itself is unknown too.
             None => self.want(now, peer, member, 0),
             Some(None) => {
                 let known = self.members.get(member).map_or(0, |entry| entry.items.version);
@@ -160,7 +161,8 @@ impl Cluster {
         }
     }
 
-    /// Asks a member for what it knows about another one. Several may have offered the same, so one is asked at a time.
+    /// Requests `member`'s items from `peer`. Several peers may have advertised the same version, so only one
+    /// is asked at a time.
     pub(super) fn want(&mut self, now: Time, peer: MemberId, member: MemberId, version: u64) {
         let asked = self.wanted.get(&member);
         if asked.is_some_and(|at| now.since(*at) < ASKED_AGAIN) {
@@ -173,9 +175,9 @@ impl Cluster {
     }
 }
 
-/// An answer is not much longer than this.
+/// The soft limit on the size of a response.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// What arrives of a member for the first time so soon after the start of this one is from before it.
+/// If a member's items first arrive within this time of our start, they are treated as history.
 const HISTORY: Duration = Duration::from_secs(10);
-/// When another member is asked for the same.
+/// How long to wait before requesting the same items again.
 const ASKED_AGAIN: Duration = Duration::from_millis(150);

@@ -1,4 +1,5 @@
-//! Members that exchange packets in memory. The simulated world (`sim/gossip_daemon.rs`) has whole daemons, and more faults.
+//! Tests with members that exchange packets in memory. `sim.rs` tests whole daemons under more kinds of
+//! fault.
 
 mod network;
 
@@ -21,7 +22,7 @@ fn members_find_each_other_through_one_contact() {
 }
 
 #[test]
-fn a_dead_member_is_known_dead_by_all_and_nobody_else_is() {
+fn all_members_detect_a_failure_without_false_positives() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 30);
         network.sim.kill(7);
@@ -56,7 +57,7 @@ fn a_partition_heals_after_any_time() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_does_not_make_others_call_the_living_dead() {
+fn an_isolated_member_causes_no_false_positives_in_others() {
     let mut network = Network::joined(6, 20);
     network.sim.partition(|member| member == 0);
     network.run(seconds(45.0));
@@ -70,7 +71,7 @@ fn a_member_that_is_cut_off_does_not_make_others_call_the_living_dead() {
 fn a_member_finds_the_others_after_all_of_them_have_restarted() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 20);
-        // In their new lives they know neither this member nor what it sends.
+        // After restarting, the others do not know this member and cannot open its packets.
         let others = || (0..20).filter(|member| *member != 7);
         others().for_each(|member| network.sim.kill(member));
         others().for_each(|member| network.start(member));
@@ -104,7 +105,7 @@ fn items_of_any_size_reach_all_in_the_order_of_their_changes() {
 }
 
 #[test]
-fn a_member_that_starts_again_keeps_its_services_until_it_tells_new_ones() {
+fn a_restarted_member_keeps_its_services_until_it_publishes_new_ones() {
     let mut network = Network::joined(9, 5);
     let now = network.sim.now;
     network.member(2).set(now, "service/web", "80").expect("short");
@@ -142,13 +143,13 @@ fn a_member_that_has_left_or_was_removed_stays_away_until_it_starts_again() {
 }
 
 #[test]
-fn old_news_does_not_bring_back_a_member_that_has_left() {
+fn stale_gossip_does_not_resurrect_a_member_that_has_left() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 12);
         let now = network.sim.now;
         network.member(9).set(now, "event/1", "x").expect("short");
         network.run(seconds(1.0));
-        // These do not learn that it leaves.
+        // These three members miss the leave.
         network.sim.partition(|member| member < 3);
         network.run(seconds(8.0));
         let now = network.sim.now;
@@ -166,7 +167,7 @@ fn old_news_does_not_bring_back_a_member_that_has_left() {
 }
 
 #[test]
-fn a_name_is_used_once() {
+fn names_are_unique() {
     let mut network = Network::joined(11, 4);
     network.start_as(4, "2");
     network.run(seconds(3.0));
@@ -176,7 +177,7 @@ fn a_name_is_used_once() {
 }
 
 #[test]
-fn repeated_and_forged_packets_change_nothing() {
+fn replayed_and_forged_packets_change_nothing() {
     let mut network = Network::joined(12, 5);
     network.recorded = Some(Vec::new());
     network.run(seconds(5.0));
@@ -199,7 +200,7 @@ fn repeated_and_forged_packets_change_nothing() {
 }
 
 #[test]
-fn keys_are_changed_without_losing_a_member() {
+fn keys_are_rotated_without_losing_a_member() {
     let mut network = Network::joined(13, 6);
     let (old, new) = (network::KEY, Key::new([9; 32]));
     for keys in [Keyring::new(old, [new]), Keyring::new(new, [old]), Keyring::new(new, [])] {

@@ -1,4 +1,4 @@
-//! What is due: probes, suspicions, rumours, greetings, and forgetting.
+//! Timer-driven work: probes, suspicion timeouts, gossip rounds, discovery and reaping.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use super::transport::CONTENTS_MAX;
 use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
 use crate::daemon::model::MemberState;
 
-/// How many members get the packets of a wave: one behind this one in the ring, and some at random.
+/// The fanout of a gossip round: one ring successor plus random members.
 const WAVE_MEMBERS: usize = 3;
-/// How many others are asked to reach a member that does not answer.
+/// How many members are asked to probe an unresponsive member indirectly.
 const HELPERS: usize = 3;
-/// A timeout that comes later than this was held up by this host.
+/// A timer that fires later than this indicates a local stall.
 const LATE: Duration = Duration::from_millis(150);
-/// A member that hears nobody calls others dead only after this.
+/// A member that hears from nobody waits this long before it declares others dead.
 const CUT_OFF_MAX: Duration = Duration::from_secs(30);
-/// About so many packets with a rumour leave a rack, whatever its size.
+/// Roughly how many packets carry a rumour out of a rack, regardless of the rack's size.
 const CROSSINGS: usize = 10;
 
 impl Cluster {
-    /// When [`Cluster::timeout`] is to be called.
+    /// When to call [`Cluster::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         if self.has_left {
             return None;
@@ -38,7 +38,7 @@ impl Cluster {
         due.chain([self.probes.deadline(), self.contacts.deadline(), self.next_upkeep]).min()
     }
 
-    /// Does what is due. Early or repeated calls are harmless.
+    /// Fires all expired timers. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         let Some(deadline) = self.deadline().filter(|deadline| *deadline <= now) else { return };
         let late = now.since(deadline);
@@ -83,7 +83,7 @@ impl Cluster {
                 self.probes.sent(now, member, number, attempt, helpers);
             }
             Overdue::Suspect(member) => {
-                // It may have started again, and then it understands only a greeting.
+                // The member may have restarted with a new id, in which case it can only open a `Hello`.
                 if let Some(at) = self.address_of(member) {
                     self.transport.greet(Some(at), Way::Datagram, OTHER);
                 }
@@ -98,12 +98,12 @@ impl Cluster {
         }
     }
 
-    /// A suspected member has not defended itself.
+    /// Handles a suspicion that timed out without a refutation.
     fn give_up(&mut self, now: Time, member: MemberId) {
         if self.members.get(member).is_none_or(|entry| entry.state != MemberState::Suspected) {
             return;
         }
-        // In an overlay of two there is nobody else to hear.
+        // In a cluster of two, silence does not imply isolation: there is nobody else to hear from.
         let silence = now.since(self.heard_at);
         let has_others = self.members.alive() > 2 || !self.doubtful.is_empty();
         let is_cut_off = has_others && silence > self.settings.probe_interval * 3 / 2;
@@ -118,7 +118,8 @@ impl Cluster {
         self.set_state(now, member, MemberState::Failed, Duration::ZERO);
     }
 
-    /// This member hears others again: those that it has called dead meanwhile may be alive.
+    /// Called when a packet arrives. Revives the members that were declared dead while this member was
+    /// isolated, since they may be alive.
     pub(super) fn stop_doubting(&mut self, now: Time) {
         for member in std::mem::take(&mut self.doubtful) {
             let was_failed = self.members.change(member, |entry| {
@@ -137,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// The members that this one watches: the next ones in the ring.
+    /// The members that this member watches: its next `count` live successors in the ring.
     pub(super) fn watched(&self, count: usize) -> Vec<MemberId> {
         let behind = self.members.after(self.own).filter(|(_, entry)| entry.state.is_alive());
         behind.take(count).map(|(id, _)| id).collect()
@@ -150,14 +151,14 @@ impl Cluster {
         self.probes.turn = self.probes.turn.wrapping_add(1);
         let watched = self.watched(self.probes.reach);
         if self.probes.reach > WATCHED {
-            // Many have failed one after the other, so the next ones are asked at once.
+            // Several successors have failed in a row, so probe all watched members at once.
             for member in &watched {
                 self.probe(now, *member);
             }
         } else if let Some(member) = watched.get(self.probes.turn as usize % watched.len().max(1)) {
             self.probe(now, *member);
         }
-        // Others may know what the neighbours in the ring do not.
+        // Occasionally probe a random member, which may have updates that the ring neighbours lack.
         if self.probes.turn.is_multiple_of(turns * 4)
             && let Some(member) = self.draw(1, &watched).first()
         {
@@ -165,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// Asks a member whether it is alive, unless that is under way.
+    /// Starts a probe of `member` unless one is in progress.
     pub(super) fn probe(&mut self, now: Time, member: MemberId) {
         if self.probes.is_running(member) {
             return;
@@ -179,7 +180,7 @@ impl Cluster {
 
     pub(super) fn ping(&mut self, now: Time, member: MemberId, at: SocketAddr) {
         let mut contents = Part::Ping { digest: self.digest() }.encoded();
-        // Lifeguard: a suspected member learns of it first of all.
+        // Lifeguard's buddy system: a ping to a suspected member tells it about the suspicion first.
         let is_suspected =
             self.members.get(member).is_some_and(|entry| entry.state == MemberState::Suspected);
         if is_suspected && let Some(statement) = self.statement(now, member, false) {
@@ -188,7 +189,7 @@ impl Cluster {
         self.send_with_rumours(now, member, at, contents);
     }
 
-    /// Sends a datagram, and fills it up with rumours.
+    /// Sends a datagram with rumours piggybacked in the remaining space.
     pub(super) fn send_with_rumours(
         &mut self,
         now: Time,
@@ -233,8 +234,8 @@ impl Cluster {
         self.rumours = rumours;
     }
 
-    /// Sends rumours to a member behind this one in the ring, and to some at random, most of them in this rack. Chance alone would miss one
-    /// member of 400, and the neighbour of another one is seldom missed as well.
+    /// Sends rumours to one ring successor and a few random members, mostly in this rack. Random targets
+    /// alone would miss one member in 400, and the ring rarely misses the same member.
     pub(super) fn send_wave(&mut self, now: Time) {
         let neighbours = self.watched(WATCHED);
         self.rumours.waves = self.rumours.waves.wrapping_add(1);
@@ -250,7 +251,7 @@ impl Cluster {
         }
     }
 
-    /// Draws living members at random. Only some of the packets of a rack leave it.
+    /// Selects up to `count` random live members, preferring this rack to limit cross-rack traffic.
     pub(super) fn draw(&mut self, count: usize, except: &[MemberId]) -> Vec<MemberId> {
         let mut drawn: Vec<MemberId> = Vec::with_capacity(count);
         for _ in 0..count * 4 {
@@ -287,7 +288,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets members that are gone for long, and asks one that has failed whether it is back.
+    /// Reaps expired members, and tries to reconnect to one random failed member.
     fn upkeep(&mut self, now: Time) {
         self.next_upkeep = now + self.rng.duration(UPKEEP * 3 / 4, UPKEEP * 5 / 4);
         for member in self.members.outdated(now) {

@@ -1,4 +1,4 @@
-//! Packets: sealing and opening them, the addresses of members, and the numbers that have arrived from each.
+//! The packet layer: seals and opens packets, and tracks each peer's address and received sequence numbers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -19,12 +19,12 @@ pub enum Transmission {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Longer than a datagram may be, or for a host whose name has to be looked up: over a connection.
+    /// Sent over TCP, because it is too large for a datagram or the host name must be resolved.
     Stream {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// For everyone on the local network.
+    /// Sent to everyone on the local network.
     Multicast {
         bytes: Bytes,
     },
@@ -41,21 +41,22 @@ pub(super) struct Transport {
     pub(super) counters: PacketCounters,
 }
 
-/// What is known about the packets of one member.
+/// The transport state for one peer.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Talk {
     datagrams: Window,
     streams: Window,
-    /// When the last packet arrived, and the address of the last datagram.
+    /// When the last packet arrived. `address` is the source of the last datagram.
     pub(super) last: Time,
     pub(super) address: Option<SocketAddr>,
-    /// When the member was last told that it has to introduce or to defend itself.
+    /// When the peer was last prompted to introduce itself or to refute.
     pub(super) told_at: Option<Time>,
-    /// The key of its last packet.
+    /// The key that sealed the peer's last packet.
     key: Key,
-    /// Whether the next packet to it is sealed with that.
+    /// Whether outgoing packets currently use the peer's key instead of our primary key. Alternates per
+    /// packet.
     uses_theirs: bool,
-    /// How many packets arrived in the second that began then.
+    /// The start of the current one-second rate limit window. `packets` counts the packets received in it.
     second: Time,
     packets: u32,
 }
@@ -65,21 +66,22 @@ pub struct PacketCounters {
     pub sent: u64,
     pub bytes_sent: u64,
     pub received: u64,
-    /// Not sealed with a key of the overlay, or not for this member.
+    /// Packets that were not sealed with a cluster key, or were for another member.
     pub refused: u64,
-    /// Arrived a second time.
+    /// Duplicated or replayed packets.
     pub repeated: u64,
-    /// More than a member may send in a second.
+    /// Packets dropped by the per-member rate limit.
     pub excessive: u64,
 }
 
-/// The contents of a datagram that fits into one packet on all usual networks.
+/// The largest payload that avoids IP fragmentation on common networks.
 pub(super) const CONTENTS_MAX: usize = 1_400 - SEAL_BYTES;
-/// Up to this many datagrams an answer needs no connection. If one is lost, the next exchange repairs it.
+/// A response of up to this many datagrams is sent over UDP. If one is lost, the next exchange repairs the
+/// loss.
 const DATAGRAMS_MAX: usize = 8;
-/// Parts are sent together up to this length on a connection.
+/// Over TCP, parts are batched into packets of up to this size.
 const STREAM_BYTES: usize = 256 << 10;
-/// More packets than this in a second are dropped, so that one member cannot keep this one busy.
+/// The rate limit in packets per second and member, so that one member cannot overload this one.
 const PACKETS_MAX: u32 = 5_000;
 
 impl Transport {
@@ -105,7 +107,7 @@ impl Transport {
         self.keyring = keyring;
     }
 
-    /// Opens a packet. `None` if there is nothing to do about it.
+    /// Opens a packet. Returns `None` if the packet should be ignored.
     pub(super) fn open<'p>(
         &mut self,
         now: Time,
@@ -148,7 +150,7 @@ impl Transport {
         self.talks.get(&member)
     }
 
-    /// Whether to tell the member something that it should know, at most once in a while.
+    /// Rate-limits prompts to a member. Returns whether one may be sent now.
     pub(super) fn may_tell(&mut self, now: Time, member: MemberId) -> bool {
         let Some(talk) = self.talks.get_mut(&member) else { return false };
         let may = talk.told_at.is_none_or(|at| now.since(at) >= TELL_INTERVAL);
@@ -158,21 +160,21 @@ impl Transport {
         may
     }
 
-    /// Forgets from where a member sends, since it has moved or is no longer known. The numbers of its packets stay, so that old ones
-    /// cannot bring it back.
+    /// Forgets a member's source address, because it has moved or was removed. Its replay windows are kept,
+    /// so that old packets cannot resurrect it.
     pub(super) fn forget_address(&mut self, member: MemberId) {
         if let Some(talk) = self.talks.get_mut(&member) {
             talk.address = None;
         }
     }
 
-    /// Forgets members that have sent nothing for so long.
+    /// Forgets the peers that have sent nothing for `time`.
     pub(super) fn forget_silent(&mut self, now: Time, time: Duration) {
         self.talks.retain(|_, talk| now.since(talk.last) < time);
     }
 
-    /// The key for a packet to a member. One that was away while keys were changed knows only the former one, so it gets every other packet
-    /// with the key that it uses itself.
+    /// Picks the key for a packet to `member`. A member that missed a key rotation knows only the old key, so
+    /// every second packet uses the key that the member last used.
     fn key_for(&mut self, member: MemberId) -> Key {
         let first = self.keyring.first();
         let Some(talk) = self.talks.get_mut(&member) else { return first };
@@ -183,7 +185,7 @@ impl Transport {
         if talk.uses_theirs { talk.key } else { first }
     }
 
-    /// The number that the next datagram gets.
+    /// The sequence number of the next datagram.
     pub(super) fn next_datagram(&self) -> u64 {
         self.sealer.next_datagram()
     }
@@ -193,10 +195,10 @@ impl Transport {
         self.send_by(Way::Datagram, to, at, contents);
     }
 
-    /// Sends a greeting to the member at this address, which is not known yet.
+    /// Sends a `Hello` to an address whose member id is unknown, or by multicast if `at` is `None`.
     pub(super) fn greet(&mut self, at: Option<SocketAddr>, way: Way, greeting: u32) {
         let contents = Part::Hello { greeting }.encoded();
-        // Nobody knows which keys there are at that address.
+        // We do not know which keys the receiver has, so cycle through ours.
         let keys = self.keyring.keys();
         let key = keys[self.greetings % keys.len()];
         self.greetings += 1;
@@ -208,7 +210,7 @@ impl Transport {
         });
     }
 
-    /// Sends parts of any length: in datagrams if there is little, otherwise over a connection to the address `at`.
+    /// Sends parts of any size to `at`: over UDP if they are small, otherwise over TCP.
     pub(super) fn send(&mut self, to: MemberId, at: SocketAddr, parts: &[Part]) {
         let parts: Vec<Vec<u8>> = parts.iter().map(Encoded::encoded).collect();
         let longest = parts.iter().map(Vec::len).max().unwrap_or(0);
@@ -268,5 +270,5 @@ impl Talk {
     }
 }
 
-/// The shortest time between two requests to a member to introduce or to defend itself.
+/// The minimum interval between prompts for a member to introduce itself or to refute.
 const TELL_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,4 +1,4 @@
-//! This member's own services and checks: reading and changing them.
+//! The `/v1/agent` endpoints, which read and change this member's services and checks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::fields::{FieldError, Fields};
 use super::shapes::{AgentMember, Check, HealthEntry, Service, node_id};
 use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
 
-/// How many services and checks a member can have.
+/// The maximum number of services and checks per member.
 const SERVICES_MAX: usize = 4096;
 const CHECKS_MAX: usize = 4096;
 
-/// Answers a question about this member. `None` if there is no such address.
+/// Handles a read under `/v1/agent`. Returns `None` if there is no such endpoint.
 pub(super) fn answer(
     directory: &Directory,
     request: &HttpRequest,
@@ -64,7 +64,7 @@ pub(super) fn answer(
     })
 }
 
-/// Changes something about this member. `None` if there is no such address.
+/// Handles a write under `/v1/agent`. Returns `None` if there is no such endpoint.
 pub(super) fn change(
     settings: &Settings,
     directory: &Directory,
@@ -94,7 +94,7 @@ pub(super) fn change(
         ["check", "fail", ..] => report(directory, id, Status::Critical, note(request)),
         ["check", "update", ..] => update(directory, request, id),
         ["join", ..] if request.param("wan").is_some_and(|wan| !matches!(&*wan, "0" | "false")) => {
-            Err(refused(501, "overlays are not joined with each other; without `wan` this joins members"))
+            Err(refused(501, "WAN federation is not supported; omit `wan` to join a member"))
         }
         ["join", ..] => Ok(carry(Command::Join { contact: id })),
         ["leave"] => Ok(carry(Command::Leave)),
@@ -121,7 +121,7 @@ fn description(directory: &Directory) -> Value {
     })
 }
 
-/// The state of services as a status of HTTP: for load balancers, which look at nothing else.
+/// Reports service health as an HTTP status code, for load balancers that look only at the code.
 fn health(
     directory: &Directory,
     request: &HttpRequest,
@@ -170,10 +170,10 @@ fn register_service(
     let own = directory.own();
     let is_new = directory.service(own, &definition.service.id).is_none();
     if is_new && directory.services_of(own).count() >= SERVICES_MAX {
-        return Err(refused(429, format!("this member has {SERVICES_MAX} services already")));
+        return Err(refused(429, format!("this member already has the maximum of {SERVICES_MAX} services")));
     }
     room_for(directory, &definition.checks)?;
-    // Checks that others have must not be taken from them.
+    // A service must not take over another service's check.
     for check in &definition.checks {
         let taken = directory.check(own, &check.id).filter(|known| known.service != check.service);
         if let Some(taken) = taken {
@@ -181,7 +181,7 @@ fn register_service(
         }
     }
     let replaces_checks = flag(request, "replace-existing-checks")?;
-    // A service that registers again stays in maintenance.
+    // A service that re-registers stays in maintenance mode.
     let maintenance = directory.check(own, &maintenance_id(&definition.service.id));
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
         definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
@@ -208,7 +208,7 @@ fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpRespons
     if matches!(check.probe, Probe::Script { .. }) && !settings.allows_scripts {
         return Err(refused(
             403,
-            "clients may not register checks that run commands here; the daemon's own files may",
+            "clients may not register checks that run commands; use a service file or --remote-scripts",
         ));
     }
     Ok(())
@@ -251,21 +251,21 @@ fn report(
         Some(known) if known.kind == "ttl" => Ok(carry(Command::Report { check, status, output })),
         Some(known) => {
             let why =
-                format!("the check {check:?} is made by {}, so programs do not report its state", known.kind);
+                format!("check {check:?} has type {}, not TTL, so its status cannot be set", known.kind);
             Err(refused(400, why))
         }
         None => Err(refused(404, format!("this member has no check {check:?}"))),
     }
 }
 
-/// Begins or ends maintenance of a service, or of the whole member if `service` is empty.
+/// Enables or disables maintenance mode for a service, or for the whole member if `service` is empty.
 fn maintenance(
     directory: &Directory,
     request: &HttpRequest,
     service: String,
 ) -> Result<Outcome, HttpResponse> {
     if request.param("enable").is_none_or(|enable| enable.is_empty()) {
-        return Err(refused(400, "enable is missing: true begins maintenance, and false ends it"));
+        return Err(refused(400, "enable is missing: pass true to start maintenance or false to end it"));
     }
     if flag(request, "enable")? {
         let reason = request.param("reason").filter(|reason| !reason.is_empty());
@@ -277,7 +277,7 @@ fn maintenance(
     Ok(if is_on { carry(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
 }
 
-/// Maintenance is a check that is critical until it is removed.
+/// Maintenance mode is a check that stays critical until it is removed.
 fn maintenance_check(service: String, reason: String) -> CheckDefinition {
     let what = if service.is_empty() { "Node" } else { "Service" };
     CheckDefinition {
@@ -299,7 +299,7 @@ fn maintenance_id(service: &str) -> String {
     }
 }
 
-/// Far longer than a daemon runs.
+/// Effectively infinite.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 fn force_leave(
@@ -311,7 +311,7 @@ fn force_leave(
         return Err(refused(404, format!("there is no member {member:?}")));
     }
     if member == directory.own() {
-        return Err(refused(400, "this is the member itself; it leaves by /v1/agent/leave"));
+        return Err(refused(400, "a member cannot force-leave itself; use /v1/agent/leave"));
     }
     Ok(carry(Command::ForceLeave { member, prune: flag(request, "prune")? }))
 }

@@ -1,4 +1,4 @@
-//! The catalog and the health of services: what every member knows.
+//! The `/v1/catalog` and `/v1/health` endpoints, which cover the whole cluster.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use super::filter::{Filter, FilterError};
 use super::shapes::{Check, FlatService, HealthEntry, Node, Service};
 use super::{flag, path_end, refused};
 
-/// What an answer is about, if a client can wait for a change of it. `path` is what follows the API's version.
+/// The topic that a blocking query on `path` watches, or `None` if the endpoint does not block. `path`
+/// excludes the `v1` prefix.
 pub(super) fn topic(path: &[&str]) -> Option<Topic> {
     Some(match path {
         ["catalog", "nodes"] => Topic::Members,
@@ -29,7 +30,7 @@ pub(super) fn topic(path: &[&str]) -> Option<Topic> {
     })
 }
 
-/// Answers a question about the catalog or about health. `None` if there is no such address.
+/// Handles a catalog or health request. Returns `None` if there is no such endpoint.
 pub(super) fn answer(
     directory: &Directory,
     request: &HttpRequest,
@@ -64,7 +65,7 @@ fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, H
     list(request, members.into_iter().map(|member| Node::of(directory, member)))
 }
 
-/// The tags of each name.
+/// Lists the service names with their tags.
 fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
     let wanted = NodeMeta::of(request)?;
     if wanted.0.is_empty() {
@@ -84,7 +85,7 @@ fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, H
     Ok(HttpResponse::json(&names))
 }
 
-/// The instances of a service that the parameters allow.
+/// The instances of a service that match the request's parameters.
 fn instances<'a>(
     directory: &'a Directory,
     request: &HttpRequest,
@@ -103,7 +104,7 @@ fn instances<'a>(
     Ok(allowed)
 }
 
-/// A member with its services, as a map or as a list. Consul answers null if there is no such member.
+/// A member with its services, as a map or a list. Like Consul, responds with null for an unknown member.
 fn node(
     directory: &Directory,
     request: &HttpRequest,
@@ -151,7 +152,7 @@ fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Ht
         other => {
             return Err(refused(
                 400,
-                format!("the state is any, passing, warning or critical, not {other:?}"),
+                format!("the state must be any, passing, warning or critical, not {other:?}"),
             ));
         }
     };
@@ -161,7 +162,7 @@ fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Ht
     list(request, members.into_iter().flat_map(|member| checks_of(directory, member, state)))
 }
 
-/// The overlay's own check of a member, and then all others, as far as they are in the wanted state.
+/// A member's liveness check followed by its other checks, filtered by the `wanted` status.
 fn checks_of<'a>(
     directory: &'a Directory,
     member: &'a Member,
@@ -172,7 +173,7 @@ fn checks_of<'a>(
     checks.map(move |check| Check::of(directory, member, check))
 }
 
-/// The entries that the parameter `filter` allows.
+/// Responds with a JSON array of the entries that match the `filter` parameter.
 pub(super) fn list(
     request: &HttpRequest,
     entries: impl Iterator<Item = impl Serialize>,
@@ -190,7 +191,7 @@ pub(super) fn list(
     Ok(HttpResponse::json(&allowed))
 }
 
-/// The entries by their names that the parameter `filter` allows.
+/// Responds with a JSON object of the entries that match the `filter` parameter, keyed by name.
 pub(super) fn map<'a>(
     request: &HttpRequest,
     entries: impl Iterator<Item = (&'a str, impl Serialize)>,
@@ -220,17 +221,17 @@ fn of_filter(error: &FilterError) -> HttpResponse {
 }
 
 fn value_of(entry: &impl Serialize) -> Value {
-    serde_json::to_value(entry).expect("shapes have only text keys")
+    serde_json::to_value(entry).expect("all keys are strings")
 }
 
-/// The parameters `node-meta=KEY:VALUE`, all of which a member has to match.
+/// The `node-meta=KEY:VALUE` parameters. A member must match all of them.
 struct NodeMeta(Vec<(String, String)>);
 
 impl NodeMeta {
     fn of(request: &HttpRequest) -> Result<Self, HttpResponse> {
         let pairs = params(request, "node-meta").into_iter().map(|pair| match pair.split_once(':') {
             Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
-            None => Err(refused(400, format!("node-meta is KEY:VALUE, not {pair:?}"))),
+            None => Err(refused(400, format!("node-meta must be KEY:VALUE, not {pair:?}"))),
         });
         pairs.collect::<Result<_, _>>().map(Self)
     }
@@ -240,15 +241,15 @@ impl NodeMeta {
     }
 }
 
-/// All values of a parameter that are not empty.
+/// All non-empty values of a parameter.
 fn params(request: &HttpRequest, name: &str) -> Vec<String> {
     let pairs = form_urlencoded::parse(request.query.as_bytes());
     let values = pairs.filter(|(key, value)| key == name && !value.is_empty());
     values.map(|(_, value)| value.into_owned()).collect()
 }
 
-/// Puts the nearest first if the parameter `near` names a member, which is this one for `_agent` and `_ip`. Those whose distance is
-/// not known come last.
+/// Sorts by estimated round-trip time from the member that the `near` parameter names; `_agent` and `_ip`
+/// mean this member. Entries with an unknown distance come last.
 fn sort_by_distance<T>(
     directory: &Directory,
     request: &HttpRequest,

@@ -1,6 +1,6 @@
-//! Definitions of services and checks, as Consul's clients send them and its files have them.
+//! Parses service and check definitions in Consul's format, from API requests and service files.
 //!
-//! What this daemon cannot do is refused by name, so that nothing seems to work that does not.
+//! Unsupported fields are rejected by name instead of being silently ignored.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl ServiceDefinition {
     }
 }
 
-/// Reads a service. `path` is where the definition stands in the document, for errors.
+/// Parses a service definition. `path` is its location in the document, used in errors.
 pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
     let fields = Fields::of(path, value)?;
     refuse(&fields, SERVICE_UNSUPPORTED)?;
@@ -46,7 +46,7 @@ pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldErro
     Ok(ServiceDefinition { service, checks })
 }
 
-/// Reads a check that stands on its own.
+/// Parses a standalone check definition.
 pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
     let fields = Fields::of(path, value)?;
     let name = fields.text("Name")?;
@@ -58,7 +58,7 @@ pub fn check(path: &str, value: &Value) -> Result<CheckDefinition, FieldError> {
     check_of(&fields, id, name, fields.text("ServiceID")?)
 }
 
-/// Reads the state of a check.
+/// Parses a check's `Status` field.
 pub fn status(fields: &Fields<'_>) -> Result<Option<Status>, FieldError> {
     match &*fields.text("Status")?.to_ascii_lowercase() {
         "" => Ok(None),
@@ -81,7 +81,8 @@ fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
     Ok(Weights { passing, warning: weights.number("Warning")?.unwrap_or(1) })
 }
 
-/// The checks in `Check` and `Checks`. Those without an id get one from their service and their place.
+/// Parses the checks in `Check` and `Checks`. A check without an id gets one from the service id and its
+/// position.
 fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefinition>, FieldError> {
     let mut values = Vec::new();
     if fields.is_used("Check") {
@@ -117,14 +118,14 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefiniti
     Ok(checks)
 }
 
-/// How many checks a service can be registered with.
+/// The maximum number of checks in a service definition.
 const CHECKS_MAX: usize = 64;
 
 fn id_of_check(fields: &Fields<'_>) -> Result<Option<String>, FieldError> {
     let id = fields.text("CheckID")?;
     let id = if id.is_empty() { fields.text("ID")? } else { id };
     if id == super::super::directory::LIVENESS {
-        return Err(fields.error("CheckID", format!("{id:?} is the overlay's own check of each member")));
+        return Err(fields.error("CheckID", format!("{id:?} is reserved for the member liveness check")));
     }
     Ok(Some(id).filter(|id| !id.is_empty()))
 }
@@ -155,7 +156,7 @@ fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
     };
     if let Some(second) = used.next() {
         return Err(
-            fields.error(second, format!("a check is made in one way, and this one has {kind} already"))
+            fields.error(second, format!("a check can have only one type, and {kind} is already set"))
         );
     }
     if kind == "TTL" {
@@ -164,7 +165,7 @@ fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
     }
     let interval = fields.duration("Interval")?;
     let interval =
-        interval.ok_or_else(|| fields.error("Interval", format!("a check by {kind} needs an interval")))?;
+        interval.ok_or_else(|| fields.error("Interval", format!("{kind} checks need an interval")))?;
     let interval = interval.max(INTERVAL_MIN);
     let default = if matches!(kind, "HTTP" | "GRPC" | "TCP") { TIMEOUT } else { SCRIPT_TIMEOUT };
     let timeout = fields.duration("Timeout")?.unwrap_or(default);
@@ -187,7 +188,7 @@ fn http(fields: &Fields<'_>, interval: Duration, timeout: Duration) -> Result<Pr
     let url = fields.text("HTTP")?;
     let scheme = url.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
     if !matches!(scheme.as_deref(), Some("http" | "https")) {
-        return Err(fields.error("HTTP", "expected an address that begins with http:// or https://"));
+        return Err(fields.error("HTTP", "expected a URL that starts with http:// or https://"));
     }
     let method = Some(fields.text("Method")?).filter(|method| !method.is_empty());
     let method = method.map_or_else(|| "GET".to_owned(), |method| method.to_ascii_uppercase());
@@ -213,7 +214,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Fields of Consul that would change what a service or a check does, and are refused here.
+/// Consul fields that would change a service's or check's behaviour but are not supported.
 pub(in crate::daemon) const SERVICE_UNSUPPORTED: &[&str] =
     &["Kind", "Connect", "Proxy", "SocketPath", "Ports"];
 pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] = &[
@@ -229,10 +230,10 @@ pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] = &[
     "FailuresBeforeCritical",
 ];
 
-/// Refuses fields for what this daemon lacks, if they are used.
+/// Fails if any of the unsupported fields in `names` is set.
 fn refuse(fields: &Fields<'_>, names: &[&str]) -> Result<(), FieldError> {
     match names.iter().find(|name| fields.is_used(name)) {
-        Some(name) => Err(fields.error(name, "this is not supported here")),
+        Some(name) => Err(fields.error(name, "this field is not supported")),
         None => Ok(()),
     }
 }
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_go_clients_leave_empty_are_no_wishes() {
+    fn empty_fields_from_go_clients_are_ignored() {
         let value = json!({
             "Name": "web", "Kind": "", "Connect": {"Native": false}, "Proxy": null, "Check": {}, "Checks": null,
             "Tags": null, "Meta": null, "Weights": null,
@@ -296,24 +297,24 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_here_is_refused_by_name() {
+    fn unsupported_fields_are_rejected_by_name() {
         let with = |check: Value| json!({"Name": "web", "Checks": [check]});
         assert_eq!(
             why(&with(json!({"UDP": "localhost:1", "Interval": "1s"}))),
-            "Checks[0].UDP: this is not supported here"
+            "Checks[0].UDP: this field is not supported"
         );
         assert_eq!(
             why(&with(json!({"AliasService": "a"}))),
-            "Checks[0].AliasService: this is not supported here"
+            "Checks[0].AliasService: this field is not supported"
         );
         assert_eq!(
             why(&json!({"Name": "web", "Connect": {"SidecarService": {"Port": 1}}})),
-            "Connect: this is not supported here"
+            "Connect: this field is not supported"
         );
     }
 
     #[test]
-    fn encrypted_checks_are_read_with_what_they_accept() {
+    fn tls_settings_of_checks_are_parsed() {
         let probe = |check: Value| {
             let read = service("", &json!({"Name": "web", "Check": check})).expect("a service");
             read.checks[0].probe.clone()
@@ -335,12 +336,12 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_by_their_field() {
+    fn errors_name_the_field() {
         let with = |check: Value| json!({"Name": "web", "Check": check});
         assert_eq!(why(&json!({"ID": "web"})), "Name: a service needs a name");
         assert_eq!(
             why(&with(json!({"HTTP": "http://a/"}))),
-            "Check.Interval: a check by HTTP needs an interval"
+            "Check.Interval: HTTP checks need an interval"
         );
         assert_eq!(
             why(&with(json!({"TTL": "soon"}))),
@@ -348,7 +349,7 @@ mod tests {
         );
         assert_eq!(
             why(&with(json!({"TTL": "1s", "TCP": "a:1"}))),
-            "Check.TCP: a check is made in one way, and this one has TTL already"
+            "Check.TCP: a check can have only one type, and TTL is already set"
         );
         assert_eq!(
             why(&with(json!({"Name": "a"}))),

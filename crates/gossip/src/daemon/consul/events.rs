@@ -1,4 +1,4 @@
-//! Events: publishing them, and the last ones that concern this member.
+//! The `/v1/event` endpoints, which fire events and list recent events.
 
 use ovid_agent::rng::Rng;
 use ovid_agent::{HttpRequest, HttpResponse};
@@ -8,7 +8,7 @@ use super::super::directory::Directory;
 use super::super::model::{Command, Event};
 use super::{Outcome, refused, shapes};
 
-/// Publishes an event. Its payload is the body as it is.
+/// Publishes an event with the raw request body as its payload.
 pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result<Outcome, HttpResponse> {
     if name.is_empty() {
         return Err(refused(400, "an event needs a name"));
@@ -27,7 +27,7 @@ pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result
     Ok(Outcome::Carry { command: Box::new(Command::Publish { event }), response })
 }
 
-/// The last events that concern this member, the newest last.
+/// Lists the recent events whose filters match this member, oldest first.
 pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
     let name = request.param("name").filter(|name| !name.is_empty());
     let filters = filters(request)?;
@@ -39,17 +39,17 @@ pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpR
     super::catalog::list(request, wanted.map(shapes::Event::of))
 }
 
-/// The regular expressions for names of members, services and tags.
+/// Parses the `node`, `service` and `tag` filters, which are regular expressions.
 fn filters(request: &HttpRequest) -> Result<[String; 3], HttpResponse> {
     let filters = ["node", "service", "tag"].map(|name| (name, request.param(name).unwrap_or_default()));
     for (name, filter) in &filters {
         if let Err(error) = Regex::new(filter) {
-            return Err(refused(400, format!("{name} is no regular expression: {error}")));
+            return Err(refused(400, format!("{name} is not a valid regular expression: {error}")));
         }
     }
     let filters = filters.map(|(_, filter)| filter);
     if !filters[2].is_empty() && filters[1].is_empty() {
-        return Err(refused(400, "a filter for tags needs one for services as well"));
+        return Err(refused(400, "a tag filter requires a service filter"));
     }
     Ok(filters)
 }

@@ -1,4 +1,4 @@
-//! Reading JSON objects as Consul does: the names of fields match in any case, with or without `_`.
+//! Reads JSON objects as Consul does: field names are case-insensitive, and underscores in them are ignored.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use thiserror::Error;
 
-/// What is wrong with a definition, and in which field.
+/// An invalid field in a definition.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {why}")]
 pub struct FieldError {
@@ -19,14 +19,14 @@ pub struct FieldError {
 /// The fields of one object.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
-    /// The path of the object, empty for the outermost one.
+    /// The path of the object. Empty for the root.
     path: String,
-    /// By their folded names. Fields that are null are left out.
+    /// Keyed by normalised name. Null fields are omitted.
     values: BTreeMap<String, &'a Value>,
 }
 
 impl<'a> Fields<'a> {
-    /// The fields of `value`, which stands at `path`.
+    /// The fields of `value`, which is located at `path`.
     pub fn of(path: &str, value: &'a Value) -> Result<Self, FieldError> {
         let Value::Object(object) = value else {
             let field = if path.is_empty() { "the definition" } else { path };
@@ -52,17 +52,18 @@ impl<'a> Fields<'a> {
         self.values.get(&folded(name)).copied()
     }
 
-    /// Whether the field says something. Clients also send the empty values of fields that they do not use.
+    /// Whether the field has a non-empty value. Clients send empty values for the fields that they do not
+    /// use.
     pub fn is_used(&self, name: &str) -> bool {
         self.value(name).is_some_and(|value| !is_empty(value))
     }
 
-    /// A text, empty if the field is missing.
+    /// A string field, or an empty string if it is missing.
     pub fn text(&self, name: &str) -> Result<String, FieldError> {
         match self.value(name) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text.clone()),
-            Some(value) => Err(self.error(name, expected("a text", value))),
+            Some(value) => Err(self.error(name, expected("a string", value))),
         }
     }
 
@@ -83,21 +84,21 @@ impl<'a> Fields<'a> {
         number.map(Some).ok_or_else(|| self.error(name, expected("a number from 0 to 65535", value)))
     }
 
-    /// A list of texts, empty if the field is missing.
+    /// A list of strings, or an empty list if the field is missing.
     pub fn texts(&self, name: &str) -> Result<Vec<String>, FieldError> {
         self.value(name).map_or(Ok(Vec::new()), |value| {
-            texts_of(value).ok_or_else(|| self.error(name, expected("a list of texts", value)))
+            texts_of(value).ok_or_else(|| self.error(name, expected("a list of strings", value)))
         })
     }
 
-    /// Texts by their names, which stay as they are written.
+    /// A map of strings. Its keys are not normalised.
     pub fn map(&self, name: &str) -> Result<BTreeMap<String, String>, FieldError> {
-        self.entries(name, "a text", |value| value.as_str().map(str::to_owned))
+        self.entries(name, "a string", |value| value.as_str().map(str::to_owned))
     }
 
-    /// Lists of texts by their names. A single text counts as a list.
+    /// A map of string lists. A single string counts as a list of one.
     pub fn lists(&self, name: &str) -> Result<BTreeMap<String, Vec<String>>, FieldError> {
-        self.entries(name, "a list of texts", |value| {
+        self.entries(name, "a list of strings", |value| {
             value.as_str().map(|text| vec![text.to_owned()]).or_else(|| texts_of(value))
         })
     }
@@ -120,7 +121,7 @@ impl<'a> Fields<'a> {
         entries.collect()
     }
 
-    /// A duration: a text such as `1m30s`, or a number of nanoseconds. `None` if it is missing or zero.
+    /// A duration, given as a string such as `1m30s` or as nanoseconds. `None` if it is missing or zero.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, FieldError> {
         let duration = match self.value(name) {
             None => return Ok(None),
@@ -135,7 +136,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Reads a duration as Go writes it: `300ms`, `1.5h`, `1m30s`, `0`. Negative ones are refused.
+/// Parses a duration in Go's syntax: `300ms`, `1.5h`, `1m30s`, `0`. Negative durations are rejected.
 pub fn duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
@@ -152,7 +153,7 @@ pub fn duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then(|| Duration::from_nanos(nanoseconds))
 }
 
-/// The nanoseconds of a decimal number with a unit.
+/// Converts a decimal number and its unit to nanoseconds.
 fn part_of_duration(number: &str, unit: &str) -> Option<u128> {
     let unit: u128 = match unit {
         "ns" => 1,
@@ -173,7 +174,7 @@ fn part_of_duration(number: &str, unit: &str) -> Option<u128> {
     Some(digits(whole)? * unit + digits(decimals)? * unit / scale)
 }
 
-/// The digits of a number in a duration before and after its point. More would be over 584 years.
+/// The maximum number of digits on each side of the decimal point. A larger number would exceed 584 years.
 const DIGITS_MAX: usize = 20;
 
 fn folded(name: &str) -> String {
@@ -184,7 +185,7 @@ fn texts_of(value: &Value) -> Option<Vec<String>> {
     value.as_array()?.iter().map(|text| text.as_str().map(str::to_owned)).collect()
 }
 
-/// Whether a value is what Go clients send for a field that is not set.
+/// Whether this is a zero value, which Go clients send for unset fields.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
@@ -205,7 +206,7 @@ fn expected(what: &str, value: &Value) -> String {
     format!("expected {what}, not {found}")
 }
 
-/// How much of a wrong value an error shows, in characters.
+/// How many characters of an invalid value an error message quotes.
 const SHOWN_MAX: usize = 60;
 
 #[cfg(test)]
@@ -239,11 +240,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_names_the_field_and_what_it_has() {
+    fn an_error_names_the_field_and_its_value() {
         let value = json!({"Port": "80", "Meta": {"a": 1}, "Tags": [1]});
         let fields = Fields::of("Service", &value).expect("an object");
         let errors = [
-            fields.number("Port").expect_err("a text").to_string(),
+            fields.number("Port").expect_err("a string").to_string(),
             fields.map("Meta").expect_err("a number").to_string(),
             fields.texts("Tags").expect_err("a number").to_string(),
         ];
@@ -251,8 +252,8 @@ mod tests {
             errors,
             [
                 "Service.Port: expected a number from 0 to 65535, not \"80\"",
-                "Service.Meta.a: expected a text, not 1",
-                "Service.Tags: expected a list of texts, not [1]",
+                "Service.Meta.a: expected a string, not 1",
+                "Service.Tags: expected a list of strings, not [1]",
             ]
         );
     }

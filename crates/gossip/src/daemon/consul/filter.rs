@@ -1,12 +1,13 @@
-//! The parameter `filter` of Consul's lists: `Service.Tags contains "v1" and Node.Meta.rack != r2`.
+//! The `filter` parameter of Consul's list endpoints, for example `Service.Tags contains "v1" and
+//! Node.Meta.rack != r2`.
 //!
-//! An expression is tested on an entry of the answer as the client would get it.
+//! The expression is evaluated against the JSON form of each entry in the response.
 
 use regex_lite::Regex;
 use serde_json::Value;
 use thiserror::Error;
 
-/// An expression that an entry matches or not.
+/// A parsed filter expression.
 #[derive(Debug)]
 pub(super) enum Filter {
     And(Box<Self>, Box<Self>),
@@ -18,7 +19,7 @@ pub(super) enum Filter {
 #[derive(Debug)]
 pub(super) enum Test {
     Is(String),
-    /// The list has the text, the map has the key, or the text has the part.
+    /// Tests for a list element, a map key or a substring.
     Contains(String),
     IsEmpty,
     Matches(Regex),
@@ -30,21 +31,22 @@ pub(super) enum FilterError {
     TooLong,
     #[error("the filter has more than {DEPTH_MAX} levels")]
     TooDeep,
-    #[error("the filter has a text without an end")]
+    #[error("the filter has an unterminated string")]
     OpenText,
     #[error("the filter ends where {0} is expected")]
     End(&'static str),
     #[error("the filter has {found:?} where {expected} is expected")]
     Unexpected { found: String, expected: &'static str },
-    #[error("{0:?} in the filter is no regular expression")]
+    #[error("{0:?} in the filter is not a valid regular expression")]
     NoRegex(String),
-    #[error("entries have no field {0:?}, for which the filter asks")]
+    #[error("the filter selects the unknown field {0:?}")]
     NoField(String),
 }
 
 const TEXT_BYTES_MAX: usize = 4096;
 const DEPTH_MAX: usize = 32;
-/// The fields whose entries have names given by users. An entry that lacks one of these does not match.
+/// The maps with user-defined keys. Selecting a missing key in one of them fails to match instead of being an
+/// error.
 const MAPS: [&str; 7] = [
     "Meta",
     "NodeMeta",
@@ -101,7 +103,7 @@ impl Test {
     }
 }
 
-/// The value at `path`; `None` if an entry lacks what users may name.
+/// The value at `path`, or `None` if a user-defined key is missing.
 fn find<'a>(entry: &'a Value, path: &[String]) -> Result<Option<&'a Value>, FilterError> {
     let mut value = entry;
     for (depth, name) in path.iter().enumerate() {
@@ -168,7 +170,8 @@ fn tokens(text: &str) -> Result<Vec<Token>, FilterError> {
     Ok(tokens)
 }
 
-/// The text between quotes, and its length with them. A backslash keeps the next character, except between backticks.
+/// Parses a quoted string. Returns its contents and its length including the quotes. A backslash escapes the
+/// next character, except between backticks.
 fn quoted(text: &str, quote: char) -> Result<(String, usize), FilterError> {
     let mut inner = String::new();
     let mut letters = text.char_indices().skip(1);
@@ -237,7 +240,7 @@ impl Parser {
         Ok(negated(is_negated, Filter::Test { path, test }))
     }
 
-    /// What follows a selector, and whether it is negated.
+    /// Parses the operator and operand after a selector. Returns whether the test is negated, and the test.
     fn operator(&mut self) -> Result<(bool, Test), FilterError> {
         const EXPECTED: &str = "==, !=, is, in, contains or matches";
         let operator = self.take().ok_or(FilterError::End(EXPECTED))?;
@@ -371,16 +374,16 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_explained() {
+    fn syntax_errors_are_explained() {
         for (filter, expected) in [
             ("", "the filter ends where a field is expected"),
             ("Service.Port", "the filter ends where ==, !=, is, in, contains or matches is expected"),
             ("Service.Port =", "the filter has \"=\" where a field or a value is expected"),
             ("Service.Port == 80 Node", "the filter has \"Node\" where and, or, or the end is expected"),
             ("(Service.Port == 80", "the filter ends where a closing parenthesis is expected"),
-            ("Service.Port == \"80", "the filter has a text without an end"),
-            ("Node.Node matches \"(\"", "\"(\" in the filter is no regular expression"),
-            ("Service.Colour == red", "entries have no field \"Service.Colour\", for which the filter asks"),
+            ("Service.Port == \"80", "the filter has an unterminated string"),
+            ("Node.Node matches \"(\"", "\"(\" in the filter is not a valid regular expression"),
+            ("Service.Colour == red", "the filter selects the unknown field \"Service.Colour\""),
         ] {
             assert_eq!(matches(filter).expect_err(filter).to_string(), expected);
         }

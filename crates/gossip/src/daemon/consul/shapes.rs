@@ -1,4 +1,4 @@
-//! The objects in Consul's answers.
+//! The JSON objects in Consul's responses.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -45,7 +45,7 @@ struct Weights {
     warning: u16,
 }
 
-/// A service as `catalog/service` shows it: all fields on one level.
+/// An entry of `catalog/service`, which flattens the node's and the service's fields.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct FlatService<'a> {
@@ -85,7 +85,7 @@ pub(super) struct Check<'a> {
     kind: &'a str,
 }
 
-/// An instance in the answers about health.
+/// An entry of `health/service`.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct HealthEntry<'a> {
@@ -116,7 +116,7 @@ pub(super) struct Event<'a> {
     #[serde(rename = "ID")]
     id: String,
     name: &'a str,
-    /// Base64, or null if there is none.
+    /// Base64, or null for an empty payload.
     payload: Option<String>,
     node_filter: &'a str,
     service_filter: &'a str,
@@ -184,7 +184,7 @@ impl<'a> Check<'a> {
         Self::with_service(member, check, instance.map(|instance| instance.service))
     }
 
-    /// The check with the service that it is for, if there is one.
+    /// Builds the entry for a check and its service, if it has one.
     fn with_service(
         member: &'a Member,
         check: &'a model::Check,
@@ -233,7 +233,7 @@ impl<'a> AgentMember<'a> {
                 MemberState::Left => 3,
                 MemberState::Failed => 4,
             },
-            // The versions that Consul's agents have: clients only show them.
+            // The versions that Consul agents report. Clients only display them.
             protocol_min: 1,
             protocol_max: 5,
             protocol_cur: 2,
@@ -265,7 +265,7 @@ impl From<model::Weights> for Weights {
     }
 }
 
-/// The id of a member. Consul's agents keep theirs over restarts, so it is made from the name.
+/// A member's node id. Consul's node ids survive restarts, so this id is derived from the name.
 pub(super) fn node_id(directory: &Directory, member: &Member) -> String {
     let mut hash = Sha256::new();
     hash.update(directory.overlay());
@@ -275,7 +275,7 @@ pub(super) fn node_id(directory: &Directory, member: &Member) -> String {
     uuid(hash.iter().take(16).fold(0, |number, &byte| number << 8 | u128::from(byte)))
 }
 
-/// A number in the notation of a UUID.
+/// Formats a number as a UUID.
 pub(super) fn uuid(number: u128) -> String {
     let digits = format!("{number:032x}");
     let mut uuid = String::with_capacity(36);

@@ -1,4 +1,4 @@
-//! The API as clients use it. The directory stands for the daemon: it applies each command at once.
+//! Tests the API as clients use it. A fake daemon applies each command to the directory immediately.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::super::directory::sample::{self, event, member_near};
 use super::super::model::{Check, CheckDefinition, Event, Member, Probe, Status};
 use super::*;
 
-/// A daemon that registers what clients want, and runs no checks.
+/// A fake daemon that registers services and checks but runs no checks.
 struct Daemon {
     consul: Consul,
     directory: Directory,
@@ -78,7 +78,7 @@ impl Daemon {
         self.ask(&request).expect("an answer")
     }
 
-    /// The status and text of an answer.
+    /// Sends a request and returns the response's status and body.
     fn refusal(&mut self, method: &str, target: &str, body: &str) -> (u16, String) {
         let request = HttpRequest::new(method, target).with_body(body.to_owned());
         let response = self.ask(&request).expect("an answer");
@@ -109,14 +109,14 @@ fn a_client_finds_what_it_has_just_registered() {
         let found = daemon.nodes("/v1/health/service/api?passing").len();
         assert_eq!(found, usize::from(status == "passing"));
     }
-    // Some clients leave slashes as they are.
+    // Some clients do not encode slashes.
     for target in ["/v1/agent/service/api%2F1", "/v1/agent/service/api/1"] {
         assert_eq!(daemon.get(target)["Port"], 9);
     }
     assert_eq!(daemon.put("/v1/agent/check/pass/service:api/1", &json!(null)).status, 200);
     assert_eq!(daemon.put("/v1/agent/service/deregister/api%2F1", &json!(null)).status, 200);
     assert_eq!(daemon.get("/v1/catalog/service/api"), json!([]));
-    // A second time it is no error.
+    // Deregistering is idempotent.
     assert_eq!(daemon.put("/v1/agent/service/deregister/api%2F1", &json!(null)).status, 200);
     assert_eq!(daemon.commands.len(), 6);
 }
@@ -197,7 +197,7 @@ fn lists_are_narrowed_by_parameters() {
 }
 
 #[test]
-fn states_of_checks_are_found_in_every_way() {
+fn every_health_endpoint_reports_check_statuses() {
     let mut daemon = Daemon::new();
     let mut ids = |target: &str| {
         let checks = daemon.get(target);
@@ -251,7 +251,7 @@ fn index(response: &HttpResponse) -> u64 {
 }
 
 #[test]
-fn a_waiting_request_is_answered_by_the_change_it_waits_for() {
+fn a_blocking_query_returns_when_its_topic_changes() {
     let mut daemon = Daemon::new();
     let first = daemon.ask(&HttpRequest::new("GET", "/v1/health/service/web?index=0")).expect("at once");
     let target = format!("/v1/health/service/web?index={}&wait=10s", index(&first));
@@ -270,7 +270,7 @@ fn a_waiting_request_is_answered_by_the_change_it_waits_for() {
 }
 
 #[test]
-fn a_waiting_request_is_answered_in_time_and_forgotten_with_its_client() {
+fn a_blocking_query_times_out_or_is_dropped_on_disconnect() {
     let mut daemon = Daemon::new();
     let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("at once");
     for wait in ["1s", "2s", "1000h"] {
@@ -291,7 +291,7 @@ fn an_index_from_before_a_restart_is_answered_at_once() {
 }
 
 #[test]
-fn the_number_of_waiting_requests_is_limited() {
+fn the_number_of_blocking_queries_is_limited() {
     let mut daemon = Daemon::new();
     let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("at once");
     let request = HttpRequest::new("GET", &format!("/v1/catalog/nodes?index={}", index(&first)));
@@ -308,7 +308,7 @@ fn events_are_published_and_listed_with_their_payload() {
     let mut daemon = Daemon::new();
     let before = daemon.ask(&HttpRequest::new("GET", "/v1/event/list")).expect("an answer");
     assert_eq!(&before.body[..], b"[]");
-    // npm's client calls the payload JSON, which it is not.
+    // The npm client labels the payload as JSON even when it is not.
     let request = HttpRequest::new("PUT", "/v1/event/fire/deploy?service=web&tag=v1");
     let request = request.with_header("content-type", "application/json").with_body("v42");
     let fired: Value = daemon.ask(&request).expect("an answer").read().expect("JSON");
@@ -324,7 +324,7 @@ fn events_are_published_and_listed_with_their_payload() {
 }
 
 #[test]
-fn what_needs_a_quorum_is_refused_by_name() {
+fn endpoints_that_need_a_quorum_return_501() {
     let mut daemon = Daemon::new();
     for (method, target) in
         [("GET", "/v1/kv/a/b?recurse"), ("PUT", "/v1/session/create"), ("DELETE", "/v1/kv/a")]
@@ -341,12 +341,12 @@ fn what_needs_a_quorum_is_refused_by_name() {
 }
 
 #[test]
-fn mistakes_of_clients_are_explained_and_change_nothing() {
+fn client_errors_are_explained_and_change_nothing() {
     let mut daemon = Daemon::new();
     let register = "/v1/agent/service/register";
     let foreign = r#"{"Name": "db", "Check": {"CheckID": "service:web-1", "TTL": "1s"}}"#;
     for (method, target, body, status, why) in [
-        ("PUT", register, "{", 400, "the body is no JSON"),
+        ("PUT", register, "{", 400, "the body is not valid JSON"),
         ("PUT", register, "[]", 400, "the definition: expected an object, not []"),
         (
             "PUT",
@@ -365,16 +365,16 @@ fn mistakes_of_clients_are_explained_and_change_nothing() {
         ),
         ("PUT", "/v1/agent/check/pass/x", "", 404, "this member has no check \"x\""),
         ("PUT", "/v1/agent/force-leave/x", "", 404, "there is no member \"x\""),
-        ("PUT", "/v1/agent/force-leave/a", "", 400, "this is the member itself"),
+        ("PUT", "/v1/agent/force-leave/a", "", 400, "cannot force-leave itself"),
         ("PUT", "/v1/agent/maintenance", "", 400, "enable is missing"),
-        ("PUT", "/v1/event/fire/x?service=(", "", 400, "service is no regular expression"),
-        ("GET", "/v1/catalog/services?index=x", "", 400, "the index is a number"),
-        ("GET", "/v1/health/service/web?passing=maybe", "", 400, "passing is true or false"),
+        ("PUT", "/v1/event/fire/x?service=(", "", 400, "service is not a valid regular expression"),
+        ("GET", "/v1/catalog/services?index=x", "", 400, "index must be a number"),
+        ("GET", "/v1/health/service/web?passing=maybe", "", 400, "passing must be true or false"),
         ("GET", "/v1/health/service/web?filter=x", "", 400, "the filter ends where"),
-        ("GET", "/v1/health/state/fine", "", 400, "the state is any, passing"),
+        ("GET", "/v1/health/state/fine", "", 400, "the state must be any, passing"),
         ("GET", "/v1/agent/service/register", "", 404, "this member has no service \"register\""),
-        ("GET", "/v1/agent/leave", "", 404, "there is nothing here for GET"),
-        ("GET", "/v2/agent/self", "", 404, "there is nothing here for GET"),
+        ("GET", "/v1/agent/leave", "", 404, "no such endpoint: GET"),
+        ("GET", "/v2/agent/self", "", 404, "no such endpoint: GET"),
         ("POST", register, r#"{"Name": "a"}"#, 405, "only GET and PUT"),
     ] {
         let (found, text) = daemon.refusal(method, target, body);
@@ -414,7 +414,7 @@ fn programs_that_wait_for_a_leader_find_one() {
 }
 
 #[test]
-fn checks_by_commands_are_registered_where_they_are_allowed() {
+fn script_checks_can_be_registered_if_allowed() {
     let mut daemon = Daemon::new();
     daemon.consul.settings.allows_scripts = true;
     let definition = json!({"Name": "disk", "Args": ["df", "/"], "Interval": "30s"});
@@ -422,7 +422,7 @@ fn checks_by_commands_are_registered_where_they_are_allowed() {
     let [Command::RegisterCheck { check }] = &daemon.commands[..] else { panic!("{:?}", daemon.commands) };
     assert_eq!((&*check.id, check.status), ("disk", Status::Critical));
     assert!(matches!(&check.probe, Probe::Script { command, .. } if *command == ["df", "/"]));
-    // It has no service, so all services of the member fail with it.
+    // The check has no service, so it makes all of the member's services critical.
     assert_eq!(daemon.nodes("/v1/health/service/web?passing"), [""; 0]);
     assert_eq!(daemon.refusal("PUT", "/v1/agent/check/pass/disk", "").0, 400);
 }

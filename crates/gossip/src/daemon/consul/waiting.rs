@@ -1,4 +1,4 @@
-//! Requests that wait for a change ("blocking queries").
+//! Blocking queries: requests that are held until their result changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,20 +10,21 @@ use ovid_agent::{Exchange, HttpRequest, HttpResponse};
 use super::super::directory::{Directory, Topic};
 use super::{Outcome, refused};
 
-/// The longest time that a request waits.
+/// The maximum wait time of a blocking query.
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
-/// How many requests can wait. Further ones are refused.
+/// The maximum number of pending blocking queries. Further queries are rejected.
 pub const WAITING_MAX: usize = 4096;
-/// How long a request waits that does not say it.
+/// The default wait time.
 pub(super) const WAIT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(super) struct Waiting {
     requests: BTreeMap<Exchange, Waiter>,
     by_time: BTreeSet<(Time, Exchange)>,
-    /// With the index that the client knows, so that each topic is looked up once.
+    /// Sorted by topic, so that each topic's index is looked up once. Includes the index that the client has
+    /// seen.
     by_topic: BTreeSet<(Topic, u64, Exchange)>,
-    /// The directory's index when all of them were last looked at.
+    /// The directory's index when the queries were last checked.
     seen: u64,
 }
 
@@ -36,7 +37,7 @@ struct Waiter {
 }
 
 impl Waiting {
-    /// Keeps a request until its topic changes.
+    /// Holds a request until its topic changes or `until` is reached.
     pub(super) fn add(
         &mut self,
         until: Time,
@@ -46,11 +47,11 @@ impl Waiting {
         request: &HttpRequest,
     ) -> Result<Outcome, HttpResponse> {
         if self.requests.len() >= WAITING_MAX {
-            let why = format!("{WAITING_MAX} requests wait for changes already");
+            let why = format!("too many blocking queries: the limit is {WAITING_MAX}");
             return Err(refused(429, why).with_header("retry-after", "1"));
         }
         let index = directory.index_of(&topic);
-        // Only the address is needed for the answer.
+        // Only the URL is needed to compute the response.
         let request = HttpRequest { headers: Vec::new(), body: Bytes::new(), ..request.clone() };
         self.by_time.insert((until, exchange));
         self.by_topic.insert((topic.clone(), index, exchange));
@@ -58,7 +59,7 @@ impl Waiting {
         Ok(Outcome::Wait)
     }
 
-    /// Takes out the requests whose topic has changed or whose time is over.
+    /// Removes and returns the requests whose topic has changed or that have timed out.
     pub(super) fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpRequest)> {
         let mut due: Vec<Exchange> = Vec::new();
         if directory.index() != self.seen {

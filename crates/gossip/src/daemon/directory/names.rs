@@ -1,4 +1,4 @@
-//! The index of services by their names, which match in any case.
+//! A case-insensitive index of services by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,18 +6,19 @@ use super::super::model::Service;
 
 #[derive(Debug)]
 pub(super) struct Names {
-    /// By their names in lower case.
+    /// Keyed by lowercase name.
     named: BTreeMap<String, Named>,
-    /// The index of the last time that a name lost its last instance. Unknown names have it, so that no index falls.
+    /// The index at which any name last lost its final instance. Unknown names report this index, so that a
+    /// name's index never decreases.
     vanished: u64,
 }
 
-/// The instances of one name.
+/// The instances that share a service name.
 #[derive(Debug)]
 pub(super) struct Named {
-    /// The name as the first instance has it.
+    /// The name as its first instance spelled it.
     pub(super) shown: String,
-    /// Their members and ids.
+    /// The member name and service id of each instance.
     pub(super) instances: BTreeSet<(String, String)>,
     /// How many instances have each tag.
     pub(super) tags: BTreeMap<String, usize>,
@@ -41,7 +42,7 @@ impl Names {
         self.named.values()
     }
 
-    /// Notes that something about an instance has changed.
+    /// Records that an instance of `name` changed at `index`.
     pub(super) fn touch(&mut self, name: &str, index: u64) {
         if let Some(named) = self.named.get_mut(&name.to_ascii_lowercase()) {
             named.index = index;
@@ -66,7 +67,7 @@ impl Names {
         self.replace(member, service, None, index);
     }
 
-    /// Takes away `former`. Its successor `new` has been added already, and may have the same name.
+    /// Removes `former`. Its replacement `new` has already been added and may have the same name.
     pub(super) fn replace(&mut self, member: &str, former: &Service, new: Option<&Service>, index: u64) {
         let key = former.name.to_ascii_lowercase();
         let Some(named) = self.named.get_mut(&key) else {

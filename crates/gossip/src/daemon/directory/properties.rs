@@ -1,4 +1,5 @@
-//! Any order of changes leads to the same directory, and a client that waits for an index misses nothing.
+//! Property test: the directory does not depend on the order of changes, and a blocking query misses no
+//! change.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +38,7 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-/// What there is in the end, without any index.
+/// A reference model that holds only the final state, without indexes.
 #[derive(Default)]
 struct Plain {
     members: BTreeMap<&'static str, Member>,
@@ -79,7 +80,7 @@ impl Plain {
         }
     }
 
-    /// The same in one go, with what members own before the members.
+    /// Builds a directory from the final state, adding services and checks before their members.
     fn build(&self) -> Directory {
         let mut directory = Directory::new("a", "dc1");
         for ((member, id), check) in &self.checks {
@@ -104,7 +105,7 @@ fn set<T>(
     }
 }
 
-/// What clients see of each topic.
+/// The client-visible contents of each topic.
 fn seen(directory: &Directory) -> Vec<(Topic, String)> {
     let clients_view = |member: &Member| match member.state {
         MemberState::Suspected => Member { state: MemberState::Alive, ..member.clone() },
@@ -147,7 +148,7 @@ fn seen(directory: &Directory) -> Vec<(Topic, String)> {
 
 proptest! {
     #[test]
-    fn every_change_that_clients_see_has_an_index_and_any_order_gives_the_same(
+    fn visible_changes_advance_the_index_and_order_does_not_matter(
         changes in prop::collection::vec(change(), 1..60),
     ) {
         let (mut directory, mut plain) = (Directory::new("a", "dc1"), Plain::default());

@@ -1,4 +1,4 @@
-//! Made-up members for tests.
+//! Test fixtures.
 
 use std::net::SocketAddr;
 
@@ -24,7 +24,7 @@ pub(in crate::daemon) fn member_at(name: &str, address: &str) -> Member {
     }
 }
 
-/// A member whose place in the network is known: `seconds` from the origin.
+/// A member whose network coordinate is `seconds` from the origin.
 pub(in crate::daemon) fn member_near(name: &str, address: &str, seconds: f32) -> Member {
     let mut bytes = [0; Coordinate::BYTES];
     bytes[..4].copy_from_slice(&seconds.to_be_bytes());
@@ -55,7 +55,8 @@ pub(in crate::daemon) fn event(id: u128, name: &str) -> Event {
     }
 }
 
-/// Three members with a service `web` each: `a` passes, `b` warns, `c` has failed. `a` and `b` have a service `db` as well.
+/// Three members that each run a service `web`: it is passing on `a`, warning on `b`, and member `c` has
+/// failed. `a` and `b` also run a service `db`.
 pub(in crate::daemon) fn directory() -> Directory {
     let mut directory = Directory::new("a", "dc1");
     for (name, address, seconds) in

@@ -1,4 +1,4 @@
-//! Reading the directory.
+//! Read access to the directory.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use super::super::model::{Check, Event, Member, MemberState, Service, Status};
 use super::names::Named;
 use super::{Directory, Entry, LIVENESS};
 
-/// A service on its member.
+/// A service instance with the member that runs it.
 #[derive(Clone, Copy, Debug)]
 pub struct Instance<'a> {
     pub member: &'a Member,
@@ -16,15 +16,15 @@ pub struct Instance<'a> {
     entry: &'a Entry,
 }
 
-/// The name of one or more services.
+/// A service name, shared by one or more instances.
 #[derive(Clone, Copy, Debug)]
 pub struct Name<'a>(&'a Named);
 
-/// Where a service is.
+/// The host of a service instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Host<'a> {
     Ip(IpAddr),
-    /// A name that the service's registration has instead of an address.
+    /// The service was registered with a host name instead of an IP address.
     Name(&'a str),
 }
 
@@ -46,22 +46,22 @@ impl Directory {
         self.entries.get(name)?.member.as_ref()
     }
 
-    /// The member whose name is the same but for its case.
+    /// Looks up a member by name, ignoring case.
     pub fn member_in_any_case(&self, name: &str) -> Option<&Member> {
         self.member(name).or_else(|| self.members().find(|member| member.name.eq_ignore_ascii_case(name)))
     }
 
-    /// The names of all services, in order.
+    /// All service names, sorted.
     pub fn names(&self) -> impl Iterator<Item = Name<'_>> {
         self.names.iter().map(Name)
     }
 
-    /// The services of this name, which matches in any case.
+    /// The instances of the service `name`, ignoring case.
     pub fn instances(&self, name: &str) -> impl Iterator<Item = Instance<'_>> {
         self.instances_of(self.names.get(name))
     }
 
-    /// The services with this name.
+    /// The instances of a name returned by [`Self::names`].
     pub fn instances_of_name<'a>(&'a self, name: Name<'a>) -> impl Iterator<Item = Instance<'a>> {
         self.instances_of(Some(name.0))
     }
@@ -76,7 +76,7 @@ impl Directory {
         self.entries.get(member).into_iter().flat_map(Instance::all_of)
     }
 
-    /// The services of all members, member by member.
+    /// All service instances, grouped by member.
     pub fn all_instances(&self) -> impl Iterator<Item = Instance<'_>> {
         self.entries.values().flat_map(Instance::all_of)
     }
@@ -85,7 +85,7 @@ impl Directory {
         Instance::of(self.entries.get(member)?, id)
     }
 
-    /// The checks of a member and its services, without the overlay's own ([`liveness`]).
+    /// The checks of a member and its services, excluding the built-in [`liveness`] check.
     pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
         self.entries.get(member).into_iter().flat_map(|entry| entry.checks.values())
     }
@@ -94,12 +94,12 @@ impl Directory {
         self.entries.get(member)?.checks.get(id)
     }
 
-    /// All events that are kept, in the order in which they came.
+    /// The stored events, in arrival order.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().map(|known| &known.event)
     }
 
-    /// The events whose filters allow this member.
+    /// The events whose filters match this member.
     pub fn own_events(&self) -> impl Iterator<Item = &Event> {
         self.events.iter().filter(|known| known.concerns_own).map(|known| &known.event)
     }
@@ -117,19 +117,19 @@ impl<'a> Instance<'a> {
         })
     }
 
-    /// The checks of its member as a whole, then its own, without the overlay's ([`liveness`]).
+    /// The member-level checks followed by the service's checks, excluding the built-in [`liveness`] check.
     pub fn checks(self) -> impl Iterator<Item = &'a Check> {
         let ids = ["", &*self.service.id].into_iter().filter_map(|service| self.entry.checks_of.get(service));
         ids.flatten().filter_map(|id| self.entry.checks.get(id))
     }
 
-    /// The worst state of its checks and of its member.
+    /// The worst status among the instance's checks and its member's liveness.
     pub fn status(self) -> Status {
         let checks = self.checks().map(|check| check.status).max().unwrap_or(Status::Passing);
         checks.max(liveness(self.member).status)
     }
 
-    /// Where clients reach it.
+    /// The host at which clients reach the instance.
     pub fn host(self) -> Host<'a> {
         let address = &*self.service.address;
         if address.is_empty() {
@@ -138,7 +138,7 @@ impl<'a> Instance<'a> {
         address.parse().map_or(Host::Name(address), |ip: IpAddr| Host::Ip(ip.to_canonical()))
     }
 
-    /// Its host and port as one text.
+    /// The instance's address as `host:port`.
     pub fn target(self) -> String {
         match self.host() {
             Host::Ip(ip) => SocketAddr::new(ip, self.service.port).to_string(),
@@ -146,19 +146,19 @@ impl<'a> Instance<'a> {
         }
     }
 
-    /// Whether it has the tag, which matches in any case.
+    /// Whether the instance has `tag`, ignoring case.
     pub fn has_tag(self, tag: &str) -> bool {
         self.service.tags.iter().any(|known| known.eq_ignore_ascii_case(tag))
     }
 }
 
 impl<'a> Name<'a> {
-    /// The name as the first of its services has it.
+    /// The name as its first instance spelled it.
     pub fn text(self) -> &'a str {
         &self.0.shown
     }
 
-    /// The tags of all services with this name, in order.
+    /// The tags of all instances with this name, sorted.
     pub fn tags(self) -> impl Iterator<Item = &'a str> {
         self.0.tags.keys().map(String::as_str)
     }
@@ -173,12 +173,12 @@ impl fmt::Display for Host<'_> {
     }
 }
 
-/// The address of a member. An IPv4 address in IPv6 notation is shown as what it is.
+/// A member's IP address, with IPv4-mapped IPv6 addresses converted to IPv4.
 pub fn ip(member: &Member) -> IpAddr {
     member.address.ip().to_canonical()
 }
 
-/// The check that the overlay makes of each member: whether it answers.
+/// A member's built-in liveness check, derived from its membership state.
 pub fn liveness(member: &Member) -> &'static Check {
     static CHECKS: LazyLock<[Check; 3]> = LazyLock::new(|| {
         let texts = [
@@ -201,7 +201,7 @@ pub fn liveness(member: &Member) -> &'static Check {
     }
 }
 
-/// The tags of a member, after its rack under that name unless a tag has it.
+/// A member's tags, preceded by its rack as the tag `rack` unless such a tag exists.
 pub fn metadata(member: &Member) -> impl Iterator<Item = (&str, &str)> {
     let shows_rack = !member.rack.is_empty() && !member.tags.contains_key("rack");
     let rack = shows_rack.then_some(("rack", &*member.rack));

@@ -1,4 +1,4 @@
-//! What a name of the domain stands for.
+//! Resolves a name in the domain to its records.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,13 +13,13 @@ use super::super::directory::{Directory, Host, Instance, ip, metadata};
 use super::super::model::{Member, Status};
 use super::{Data, Dns, Found, NAMESERVER, address, wants, wants_ip};
 
-/// The last label of names of services, of members and of addresses.
+/// The labels that mark service, member and address names.
 const SERVICE: &str = "service";
 const NODE: &str = "node";
 const ADDR: &str = "addr";
 
 impl Found {
-    /// A name that has no records of its own, but names below it.
+    /// An empty non-terminal: a name that has descendants but no records.
     fn empty() -> Self {
         Self { exists: true, ..Self::default() }
     }
@@ -34,7 +34,7 @@ impl Found {
 }
 
 impl Dns {
-    /// What there is for a name of the domain. `labels` are those in front of the domain.
+    /// Looks up the name whose `labels` precede the domain.
     pub(super) fn find(
         &mut self,
         directory: &Directory,
@@ -51,7 +51,7 @@ impl Dns {
             return Found::of(own_ip(directory).filter(|ip| wants_ip(wanted, *ip)).map(address));
         }
         match rest {
-            // Resolvers ask for these on their way to longer names.
+            // Resolvers that use QNAME minimisation query these parent names first.
             [] if is(SERVICE) || is(NODE) || is(ADDR) || kind.starts_with('_') => Found::empty(),
             _ if is(SERVICE) => self.service(directory, rest, wanted, room),
             _ if is(NODE) => node(directory, &rest.join("."), wanted),
@@ -67,7 +67,7 @@ impl Dns {
         }
     }
 
-    /// The domain itself.
+    /// The records of the domain itself.
     fn apex(&self, directory: &Directory, wanted: Rtype) -> Found {
         let mut found = Found::empty();
         if wants(wanted, Rtype::SOA) {
@@ -84,7 +84,7 @@ impl Dns {
 
     fn service(&mut self, directory: &Directory, labels: &[&str], wanted: Rtype, room: usize) -> Found {
         let (name, tag) = match labels {
-            // RFC 2782: the protocol, in whose place Consul's clients also put a tag.
+            // The RFC 2782 form. Consul also accepts a tag in place of the protocol.
             [name, protocol] if name.starts_with('_') && protocol.starts_with('_') => {
                 let tag = Some(&protocol[1..]).filter(|tag| !tag.eq_ignore_ascii_case("tcp"));
                 (name[1..].to_owned(), tag.map(str::to_owned))
@@ -94,30 +94,30 @@ impl Dns {
         };
         let healthy: Vec<Instance<'_>> =
             directory.instances(&name).filter(|instance| instance.status() != Status::Critical).collect();
-        let mut wanted_ones: Vec<Instance<'_>> = healthy
+        let mut matching: Vec<Instance<'_>> = healthy
             .iter()
             .copied()
             .filter(|instance| tag.as_ref().is_none_or(|tag| instance.has_tag(tag)))
             .collect();
-        if wanted_ones.is_empty() {
-            // A tag such as `v1.2` makes `2.NAME` a name on the way to it.
-            let is_on_the_way = tag.is_some_and(|tag| {
+        if matching.is_empty() {
+            // A tag such as `v1.2` makes `2.NAME` an empty non-terminal.
+            let has_descendants = tag.is_some_and(|tag| {
                 let mut tags = healthy.iter().flat_map(|instance| &instance.service.tags);
                 tags.any(|known| is_below(known, &tag))
             });
-            return if is_on_the_way { Found::empty() } else { Found::missing() };
+            return if has_descendants { Found::empty() } else { Found::missing() };
         }
-        self.rng.shuffle(&mut wanted_ones);
-        let mut found = Found::of(addresses(&wanted_ones, wanted, room));
+        self.rng.shuffle(&mut matching);
+        let mut found = Found::of(addresses(&matching, wanted, room));
         if wants(wanted, Rtype::SRV) {
-            wanted_ones.truncate(room);
-            self.add_places(directory, &wanted_ones, &mut found);
+            matching.truncate(room);
+            self.add_srv_records(directory, &matching, &mut found);
         }
         found
     }
 
-    /// Adds an SRV record for each instance, with the addresses of the names in them.
-    fn add_places(&self, directory: &Directory, instances: &[Instance<'_>], found: &mut Found) {
+    /// Adds an SRV record for each instance, and address records for the targets.
+    fn add_srv_records(&self, directory: &Directory, instances: &[Instance<'_>], found: &mut Found) {
         let mut targets = BTreeSet::new();
         for instance in instances {
             let Some((target, ip)) = self.target(directory, *instance) else {
@@ -134,7 +134,8 @@ impl Dns {
         }
     }
 
-    /// A name that leads to an instance, and its address unless the name is the service's own.
+    /// An instance's SRV target and its address. There is no address if the service was registered with a
+    /// host name.
     fn target(&self, directory: &Directory, instance: Instance<'_>) -> Option<(Name<Bytes>, Option<IpAddr>)> {
         let ip = match instance.host() {
             Host::Ip(ip) => ip,
@@ -143,7 +144,7 @@ impl Dns {
         let member = &*instance.member.name;
         let of_member =
             instance.service.address.is_empty().then(|| self.member_name(directory, member)).flatten();
-        // A member's name may be one that DNS cannot have. Its address always works.
+        // A member's name may not be valid in DNS. An address name always is.
         let target = of_member.or_else(|| self.in_overlay(directory, &[&hex(ip), ADDR]))?;
         Some((target, Some(ip)))
     }
@@ -153,7 +154,7 @@ impl Dns {
         self.in_overlay(directory, &labels)
     }
 
-    /// A name with the overlay's, if that can be a part of it.
+    /// Builds a name that includes the cluster name, or omits the cluster name if that would be invalid.
     fn in_overlay(&self, directory: &Directory, labels: &[&str]) -> Option<Name<Bytes>> {
         let labels = labels.iter().copied();
         let overlay = directory.overlay().split('.');
@@ -161,14 +162,15 @@ impl Dns {
     }
 }
 
-/// The overlay whose name stands at the end of the labels, or that has a name on the way to its own.
+/// The cluster whose name ends `labels`, or else a cluster whose dotted name ends with `labels`.
 pub(super) fn named<'d>(overlays: &[&'d Directory], labels: &[&str]) -> Option<&'d Directory> {
     let is_named = |overlay: &&&Directory| without_overlay(overlay.overlay(), labels).len() < labels.len();
     let is_above = |overlay: &&&Directory| is_in(overlay.overlay(), &labels.join("."));
     overlays.iter().find(is_named).or_else(|| overlays.iter().find(is_above)).copied()
 }
 
-/// The labels without those of the overlay, which may stand at the end. What is left then has a kind at its end, or is empty.
+/// Strips the cluster name from the end of `labels`, but only if it follows a label such as `service` or
+/// `node`.
 fn without_overlay<'a, 'b>(overlay: &str, labels: &'a [&'b str]) -> &'a [&'b str] {
     let parts = overlay.split('.').count();
     let Some(start) = labels.len().checked_sub(parts) else {
@@ -189,7 +191,8 @@ fn without_overlay<'a, 'b>(overlay: &str, labels: &'a [&'b str]) -> &'a [&'b str
     if rest.last().is_some_and(is_kind) { rest } else { labels }
 }
 
-/// The addresses of instances, each once. If there are only names instead, one of them.
+/// The distinct addresses of the instances. If the instances have only host names, returns a CNAME for one of
+/// them.
 fn addresses(instances: &[Instance<'_>], wanted: Rtype, room: usize) -> Vec<Data> {
     let mut seen = BTreeSet::new();
     let mut answers = Vec::new();
@@ -214,8 +217,8 @@ fn addresses(instances: &[Instance<'_>], wanted: Rtype, room: usize) -> Vec<Data
 
 fn node(directory: &Directory, name: &str, wanted: Rtype) -> Found {
     let Some(member) = directory.member_in_any_case(name) else {
-        let is_on_the_way = directory.members().any(|member| is_below(&member.name, name));
-        return if is_on_the_way { Found::empty() } else { Found::missing() };
+        let has_descendants = directory.members().any(|member| is_below(&member.name, name));
+        return if has_descendants { Found::empty() } else { Found::missing() };
     };
     let ip = ip(member);
     let mut found = Found::of(wants_ip(wanted, ip).then(|| address(ip)));
@@ -225,7 +228,7 @@ fn node(directory: &Directory, name: &str, wanted: Rtype) -> Found {
     found
 }
 
-/// A record for each tag.
+/// One TXT record per tag.
 fn texts(member: &Member) -> impl Iterator<Item = Data> {
     metadata(member).filter_map(|(key, value)| {
         let mut text = TxtBuilder::new_bytes();
@@ -234,7 +237,7 @@ fn texts(member: &Member) -> impl Iterator<Item = Data> {
     })
 }
 
-/// The name and the tag in `[TAG.]NAME`. Both may have dots: the shortest name that exists is taken.
+/// Splits `[TAG.]NAME` into name and tag. Both may contain dots, so the shortest existing service name wins.
 fn split(directory: &Directory, labels: &[&str]) -> (String, Option<String>) {
     let splits = (0..labels.len()).rev().map(|start| {
         let (tag, name) = labels.split_at(start);
@@ -245,7 +248,7 @@ fn split(directory: &Directory, labels: &[&str]) -> (String, Option<String>) {
     known.unwrap_or_else(|| (labels.join("."), None))
 }
 
-/// The most labels that the name of a service is looked for in.
+/// The maximum number of labels in a service name.
 const LABELS_MAX: usize = 8;
 
 /// Whether `name` is `parent` or ends with `.parent`.

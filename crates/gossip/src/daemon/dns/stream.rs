@@ -1,14 +1,14 @@
-//! DNS over TCP: each message follows its length in two bytes (RFC 1035, section 4.2.2).
+//! DNS over TCP: each message has a two-byte length prefix (RFC 1035, section 4.2.2).
 
-/// The questions of one connection.
+/// Splits the bytes of one connection into DNS messages.
 #[derive(Debug, Default)]
 pub struct Questions {
-    /// The beginning of a message. It is never longer than one message and its length.
+    /// An incomplete message. Never longer than one message plus its prefix.
     rest: Vec<u8>,
 }
 
 impl Questions {
-    /// The messages that are complete with these bytes.
+    /// Appends `bytes` and returns the messages that are now complete.
     pub fn read(&mut self, bytes: &[u8]) -> Vec<Vec<u8>> {
         self.rest.extend_from_slice(bytes);
         let mut messages = Vec::new();
@@ -24,7 +24,7 @@ impl Questions {
     }
 }
 
-/// An answer with its length.
+/// Adds the length prefix to a response.
 pub fn framed(answer: &[u8]) -> Vec<u8> {
     let length = u16::try_from(answer.len()).expect("answers have at most 65535 bytes");
     [&length.to_be_bytes(), answer].concat()

@@ -1,4 +1,4 @@
-//! Questions and answers as clients see them.
+//! Tests DNS queries and responses from the client's side.
 
 use std::fmt::Display;
 
@@ -13,11 +13,11 @@ use super::*;
 
 type Parsed<'a> = AllRecordData<&'a [u8], ParsedName<&'a [u8]>>;
 
-/// An answer in words, its sections sorted.
+/// A response in text form, with each section sorted.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     rcode: Rcode,
-    is_cut: bool,
+    is_truncated: bool,
     answers: Vec<String>,
     authority: Vec<String>,
     additional: Vec<String>,
@@ -59,7 +59,7 @@ fn ask_all(overlays: &[&Directory], question: &[u8], transport: Transport) -> Se
     };
     Seen {
         rcode: message.header().rcode(),
-        is_cut: message.header().tc(),
+        is_truncated: message.header().tc(),
         answers: texts(answers),
         authority: texts(authority),
         additional: texts(additional),
@@ -82,7 +82,7 @@ fn a_service_has_the_addresses_of_its_healthy_instances() {
         "v1.web.service.ovid",
     ] {
         let seen = ask(&directory, name, Rtype::A);
-        // The owner repeats the question, capitals included.
+        // The owner name echoes the query, including its case.
         assert_eq!(seen.answers, [format!("{name} A 10.0.0.1"), format!("{name} A 10.0.0.2")]);
     }
     assert_eq!(
@@ -94,7 +94,7 @@ fn a_service_has_the_addresses_of_its_healthy_instances() {
 }
 
 #[test]
-fn a_name_leads_to_its_overlay_and_other_names_to_the_first() {
+fn a_name_selects_its_cluster_and_defaults_to_the_first() {
     let (first, mut second) = (directory(), Directory::new("z", "west.eu"));
     second.set_member(member_at("z", "10.9.0.1:7946"));
     second.set_service("z", "web", Some(service("web")));
@@ -148,7 +148,7 @@ fn srv_answers_have_weights_and_names_that_resolve() {
 }
 
 #[test]
-fn a_member_has_its_tags_as_texts() {
+fn member_tags_are_txt_records() {
     let mut directory = directory();
     directory.set_member(Member { rack: "r1".into(), ..member_at("web1.example.org", "[2001:db8::1]:7946") });
     let name = "web1.example.org.node.ovid";
@@ -173,7 +173,7 @@ fn missing_names_and_missing_types_get_different_answers() {
         ("web.service.ovid", Rtype::MX, Rcode::NOERROR),
         ("a.node.ovid", Rtype::AAAA, Rcode::NOERROR),
         ("ovid", Rtype::A, Rcode::NOERROR),
-        // Resolvers that ask label by label must not be stopped here (RFC 8020).
+        // Resolvers that query label by label must not get NXDOMAIN here (RFC 8020).
         ("service.ovid", Rtype::NS, Rcode::NOERROR),
         ("node.dc1.ovid", Rtype::A, Rcode::NOERROR),
         ("dc1.ovid", Rtype::A, Rcode::NOERROR),
@@ -191,7 +191,7 @@ fn missing_names_and_missing_types_get_different_answers() {
 }
 
 #[test]
-fn labels_on_the_way_to_names_with_dots_exist() {
+fn parents_of_dotted_names_exist() {
     let mut directory = directory();
     directory.set_member(member("web1.example.org"));
     directory.set_service("a", "api", Some(Service { tags: vec!["v1.2".into()], ..service("api") }));
@@ -223,7 +223,7 @@ fn a_service_whose_address_is_a_name_is_an_alias() {
 }
 
 #[test]
-fn answers_that_do_not_fit_say_so_and_fit_by_tcp() {
+fn large_answers_are_truncated_over_udp_and_complete_over_tcp() {
     let mut directory = Directory::new("m0", "dc1");
     for number in 0..200 {
         let name = format!("m{number}");
@@ -231,7 +231,7 @@ fn answers_that_do_not_fit_say_so_and_fit_by_tcp() {
         directory.set_service(&name, "web", Some(service("web")));
     }
     let mut sizes = Vec::new();
-    for (edns, transport, is_cut) in [
+    for (edns, transport, is_truncated) in [
         (None, Transport::Udp, true),
         (Some(1232), Transport::Udp, true),
         (Some(100), Transport::Udp, true),
@@ -243,7 +243,7 @@ fn answers_that_do_not_fit_say_so_and_fit_by_tcp() {
             Dns::new("ovid", Rng::new(1)).expect("a domain").answer(&[&directory], &question, transport);
         sizes.push(answer.expect("an answer").len());
         let seen = ask_by(&directory, &question, transport);
-        assert_eq!((seen.is_cut, seen.answers.len() == 200), (is_cut, !is_cut), "{edns:?} {transport:?}");
+        assert_eq!((seen.is_truncated, seen.answers.len() == 200), (is_truncated, !is_truncated), "{edns:?} {transport:?}");
     }
     assert!(sizes[0] <= 512 && sizes[0] > 490, "{sizes:?}");
     assert!(sizes[1] <= 1232 && sizes[1] > 1210, "{sizes:?}");
@@ -273,20 +273,21 @@ fn answers_come_in_random_order() {
 }
 
 #[test]
-fn what_is_no_question_gets_an_error_or_nothing() {
+fn invalid_queries_get_an_error_or_no_response() {
     let directory = directory();
     let mut dns = Dns::new("ovid", Rng::new(1)).expect("a domain");
     let mut ask = |bytes: &[u8]| dns.answer(&[&directory], bytes, Transport::Udp);
     let good = question("web.service.ovid", Rtype::A, Some(1232));
     assert_eq!(ask(&good[..5]), None);
     let answer = ask(&good).expect("an answer");
-    // Two servers must not answer each other for ever.
+    // Ignore responses, or two servers could answer each other forever.
     assert_eq!(ask(&answer), None);
     let rcode = |answer: Option<Vec<u8>>| answer.expect("an answer")[3] & 15;
     assert_eq!(rcode(ask(&good[..20])), 1);
     let update = [&good[..2], &[5 << 3], &good[3..]].concat();
     assert_eq!(rcode(ask(&update)), 4);
-    // EDNS version 1: the low bits of BADVERS (16) are 0, and the record at the end has the high ones.
+    // EDNS version 1 gets BADVERS (16). Its low bits in the header are 0, and the OPT record carries the high
+    // bits.
     let version = good.len() - 5;
     let newer = [&good[..version], &[1], &good[version + 1..]].concat();
     let answer = ask(&newer).expect("an answer");

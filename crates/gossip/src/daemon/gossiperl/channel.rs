@@ -1,4 +1,4 @@
-//! What all messages of an overlay pass through: encryption, counting, and the queue of datagrams.
+//! The layer below all of an overlay's messages: encryption, deduplication, statistics and the send queue.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -22,16 +22,16 @@ pub struct Datagram {
     pub bytes: Bytes,
 }
 
-/// What the host provides.
+/// The clock and randomness that the host provides.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub calendar: Calendar,
     pub rng: Rng,
-    /// Bytes that cannot be guessed ([`ovid_agent::Setup::secret`]).
+    /// Cryptographically random bytes ([`ovid_agent::Setup::secret`]).
     pub secret: [u8; 32],
 }
 
-/// A message, and by what it is recognised if it comes again.
+/// A received message with the hash used to detect duplicates.
 #[derive(Clone, Debug)]
 pub(super) struct Received {
     pub message: Message,
@@ -43,7 +43,7 @@ pub(super) type Mark = [u8; 16];
 #[derive(Debug)]
 pub(super) struct Channel {
     pub settings: Settings,
-    /// Former secrets, with the times until which they are valid.
+    /// Previous secrets with their expiry times.
     former_secrets: Vec<(String, Time)>,
     pub keys: Keyring,
     pub nonces: Nonces,
@@ -51,23 +51,23 @@ pub(super) struct Channel {
     calendar: Calendar,
     queue: VecDeque<Datagram>,
     seen: Seen,
-    /// Warnings that others have caused. Few of them are logged.
+    /// The number of warnings triggered by peers, for rate-limiting the log output.
     warnings: u64,
 }
 
-/// The marks of the last messages.
+/// The hashes of recently received messages.
 #[derive(Debug, Default)]
 struct Seen {
     marks: BTreeSet<Mark>,
     order: VecDeque<Mark>,
 }
 
-/// Rounding and the way of a packet make up so much.
+/// The apparent clock skew that rounding and network delay alone can cause.
 const CLOCK_SECONDS_OFF: i64 = 2;
 const QUEUE_MAX: usize = 16_384;
 const SEEN_MAX: usize = 16_384;
 const FORMER_SECRETS_MAX: usize = 3;
-/// What an envelope adds to its payload: the names and lengths of three fields, the type and an id.
+/// The overhead of an envelope: three field headers, the message type and an id.
 const ENVELOPE_BYTES: usize = 96;
 
 impl Channel {
@@ -85,7 +85,7 @@ impl Channel {
         }
     }
 
-    /// Takes other settings. The former key and the former secret stay valid for a while.
+    /// Applies new settings. The previous key and secret stay valid for [`OVERLAP`].
     pub(super) fn configure(&mut self, now: Time, settings: Settings) {
         self.keys.change(now, &settings.symmetric_key);
         if settings.secret != self.settings.secret {
@@ -97,21 +97,22 @@ impl Channel {
         self.settings = settings;
     }
 
-    /// Whether a daemon that shows this secret belongs to the overlay.
+    /// Whether `secret` is the overlay's current secret or a previous secret that is still valid.
     pub(super) fn is_secret(&self, now: Time, secret: &str) -> bool {
         let former = self.former_secrets.iter().any(|(known, until)| known == secret && now < *until);
         former || self.settings.secret == secret
     }
 
-    /// The time of day, as heartbeats have it.
+    /// The current Unix time in seconds, as used in heartbeats.
     pub(super) fn unix_seconds(&self, now: Time) -> i64 {
         i64::try_from(self.calendar.unix_ms(now) / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// A time that another daemon has given, as this one keeps it. `clock` is when that daemon has sent it, by its own clock.
+    /// Converts a heartbeat from another daemon to the local clock. `clock` is the send time on that daemon's
+    /// clock.
     ///
-    /// Clocks that differ by little count as equal. A time is never put later than it was given, so that it cannot grow by going
-    /// around.
+    /// Small clock differences are ignored. A heartbeat is never moved forward, so it cannot grow as it
+    /// circulates between daemons.
     pub(super) fn heartbeat_here(&self, now: Time, clock: i64, heartbeat: i64) -> i64 {
         let own = self.unix_seconds(now);
         let ahead = clock.saturating_sub(own);
@@ -119,7 +120,7 @@ impl Channel {
         corrected.min(own)
     }
 
-    /// Opens a packet. `None` if it is none of this overlay.
+    /// Decrypts and decodes a packet. Returns `None` if it does not belong to this overlay.
     pub(super) fn open(&mut self, now: Time, packet: &[u8]) -> Option<Opened<Received>> {
         let opened = self.keys.open(now, packet, |plain| {
             let (message, length) = message::decode(plain).ok()?;
@@ -134,7 +135,7 @@ impl Channel {
         opened
     }
 
-    /// Whether a message has come before, as far as that is remembered. It is remembered from now on.
+    /// Records a message's hash and returns whether it was seen recently.
     pub(super) fn is_repeated(&mut self, mark: Mark) -> bool {
         if !self.seen.marks.insert(mark) {
             return true;
@@ -148,14 +149,15 @@ impl Channel {
         false
     }
 
-    /// Sends a message to a client of this host.
+    /// Sends a message to a local client.
     pub(super) fn send_to_client(&mut self, now: Time, to: SocketAddr, key: KeyId, message: &Message) {
         let id = self.nonces.uuid();
         let content = message::encode(message, &id);
         self.seal(now, to, key, message.kind(), content, false);
     }
 
-    /// Sends a message to a daemon, sealed with each of these keys: it may not have the newest one yet.
+    /// Sends a message to a daemon once with each of `keys`, because the daemon may not have the newest key
+    /// yet.
     pub(super) fn send_to_daemon(&mut self, now: Time, to: SocketAddr, keys: &[KeyId], message: &Message) {
         let id = self.nonces.uuid();
         let content = message::encode(message, &id);
@@ -164,7 +166,7 @@ impl Channel {
         }
     }
 
-    /// Counts a warning that others can cause at will. Returns whether to log it.
+    /// Rate-limits warnings that peers can trigger at will. Returns whether to log this warning.
     pub(super) fn should_warn(&mut self) -> bool {
         seldom::should_log(&mut self.warnings)
     }
@@ -178,7 +180,7 @@ impl Channel {
         if self.queue.len() >= QUEUE_MAX || packet.len() > PACKET_BYTES_MAX {
             if self.should_warn() {
                 let (name, length) = (&self.settings.member_name, packet.len());
-                log::warn!("gossiperl: {name} has no room for a {kind} of {length} bytes to {to}");
+                log::warn!("gossiperl: {name} dropped a {kind} of {length} bytes to {to}: too large or queue full");
             }
             return;
         }
@@ -187,14 +189,15 @@ impl Channel {
     }
 }
 
-/// The mark of an envelope.
+/// The hash that identifies an envelope.
 pub(super) fn mark_of(envelope: &[u8]) -> Mark {
     *Sha256::digest(envelope).first_chunk().expect("a hash has 32 bytes")
 }
 
-/// Splits a list so that each part fits into a packet, beside `beside` bytes of other fields. There is always one part.
+/// Splits a list into chunks that each fit in a packet alongside `beside` bytes of other fields. Returns at
+/// least one chunk.
 pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, beside: usize) -> Vec<Vec<V>> {
-    // The initialisation vector, the code and the padding; the envelope holds the rest as base64.
+    // Subtract the IV, the MAC and the padding. The envelope encodes the rest as base64.
     let sealed = packet_bytes_max.saturating_sub(3 * CODE_BYTES + ENVELOPE_BYTES);
     let room = (sealed / 4 * 3).saturating_sub(beside);
     let (mut parts, mut left) = (vec![Vec::new()], room);

@@ -1,8 +1,8 @@
-//! Packets: AES-256 in CBC mode, with the initialisation vector in front.
+//! Packet encryption: AES-256-CBC, with the initialisation vector (IV) at the start of the packet.
 //!
-//! The original has no way to notice a changed packet. Nothing but the struct at the beginning of a packet is read there, so
-//! daemons of this project append a code (HMAC) that only they check. The original also changes its key at once, so that members
-//! with the old one are cut off. Here a former key stays valid for [`OVERLAP`].
+//! gossiperl cannot detect tampering. It ignores everything after the first struct in a packet, so ovid
+//! daemons append an HMAC there that only they verify. gossiperl also switches keys immediately, which cuts
+//! off members that still have the old key. Here an old key stays valid for [`OVERLAP`].
 
 use std::fmt;
 use std::time::Duration;
@@ -15,26 +15,26 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use sha2::{Digest, Sha256};
 
-/// How long a former key and a former secret are valid.
+/// How long the previous key and secret stay valid after a change.
 pub const OVERLAP: Duration = Duration::from_secs(60 * 60);
 
-/// The most that a datagram can hold.
+/// The maximum UDP payload.
 pub const PACKET_BYTES_MAX: usize = 65_507;
 
 const IV_BYTES: usize = 16;
-/// The length of the code behind the struct.
+/// The length of the MAC that follows the struct.
 pub(super) const CODE_BYTES: usize = 16;
-/// The newest key and the former ones.
+/// The maximum number of keys, including the newest.
 const KEYS_MAX: usize = 4;
 
-/// A key, by the order in which they came.
+/// A key's sequence number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(u32);
 
 /// The keys of an overlay.
 #[derive(Debug)]
 pub struct Keyring {
-    /// The newest is the last.
+    /// Ordered from oldest to newest.
     keys: Vec<Key>,
 }
 
@@ -42,24 +42,24 @@ struct Key {
     id: KeyId,
     text: String,
     cipher: Aes256,
-    /// For the codes of our own packets.
+    /// The HMAC key for packets between ovid daemons.
     signing: Hmac<Sha256>,
     until: Option<Time>,
 }
 
 impl fmt::Debug for Key {
-    /// Leaves out the key.
+    /// Omits the key material.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Key").field("id", &self.id).field("until", &self.until).finish_non_exhaustive()
     }
 }
 
-/// A packet that one of the keys has opened.
+/// A decrypted packet.
 #[derive(Debug)]
 pub struct Opened<T> {
     pub content: T,
     pub key: KeyId,
-    /// Whether a daemon of this project has sent it, and it has not been changed since.
+    /// Whether the packet has a valid MAC, meaning that an ovid daemon sent it and it is unmodified.
     pub is_signed: bool,
 }
 
@@ -68,7 +68,7 @@ impl Keyring {
         Self { keys: vec![Key::new(KeyId(0), text)] }
     }
 
-    /// Seals with another key from now on. The former ones are valid for a while.
+    /// Switches to a new key. Older keys stay valid for [`OVERLAP`].
     pub fn change(&mut self, now: Time, text: &str) {
         let newest = self.newest_key();
         if newest.text == text {
@@ -88,12 +88,12 @@ impl Keyring {
         self.newest_key().id
     }
 
-    /// All keys that are valid, the newest first.
+    /// All valid keys, newest first.
     pub fn valid(&self, now: Time) -> Vec<KeyId> {
         self.keys.iter().rev().filter(|key| key.is_valid(now)).map(|key| key.id).collect()
     }
 
-    /// The packet with this content. If there is no such key any more, the newest one is taken.
+    /// Encrypts `content` with `key`, or with the newest key if `key` has been dropped.
     pub fn seal(&self, key: KeyId, iv: [u8; IV_BYTES], mut content: Vec<u8>, is_signed: bool) -> Vec<u8> {
         let key = self.keys.iter().find(|known| known.id == key).unwrap_or_else(|| self.newest_key());
         if is_signed {
@@ -106,7 +106,8 @@ impl Keyring {
         packet
     }
 
-    /// Opens a packet with the key under which `read` can read it. `read` also returns the length of what it has read.
+    /// Tries each valid key until `read` can parse the plaintext. `read` also returns the number of bytes
+    /// that it consumed.
     pub fn open<T>(
         &self,
         now: Time,
@@ -119,7 +120,7 @@ impl Keyring {
         }
         self.keys.iter().rev().filter(|key| key.is_valid(now)).find_map(|key| {
             let opening = cbc::Decryptor::inner_iv_init(key.cipher.clone(), &(*iv).into());
-            // Each kind of client pads in another way, and the padding is never read.
+            // Each client library pads differently, and the padding is never read.
             let plain = opening.decrypt_padded_vec::<NoPadding>(sealed).ok()?;
             let (content, length) = read(&plain)?;
             let (read, rest) = plain.split_at(length);
@@ -160,16 +161,16 @@ impl Key {
     }
 }
 
-/// Values that cannot be guessed and never repeat: initialisation vectors, ids of messages, tokens.
+/// Generates unpredictable, unique values: IVs, message ids and tokens.
 pub struct Nonces {
     secret: Hmac<Sha256>,
-    /// Differs from start to start, should the secret not.
+    /// Differs on every start, in case the secret does not.
     start: u64,
     used: u64,
 }
 
 impl fmt::Debug for Nonces {
-    /// Leaves out the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Nonces").field("used", &self.used).finish_non_exhaustive()
     }
@@ -181,7 +182,7 @@ impl Nonces {
         Self { secret, start: rng.number(), used: 0 }
     }
 
-    /// 128 bits.
+    /// The next 128-bit value.
     pub fn bytes(&mut self) -> [u8; IV_BYTES] {
         self.used += 1;
         let input = self.secret.clone().chain_update(self.start.to_be_bytes());
@@ -189,7 +190,7 @@ impl Nonces {
         *hash.first_chunk().expect("a hash has 32 bytes")
     }
 
-    /// A random UUID (version 4), as the original's ids and tokens are.
+    /// A random (version 4) UUID, the format of gossiperl's ids and tokens.
     pub fn uuid(&mut self) -> String {
         let mut bytes = self.bytes();
         bytes[6] = bytes[6] & 0x0f | 0x40;
@@ -215,8 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_of_the_original_can_be_opened() {
-        // Made by OpenSSL: aes-256-cbc with SHA-256("thekey"), a vector of zeros, "hello" padded with zeros as the daemons do.
+    fn a_gossiperl_packet_can_be_opened() {
+        // Generated with OpenSSL: aes-256-cbc, key SHA-256("thekey"), a zero IV, and "hello" zero-padded as
+        // gossiperl does.
         let packet = [&[0; 16][..], &ORIGINAL].concat();
         let opened = Keyring::new("thekey").open(AT, &packet, whole).expect("the key is right");
         assert_eq!((opened.content, opened.is_signed), (b"hello".to_vec(), false));

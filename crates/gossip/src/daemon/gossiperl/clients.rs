@@ -1,14 +1,15 @@
-//! The programs of this host that use the overlay by the original's protocol.
+//! Local client programs that use an overlay through gossiperl's protocol.
 //!
-//! **Messages.** A client sends a digest every two seconds, and is connected as long as it gets answers. Its first digest
-//! registers its secret for its name. It subscribes to types of messages, and to events about members. What it publishes goes to
-//! all other subscribers, here and at other members, each of which acknowledges it.
+//! **Messages.** A client sends a digest (gossiperl's heartbeat message) every two seconds, and considers
+//! itself connected while it gets acks. Its first digest binds its name to its secret. A client subscribes to
+//! message types and to membership events. A published message goes to all other subscribers, local or
+//! remote, and each of them acknowledges it.
 //!
 //! **Invariants.**
-//! - A subscriber gets a message once for each time that it is published, however often it arrives here. It is sent again only
-//!   while the client has not acknowledged it.
-//! - What a client has subscribed is gone with the client.
-//! - Nobody gets the secret of the overlay or of another client.
+//! - A subscriber receives each published message once, however many copies reach this daemon. The message is
+//!   retransmitted only until the client acknowledges it.
+//! - A client's subscriptions are removed with the client.
+//! - No client learns the overlay's secret or another client's secret.
 
 mod answers;
 mod subscriptions;
@@ -27,35 +28,35 @@ use super::message::{Digest, DigestExit, Message, Published};
 use super::settings::Settings;
 use crate::daemon::model::{Event, Member, MemberState};
 
-/// What has happened, for the daemon that hosts the overlay.
+/// A notification for the daemon that hosts the overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Happened {
-    /// A message is published: by the client of this name, or by another daemon of the same protocol. `by` is an address if the
-    /// publisher has not said its name.
+    /// A client or another gossiperl-protocol daemon published a message. `by` is the publisher's name, or
+    /// its address if the name is unknown.
     Published { by: String, message: Published },
-    /// The state of a client has changed, or that of another daemon of the same protocol.
+    /// The state of a client or of another gossiperl-protocol daemon changed.
     Member { name: String, change: Change },
 }
 
-/// A member as clients see it.
+/// An entry of the membership list that clients see.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
     pub name: String,
     pub state: State,
     pub address: SocketAddr,
-    /// When it was last heard of, in seconds since 1970.
+    /// When the member was last heard from, in Unix seconds.
     pub heartbeat: i64,
 }
 
-/// The clients of one overlay on this host.
+/// The local clients of one overlay.
 #[derive(Debug)]
 pub struct LocalClients {
     pub(super) channel: Channel,
     clients: BTreeMap<String, Client>,
-    /// Other members, if the overlay has a protocol of its own.
+    /// The other members, if the overlay uses ovid's native protocol.
     members: BTreeMap<String, Row>,
     happened: VecDeque<Happened>,
-    /// When each address last got an error.
+    /// When an error was last sent to each address.
     errors: BTreeMap<SocketAddr, Time>,
     checks: Checks,
 }
@@ -64,7 +65,7 @@ pub struct LocalClients {
 struct Client {
     secret: String,
     address: SocketAddr,
-    /// The key that it has.
+    /// The key that the client uses.
     key: KeyId,
     liveness: Liveness,
     subscriptions: BTreeSet<String>,
@@ -74,10 +75,10 @@ struct Client {
 pub const CLIENTS_MAX: usize = 1_000;
 const HAPPENED_MAX: usize = 16_384;
 const MEMBERS_MAX: usize = 20_000;
-/// The longest name, secret, id or type of a message.
+/// The maximum length of a name, secret, id or message type.
 pub(super) const TEXT_BYTES_MAX: usize = 255;
 
-/// Whether a sender is a client. Other addresses are those of daemons, also on the same host.
+/// Whether a sender is a client. Any other address belongs to a daemon, even on the same host.
 pub fn is_client(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
@@ -95,7 +96,7 @@ impl LocalClients {
         }
     }
 
-    /// Handles a datagram. Returns whether it was one of a client.
+    /// Handles a datagram. Returns whether it came from a client.
     pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
         let opened = is_client(from.ip()).then(|| self.channel.open(now, bytes)).flatten();
         let is_of_client = opened.is_some();
@@ -129,28 +130,28 @@ impl LocalClients {
         }
     }
 
-    /// When [`Self::timeout`] has to be called next.
+    /// When to call [`Self::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         self.checks.deadline()
     }
 
-    /// The next datagram to send, if there is one.
+    /// Takes the next datagram to send.
     pub fn next_datagram(&mut self) -> Option<Datagram> {
         self.channel.next_datagram()
     }
 
-    /// What has happened next, if there is more.
+    /// Takes the next notification for the daemon.
     pub fn next_happened(&mut self) -> Option<Happened> {
         self.happened.pop_front()
     }
 
-    /// Passes on an event that another member has published. If it is a message of a client there, its subscribers get the same
-    /// bytes. Otherwise they get its payload as the field 1 of a struct. An event that has come before changes nothing.
+    /// Delivers another member's event to local subscribers. A message from a gossiperl client is delivered
+    /// unchanged. Any other payload is wrapped as field 1 of a struct. Duplicates are ignored.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
 
-    /// Notifies clients of the state of another member, as far as it has changed.
+    /// Notifies clients if another member's state has changed.
     pub fn member_changed(&mut self, now: Time, member: &Member) {
         let name = &member.name;
         let known = self.members.get(name).map(|row| row.state);
@@ -166,7 +167,7 @@ impl LocalClients {
                 (State::Unreachable, &[Change::Quarantine, Change::Unreachable])
             }
             (MemberState::Failed, _) => (State::Unreachable, &[]),
-            // A suspected member is alive to clients, unless it has failed before.
+            // Clients see a suspected member as alive, unless it had already failed.
             (_, Some(state)) => (state, &[]),
         };
         let heartbeat = self.channel.unix_seconds(now);
@@ -179,7 +180,7 @@ impl LocalClients {
         }
     }
 
-    /// Notifies clients that the overlay has forgotten a member that had failed.
+    /// Notifies clients that a failed member has been reaped.
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some() {
             self.notify(now, name, Change::Drop);
@@ -187,7 +188,7 @@ impl LocalClients {
         }
     }
 
-    /// This daemon, its clients and the members that it was notified of.
+    /// Lists this daemon, its clients and the other known members.
     pub fn members(&self, now: Time) -> Vec<Row> {
         let Settings { member_name, ip, port, .. } = &self.channel.settings;
         let heartbeat = self.channel.unix_seconds(now);
@@ -199,14 +200,15 @@ impl LocalClients {
             Row { name: name.clone(), state: liveness.state, address: *address, heartbeat }
         });
         let members = self.members.values().map(|row| {
-            // The overlay reports changes only. So a living member counts as heard of just now.
+            // The membership layer reports only changes, so give live members the current time as their
+            // heartbeat.
             let is_alive = row.state == State::Reachable;
             Row { heartbeat: if is_alive { heartbeat } else { row.heartbeat }, ..row.clone() }
         });
         [own].into_iter().chain(clients).chain(members).collect()
     }
 
-    /// Takes other settings.
+    /// Applies new settings.
     pub fn configure(&mut self, now: Time, settings: Settings) {
         self.channel.configure(now, settings);
     }
@@ -215,7 +217,7 @@ impl LocalClients {
         &self.channel.settings
     }
 
-    /// Returns whether the message has not come before.
+    /// Delivers a message unless it is a duplicate. Returns whether it was new.
     pub(super) fn publish_message(&mut self, now: Time, message: &Published) -> bool {
         let is_new = !self.channel.is_repeated(mark_of(&message.envelope));
         if is_new {
@@ -224,7 +226,7 @@ impl LocalClients {
         is_new
     }
 
-    /// Handles a message of a client. Returns it if it is to be published.
+    /// Handles a client's message. Returns the message if it should be published.
     pub(super) fn receive(
         &mut self,
         now: Time,
@@ -244,20 +246,21 @@ impl LocalClients {
             }
             Message::DigestExit(exit) => self.exit(now, from, key, &exit),
             Message::Published(message) => return self.published(now, from, key, message, mark),
-            // Answers to what this daemon never asks, and messages that only daemons send. An error gets no error as its answer.
+            // These are replies to requests that this daemon never sends, or messages that only daemons send.
+            // An error is never answered with an error.
             Message::DigestAck(_)
             | Message::DigestSubscriptions(_)
             | Message::DigestSubscribeAck(_)
             | Message::DigestUnsubscribeAck(_)
             | Message::DigestEvent(_)
             | Message::DigestError(_) => {
-                log::debug!("gossiperl: ignored a {} of the client at {from}", message.kind());
+                log::debug!("gossiperl: ignored a {} from the client at {from}", message.kind());
             }
         }
         None
     }
 
-    /// Notes a change, for the daemon and for the clients that have subscribed to it.
+    /// Reports a change to the daemon and to subscribed clients.
     pub(super) fn changed(&mut self, now: Time, name: &str, change: Change) {
         self.push_happened(Happened::Member { name: name.to_owned(), change });
         self.notify(now, name, change);
@@ -271,7 +274,7 @@ impl LocalClients {
 
     fn digest(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: &Digest) {
         let Some(port) = u16::try_from(digest.port).ok().filter(|port| *port > 0) else {
-            return self.refuse(now, from, key, &Mistake::of(digest, 400, "the port is none"));
+            return self.refuse(now, from, key, &Mistake::of(digest, 400, "the port is invalid"));
         };
         let address = SocketAddr::new(from.ip(), port);
         if let Err(mistake) = self.register(now, address, key, &digest.name, &digest.secret) {
@@ -281,7 +284,7 @@ impl LocalClients {
         self.acknowledge(now, address, key, &digest.name, &digest.id);
     }
 
-    /// Registers a client, or checks its secret if it is known, and notes that it is alive.
+    /// Registers a new client or authenticates a known client, and records that it is alive.
     fn register<'a>(
         &mut self,
         now: Time,
@@ -297,7 +300,7 @@ impl LocalClients {
         if *name == self.channel.settings.member_name || self.members.contains_key(name) {
             return refused(409, "a daemon has this name");
         }
-        // The name of a client that has gone without a word is free again, although it is still listed.
+        // The name of an unreachable client may be reused, although the client is still listed.
         let is_gone =
             |client: &Client| client.secret != secret && client.liveness.state == State::Unreachable;
         if self.clients.get(name).is_some_and(is_gone) {
@@ -351,7 +354,7 @@ impl LocalClients {
     }
 }
 
-/// The event as clients get it.
+/// Converts an event to the message that clients receive.
 pub(super) fn message_of(event: &Event) -> Published {
     let sent_by_client = Published::of_envelope(&event.payload).filter(|message| message.kind == event.name);
     sent_by_client.unwrap_or_else(|| {
@@ -360,13 +363,13 @@ pub(super) fn message_of(event: &Event) -> Published {
     })
 }
 
-/// Why a client is refused.
+/// Why a client's request is rejected.
 struct Mistake<'a> {
     /// The type of the message.
     entity: &'static str,
     name: &'a str,
     reply_id: &'a str,
-    /// As the status codes of HTTP.
+    /// An HTTP-style status code.
     code: i32,
     why: &'static str,
 }
@@ -377,5 +380,5 @@ impl<'a> Mistake<'a> {
     }
 }
 
-/// A client gets an error at most this often: those written in Erlang restart after each.
+/// The minimum interval between errors sent to a client, because Erlang clients restart after every error.
 const ERROR_EVERY: Duration = Duration::from_secs(60);

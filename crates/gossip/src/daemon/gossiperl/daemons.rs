@@ -1,28 +1,30 @@
-//! An overlay with daemons of the original, by its own protocol.
+//! gossiperl's membership protocol, for overlays that include gossiperl daemons.
 //!
-//! **Problem.** Every daemon sends a digest to another one every two seconds, and the answer names whom that one has heard of.
-//! The original believes all of it, so that old news replaces newer, a forged answer adds members, and a clock that is ahead
-//! hides a failure.
+//! **Problem.** Every two seconds, each daemon sends a digest to another daemon, whose ack lists the members
+//! that it has heard from. gossiperl trusts all of this. As a result, stale information overwrites newer
+//! information, a forged ack adds members, and a fast clock hides a failure.
 //!
-//! **State.** Each member with the time at which it was last heard of, on this daemon's own clock. The digests that are not
-//! answered yet. The subscriptions of other daemons.
+//! **State.** The members with their last heartbeat on the local clock, the unacknowledged digests, and other
+//! daemons' subscriptions.
 //!
 //! **Invariants.**
-//! - A daemon is a member at an address only after it has answered a digest from there. So nobody can add members that do not
-//!   exist, and a recorded packet moves nobody.
-//! - News about a member counts only if it is newer than what is known. On its way its time is never put later, so that no
-//!   daemons can keep a dead member alive among themselves.
-//! - A daemon of this project signs its packets. Once it has done so, unsigned ones in its name change nothing.
-//! - A published message is passed on to this host's clients only, once. Its publisher sends it to all daemons that have
-//!   subscribers.
+//! - A daemon becomes a member only after it has acknowledged a digest sent to its address. Nobody can add
+//!   nonexistent members, and a replayed packet cannot change an address.
+//! - A heartbeat is accepted only if it is newer than the known heartbeat. Relaying never moves it forward,
+//!   so daemons cannot keep a dead member alive among themselves.
+//! - ovid daemons sign their packets. Once a daemon has signed, unsigned packets in its name are ignored.
+//! - A received message is delivered once, and only to local clients. The publisher's daemon sends it
+//!   directly to every daemon that has subscribers.
 //!
-//! Source: the original, gossiperl 1.2, and its protocol as seen on the wire. **Differences** that its daemons notice: answers
-//! are split into several packets, and those for the original leave out members that were not heard of lately, since it would put
-//! that over what it knows. A member that was not heard of for long is asked before it is given up. A seed that is not a member
-//! is tried now and then, so that the two sides of a partition find each other again.
+//! Source: gossiperl 1.2 and its observed traffic. **Differences** that gossiperl daemons can see:
+//! - Acks are split over several packets.
+//! - Acks sent to gossiperl omit members without a recent heartbeat, because gossiperl would overwrite its
+//!   newer information.
+//! - A long-silent member is probed before it is quarantined.
+//! - Seeds that are not members are retried occasionally, so that a partition can heal.
 //!
-//! A limit of the protocol remains: published messages have no time. A recorded one can be repeated after [`super::channel`] has
-//! forgotten its mark.
+//! One protocol limitation remains: published messages have no timestamp, so a message can be replayed once
+//! [`super::channel`] has forgotten its hash.
 
 mod answers;
 mod routes;
@@ -47,10 +49,10 @@ use super::settings::seconds;
 #[derive(Debug)]
 pub struct Daemons {
     members: BTreeMap<String, Daemon>,
-    /// Digests without an answer yet, by their ids.
+    /// Unacknowledged digests, by id.
     asked: BTreeMap<String, Asked>,
     routes: Routes,
-    /// Addresses that lead back to this daemon.
+    /// Addresses that turned out to be this daemon's own.
     own_addresses: BTreeSet<SocketAddr>,
     rng: Rng,
     rounds: u64,
@@ -62,13 +64,13 @@ pub struct Daemons {
 struct Daemon {
     address: SocketAddr,
     liveness: Liveness,
-    /// The newest time that it has given itself.
+    /// The latest heartbeat that the daemon itself sent, on its own clock.
     heartbeat: i64,
-    /// When it was last heard of, in seconds since 1970. Other daemons get this time.
+    /// When the daemon was last heard from, in local Unix seconds. This value is relayed to other daemons.
     heard: i64,
-    /// The newest key that it has.
+    /// The newest key that the daemon has.
     key: KeyId,
-    /// The overlay's secret, as it knows it.
+    /// The overlay secret that the daemon last presented.
     secret: Option<String>,
     is_signing: bool,
     deliveries: Deliveries,
@@ -80,16 +82,16 @@ struct Asked {
     at: Time,
 }
 
-/// What a digest is sent for. Daemons of this project see it from its id. The original always answers with all members.
+/// The purpose of a digest, which ovid daemons read from its id. gossiperl always replies with all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Question {
-    /// Which members the other one has heard of.
+    /// Requests the receiver's member list.
     Members,
-    /// Whether it is alive.
+    /// Only checks that the receiver is alive.
     Alive,
 }
 
-/// Where a message comes from, and how it was sealed.
+/// A message's source address, and how its packet was sealed.
 #[derive(Clone, Copy, Debug)]
 struct Sender {
     address: SocketAddr,
@@ -99,16 +101,17 @@ struct Sender {
 
 const MEMBERS_MAX: usize = 5_000;
 const ASKED_MAX: usize = 5_000;
-/// How long an answer is waited for.
+/// How long to wait for an ack.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-/// Members that are asked in one round because they were not heard of for long.
+/// The maximum number of long-silent members probed in one round.
 const DOUBTFUL_MAX: usize = 64;
-/// A seed that is not a member is asked in each round of this number.
+/// A seed that is not a member is contacted once every this many rounds.
 const SEED_ROUNDS: u64 = 5;
 const OWN_ADDRESSES_MAX: usize = 64;
-/// The packets of an answer to a member. If there are more members, each answer names others of them.
+/// The maximum number of packets in an ack to a member. If the list does not fit, each ack has a random
+/// subset.
 const PACKETS_MAX: usize = 40;
-/// The packets of an answer to a daemon that is not a member yet.
+/// The maximum number of packets in an ack to a daemon that is not yet a member.
 const FIRST_PACKETS_MAX: usize = 3;
 
 impl Daemons {
@@ -157,7 +160,7 @@ impl Daemons {
             return;
         }
         let message = match message {
-            // One that has come before still has to be acknowledged.
+            // A duplicate must still be acknowledged.
             Message::Published(message) => return self.published(now, sender, message, mark, local),
             message if local.channel.is_repeated(mark) => {
                 return log::trace!("gossiperl: ignored a repeated {} from {from}", message.kind());
@@ -176,12 +179,12 @@ impl Daemons {
                 }
             }
             Message::DigestExit(exit) => self.exit(now, &exit, local),
-            // The rest is for clients of this host only.
+            // The remaining types are exchanged only with local clients.
             message => log::debug!("gossiperl: ignored a {} from {from}", message.kind()),
         }
     }
 
-    /// Sends a message to all daemons that have subscribers.
+    /// Sends a message to every daemon that has subscribers for its type.
     pub fn publish(&mut self, now: Time, message: &Published, local: &mut LocalClients) {
         let channel = &mut local.channel;
         for name in self.routes.subscribers(now, &message.kind, channel) {
@@ -200,7 +203,7 @@ impl Daemons {
         }
     }
 
-    /// Notifies the others that this daemon leaves.
+    /// Tells the other daemons that this daemon is leaving.
     pub fn leave(&mut self, now: Time, local: &mut LocalClients) {
         let channel = &mut local.channel;
         for member in self.members.values().filter(|member| member.liveness.is_reachable()) {
@@ -213,7 +216,7 @@ impl Daemons {
         }
     }
 
-    /// The other daemons, for clients to see.
+    /// The other daemons, as listed to clients.
     pub fn members(&self) -> Vec<Row> {
         let row = |(name, member): (&String, &Daemon)| Row {
             name: name.clone(),
@@ -229,7 +232,8 @@ impl Daemons {
         self.routes.shown()
     }
 
-    /// Whether a message can come from the daemon that it names. Only those of this project sign.
+    /// Rejects an unsigned message whose name or address belongs to a daemon that signs. Only ovid daemons
+    /// sign.
     fn is_credible(&self, message: &Message, sender: Sender) -> bool {
         let name = match message {
             Message::Digest(digest) => &digest.name,
@@ -249,7 +253,7 @@ impl Daemons {
         let from = sender.address;
         if digest.name == local.channel.settings.member_name {
             match self.asked.get(&digest.id) {
-                // A group returns what this daemon sends to it.
+                // Multicast loops our own digests back to us.
                 Some(asked) if asked.to.ip().is_multicast() => {}
                 Some(asked) if self.own_addresses.len() < OWN_ADDRESSES_MAX => {
                     self.own_addresses.insert(asked.to);
@@ -257,7 +261,7 @@ impl Daemons {
                 Some(_) => {}
                 None if !local.channel.should_warn() => {}
                 None => {
-                    log::warn!("gossiperl: the daemon at {from} has the name of this one, {:?}", digest.name);
+                    log::warn!("gossiperl: the daemon at {from} has the same name as this daemon, {:?}", digest.name);
                 }
             }
             return;
@@ -283,7 +287,8 @@ impl Daemons {
             }
             return self.answer(now, to, sender, digest, PACKETS_MAX, local);
         }
-        // A new daemon, an address that has changed, or an old packet. It gets a short answer, and has to answer a digest itself.
+        // This is a new daemon, a changed address or a replay. Send a short ack, and verify the sender with a
+        // digest of our own.
         self.answer(now, to, sender, digest, FIRST_PACKETS_MAX, local);
         self.ask(now, to, Some(&digest.secret), Question::Alive, local);
     }
@@ -297,7 +302,7 @@ impl Daemons {
         }
     }
 
-    /// Gives members up that were not heard of, and repeats messages that were not acknowledged.
+    /// Times out silent members and retransmits unacknowledged messages.
     fn check(&mut self, now: Time, pause: Duration, local: &mut LocalClients) {
         let mut changes = Vec::new();
         for (name, member) in &mut self.members {
@@ -324,7 +329,7 @@ impl Daemons {
         self.routes.expire(now, &local.channel);
     }
 
-    /// Sends the digests of a round.
+    /// Runs one gossip round.
     fn round(&mut self, now: Time, local: &mut LocalClients) {
         self.rounds += 1;
         if let Some(group) = local.channel.settings.group() {
@@ -343,7 +348,7 @@ impl Daemons {
         if reachable.is_empty() || self.rounds.is_multiple_of(SEED_ROUNDS) {
             to.extend(self.rng.pick(&seeds).copied());
         }
-        // Members that others have not heard of either are asked before they are given up.
+        // Probe members that nobody has heard from recently, before they are quarantined.
         let is_doubtful = |member: &&&Daemon| now.since(member.liveness.heard) > quarantine / 5 * 3;
         let doubtful = reachable.iter().filter(is_doubtful).map(|member| member.address);
         let doubtful: Vec<_> = doubtful.filter(|address| !to.contains(address)).take(DOUBTFUL_MAX).collect();
@@ -357,13 +362,13 @@ impl Daemons {
 }
 
 impl Daemon {
-    /// The keys for its packets: the newest, and until it has shown that it has this one, the one that it has.
+    /// The keys to send with: the newest key, plus the daemon's own key until it has used the newest.
     fn keys(&self, newest: KeyId) -> Vec<KeyId> {
         if self.key == newest { vec![newest] } else { vec![newest, self.key] }
     }
 }
 
-/// Whether a name can be that of a daemon.
+/// Whether `name` is a valid daemon name.
 fn is_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= TEXT_BYTES_MAX
 }

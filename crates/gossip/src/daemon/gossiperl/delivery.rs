@@ -1,4 +1,4 @@
-//! Published messages on their way to a subscriber, which are sent again until it acknowledges them.
+//! Retransmits published messages until the subscriber acknowledges them.
 
 use std::collections::VecDeque;
 
@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 use super::message::Published;
 use super::settings::{Settings, seconds};
 
-/// The messages that one subscriber has not acknowledged, the oldest first.
+/// One subscriber's unacknowledged messages, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     waiting: VecDeque<Delivery>,
@@ -17,18 +17,18 @@ pub(super) struct Deliveries {
 #[derive(Debug)]
 struct Delivery {
     message: Published,
-    /// `None` if it has to wait until the subscriber is back.
+    /// When the message was last sent. `None` if it is waiting for the subscriber to become reachable.
     sent: Option<Time>,
     repeats: u32,
 }
 
 const MESSAGES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 4 << 20;
-/// So many are sent again at a time.
+/// The maximum number of messages retransmitted at a time.
 const REPEATED_MAX: usize = 100;
 
 impl Deliveries {
-    /// Adds a message, and removes the oldest ones if there are too many. Returns how many were lost in this way.
+    /// Queues a message, evicting the oldest messages if the queue is full. Returns the number evicted.
     pub(super) fn push(&mut self, message: Published, sent: Option<Time>) -> usize {
         self.bytes += message.envelope.len();
         self.waiting.push_back(Delivery { message, sent, repeats: 0 });
@@ -45,17 +45,17 @@ impl Deliveries {
         self.waiting.is_empty()
     }
 
-    /// Removes what has arrived.
+    /// Removes an acknowledged message.
     pub(super) fn acknowledge(&mut self, id: &str) {
         self.retain(|delivery| delivery.message.id != id);
     }
 
-    /// Removes messages of a type that is no longer subscribed.
+    /// Removes the messages of a type that the subscriber has unsubscribed from.
     pub(super) fn cancel(&mut self, kind: &str) {
         self.retain(|delivery| delivery.message.kind != kind);
     }
 
-    /// The messages that are to be sent now: once more, or for the first time after the subscriber was away.
+    /// The messages to send now: retransmissions, and messages queued while the subscriber was unreachable.
     pub(super) fn due(&mut self, now: Time, settings: &Settings) -> Vec<Published> {
         let every = seconds(settings.redelivery_retry_every);
         let is_due = |delivery: &Delivery| delivery.sent.is_none_or(|sent| now.since(sent) >= every);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_messages_give_way() {
+    fn the_oldest_messages_are_evicted() {
         let mut deliveries = Deliveries::default();
         let lost: usize = (0..MESSAGES_MAX + 3).map(|id| deliveries.push(message(id, 1), None)).sum();
         assert_eq!((lost, deliveries.waiting.len()), (3, MESSAGES_MAX));

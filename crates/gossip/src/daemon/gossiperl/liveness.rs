@@ -1,4 +1,4 @@
-//! How a member that is not heard of is given up, step by step.
+//! gossiperl's failure detection: a silent member is quarantined, then marked unreachable, then dropped.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use ovid_agent::time::Time;
 
 use super::settings::{Settings, seconds};
 
-/// What happens to a member. Clients subscribe to these by name.
+/// A membership event. Clients subscribe to these by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Change {
     In,
@@ -21,7 +21,7 @@ impl Change {
     const ALL: [Self; 6] =
         [Self::In, Self::Quarantine, Self::Unreachable, Self::Drop, Self::Out, Self::Rejoin];
 
-    /// The type of the event.
+    /// The event type that clients subscribe to.
     pub fn name(self) -> &'static str {
         match self {
             Self::In => "member_in",
@@ -33,13 +33,13 @@ impl Change {
         }
     }
 
-    /// Whether events of this type are about members. Only this host's clients get those from this daemon.
+    /// Whether `kind` is a membership event type. The daemon sends such events only to local clients.
     pub fn is_name(kind: &str) -> bool {
         Self::ALL.iter().any(|change| change.name() == kind)
     }
 }
 
-/// The state of a member, as the original names it.
+/// A member's state, using gossiperl's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum State {
     Reachable,
@@ -59,7 +59,7 @@ impl State {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Liveness {
-    /// When the member was last heard of.
+    /// When the member was last heard from.
     pub heard: Time,
     pub state: State,
 }
@@ -73,7 +73,7 @@ impl Liveness {
         self.state == State::Reachable
     }
 
-    /// Applies the news that the member was alive at a time. Older news than what is known changes nothing.
+    /// Records that the member was alive at `at`. Stale heartbeats are ignored.
     pub fn hear(&mut self, now: Time, at: Time, settings: &Settings) -> Option<Change> {
         self.heard = self.heard.max(at);
         let is_back = !self.is_reachable() && now.since(self.heard) < seconds(settings.quarantine_after);
@@ -83,7 +83,8 @@ impl Liveness {
         })
     }
 
-    /// Takes the next step if it is time for it. After [`Change::Drop`] the member is to be removed.
+    /// Moves to the next state if its timeout has expired. After [`Change::Drop`], the caller removes the
+    /// member.
     pub fn check(&mut self, now: Time, settings: &Settings) -> Option<Change> {
         let age = now.since(self.heard);
         let quarantine = seconds(settings.quarantine_after);
@@ -105,20 +106,20 @@ impl Liveness {
         }
     }
 
-    /// Leaves out a time in which this daemon itself was stopped.
+    /// Discounts a period in which this daemon itself was paused.
     pub fn excuse(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
     }
 }
 
-/// The regular checks of a table. There are none while it is empty.
+/// The timer for a member table's periodic liveness checks. It is stopped while the table is empty.
 #[derive(Debug, Default)]
 pub struct Checks {
     next: Option<Time>,
 }
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A check that comes later than this comes after a pause of this process or of its machine.
+/// A check that is later than this indicates that the process or machine was paused.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 impl Checks {
@@ -134,7 +135,7 @@ impl Checks {
         self.next
     }
 
-    /// Whether it is time for a check. Returns the length of the pause before it, which is zero as a rule.
+    /// If a check is due, returns how long this process was paused before it, which is normally zero.
     pub fn due(&mut self, now: Time) -> Option<Duration> {
         let planned = self.next.filter(|next| *next <= now)?;
         self.next = Some(now + CHECK_EVERY);

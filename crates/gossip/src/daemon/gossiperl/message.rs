@@ -1,7 +1,7 @@
-//! The messages of the original: Thrift structs, each in an envelope that names its type.
+//! gossiperl's messages: Thrift structs, each wrapped in an envelope that names its type.
 //!
-//! An envelope with a type that is none of these is a message that a program has published. It is passed on as it came, byte for
-//! byte.
+//! An envelope with any other type is an application message that a client has published. It is forwarded
+//! byte for byte.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::thrift::{self, Kind, Malformed, Reader, Value};
 
-/// Structs with their fields, and how they are written and read.
+/// Defines structs with their Thrift encoding.
 macro_rules! structs {
     ($($(#[$about:meta])* $name:ident { $($(#[$note:meta])* $id:literal $field:ident: $type:ty,)* })*) => {$(
         $(#[$about])*
@@ -40,14 +40,14 @@ macro_rules! structs {
     )*};
 }
 
-/// The structs that travel in an envelope, by the names of their types.
+/// Defines [`Message`] from the structs and their type names.
 macro_rules! messages {
     ($($name:ident $kind:literal,)*) => {
-        /// What an envelope holds.
+        /// The contents of an envelope.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Message {
             $($name($name),)*
-            /// A message of a program, of any other type.
+            /// An application message, which has any other type.
             Published(Published),
         }
 
@@ -57,11 +57,11 @@ macro_rules! messages {
             }
         })*
 
-        /// The types that are not for programs.
+        /// The types reserved for the protocol.
         pub const KINDS: &[&str] = &[$($kind,)*];
 
         impl Message {
-            /// The type, as the envelope names it.
+            /// The type name in the envelope.
             pub fn kind(&self) -> &str {
                 match self {
                     $(Self::$name(_) => $kind,)*
@@ -69,7 +69,8 @@ macro_rules! messages {
                 }
             }
 
-            /// The struct inside of the envelope. A published message has one already.
+            /// Encodes the struct for the envelope. Empty for a published message, which already has an
+            /// envelope.
             fn payload(&self) -> Vec<u8> {
                 let mut payload = Vec::new();
                 match self {
@@ -79,7 +80,7 @@ macro_rules! messages {
                 payload
             }
 
-            /// Reads the struct of an envelope. `None` if its type is none of these.
+            /// Decodes an envelope's payload. Returns `None` if `kind` is not a protocol type.
             fn of(kind: &str, payload: &str) -> Result<Option<Self>, Malformed> {
                 match kind {
                     $($kind => $name::read(&mut Reader::new(&from_base64(payload)?)).map(|it| Some(it.into())),)*
@@ -91,7 +92,7 @@ macro_rules! messages {
 }
 
 structs! {
-    /// What each datagram holds.
+    /// The outer struct of every datagram.
     Envelope {
         1 kind: String,
         /// The struct in base64.
@@ -99,7 +100,7 @@ structs! {
         3 id: String,
     }
 
-    /// A sign of life, which is answered by a [`DigestAck`].
+    /// A heartbeat, which the receiver answers with a [`DigestAck`].
     Digest {
         1 name: String,
         2 port: i32,
@@ -108,7 +109,7 @@ structs! {
         5 secret: String,
     }
 
-    /// Names the members that the sender has heard of.
+    /// Lists the members that the sender has heard from.
     DigestAck {
         1 name: String,
         2 heartbeat: i64,
@@ -120,7 +121,7 @@ structs! {
         1 name: String,
         2 ip: String,
         3 port: i32,
-        /// When it was last heard of, by the clock of one of those that have heard of it.
+        /// When the member was last heard from, on the clock of the daemon that heard it.
         4 heartbeat: i64,
     }
 
@@ -135,7 +136,7 @@ structs! {
     DigestSubscription {
         1 event_type: String,
         2 member_name: String,
-        /// The daemon of the subscriber.
+        /// The subscriber's daemon.
         3 origin: String,
         4 heartbeat: i64,
     }
@@ -168,17 +169,17 @@ structs! {
         3 event_types: Vec<String>,
     }
 
-    /// Something has happened to the member `event_object`.
+    /// A membership event about the member `event_object`.
     DigestEvent {
         1 event_type: String,
         2 event_object: String,
         3 heartbeat: i64,
     }
 
-    /// A published message has arrived.
+    /// Acknowledges a published message.
     DigestForwardedAck {
         1 name: String,
-        /// The id of its envelope.
+        /// The id of the acknowledged envelope.
         2 reply_id: String,
         3 secret: String,
     }
@@ -214,19 +215,19 @@ messages! {
     DigestError "digestError",
 }
 
-/// A message of a program.
+/// An application message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// What subscribers ask for.
+    /// The type that clients subscribe to.
     pub kind: String,
-    /// By which its delivery is acknowledged.
+    /// The id that acknowledgements refer to.
     pub id: String,
-    /// The message as it travels.
+    /// The encoded envelope.
     pub envelope: Bytes,
 }
 
 impl Published {
-    /// A message with a struct as its payload.
+    /// Creates a message whose payload is an encoded struct.
     pub fn new(kind: &str, payload: &[u8], id: String) -> Self {
         let envelope = Envelope { kind: kind.to_owned(), payload: STANDARD.encode(payload), id };
         let mut bytes = Vec::new();
@@ -234,7 +235,7 @@ impl Published {
         Self { kind: envelope.kind, id: envelope.id, envelope: bytes.into() }
     }
 
-    /// A message whose payload is one text or some bytes: the field 1 of its struct.
+    /// Creates a message whose payload is a struct with `content` as field 1.
     pub fn of_bytes(kind: &str, content: &[u8], id: String) -> Self {
         let mut payload = Vec::new();
         thrift::write_header(&mut payload, Kind::String, 1);
@@ -244,7 +245,8 @@ impl Published {
         Self::new(kind, &payload, id)
     }
 
-    /// The first text of the message, for people to read; empty if it has none. Only the programs know the fields.
+    /// The message's first string field for display, or empty if there is none. Only the applications know
+    /// the schema.
     pub fn first_text(&self) -> Bytes {
         let payload =
             Envelope::read(&mut Reader::new(&self.envelope)).and_then(|it| from_base64(&it.payload));
@@ -261,7 +263,7 @@ impl Published {
         text.unwrap_or_default()
     }
 
-    /// Reads a message that has come from another member as it travels. `None` if it is something else.
+    /// Decodes an envelope received from another member. Returns `None` if it is not an application message.
     pub fn of_envelope(bytes: &Bytes) -> Option<Self> {
         match decode(bytes) {
             Ok((Message::Published(published), length)) if length == bytes.len() => Some(published),
@@ -270,7 +272,7 @@ impl Published {
     }
 }
 
-/// The bytes of an envelope with this message.
+/// Encodes a message in an envelope.
 pub fn encode(message: &Message, id: &str) -> Vec<u8> {
     if let Message::Published(published) = message {
         return published.envelope.to_vec();
@@ -281,7 +283,7 @@ pub fn encode(message: &Message, id: &str) -> Vec<u8> {
     bytes
 }
 
-/// Reads the envelope at the beginning of `bytes`. Also returns its length: padding follows it.
+/// Decodes the envelope at the start of `bytes`. Also returns its length, because padding follows it.
 pub fn decode(bytes: &[u8]) -> Result<(Message, usize), Malformed> {
     let mut reader = Reader::new(bytes);
     let Envelope { kind, payload, id } = Envelope::read(&mut reader)?;
@@ -293,7 +295,7 @@ pub fn decode(bytes: &[u8]) -> Result<(Message, usize), Malformed> {
     Ok((message, length))
 }
 
-/// Some programs break long lines of base64.
+/// Decodes base64, ignoring the line breaks that some clients insert.
 fn from_base64(text: &str) -> Result<Vec<u8>, Malformed> {
     let decoded = STANDARD.decode(text).or_else(|_| {
         let joined: String = text.split_ascii_whitespace().collect();
@@ -319,7 +321,7 @@ mod tests {
         };
         let mut bytes = Vec::new();
         digest.write(&mut bytes);
-        // Written by Thrift's library for Python.
+        // Generated with Thrift's Python library.
         let expected = [
             11, 0, 1, 0, 0, 0, 1, 97, 8, 0, 2, 0, 0, 26, 10, 10, 0, 3, 0, 0, 0, 0, 101, 83, 241, 0, 11, 0, 4,
             0, 0, 0, 1, 105, 11, 0, 5, 0, 0, 0, 1, 115, 0,
@@ -364,7 +366,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_can_be_read(
+        fn messages_round_trip(
             name: String,
             ips in prop::collection::vec(any::<String>(), 0..4),
             port: i32,

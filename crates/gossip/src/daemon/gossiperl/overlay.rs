@@ -1,4 +1,4 @@
-//! One overlay: its clients on this host, and its other daemons if they speak the original's protocol.
+//! One overlay: its local clients and, if it uses gossiperl's protocol, its other daemons.
 
 use std::net::SocketAddr;
 
@@ -12,13 +12,13 @@ use super::message::{DigestSubscription, Published};
 use super::settings::Settings;
 use crate::daemon::model::{Event, Member};
 
-/// What the members of an overlay speak among themselves.
+/// The protocol that the members of an overlay use with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// The protocol of this project. The host passes on what happens there.
+    /// ovid's native protocol. The host forwards its events and membership changes to this overlay.
     Own,
-    /// The original's.
+    /// gossiperl's protocol.
     #[default]
     Gossiperl,
 }
@@ -35,7 +35,8 @@ impl Overlay {
         Self { clients: LocalClients::new(settings, host), daemons }
     }
 
-    /// Handles a datagram. Returns whether it was one of this protocol. If not, it can be one of the overlay's own.
+    /// Handles a datagram. Returns false if it is not a gossiperl packet, in which case it may belong to the
+    /// native protocol.
     pub fn datagram(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> bool {
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
         let Some(daemons) = &mut self.daemons else {
@@ -59,13 +60,13 @@ impl Overlay {
         }
     }
 
-    /// When [`Self::timeout`] has to be called next.
+    /// When to call [`Self::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         let daemons = self.daemons.as_ref().and_then(Daemons::deadline);
         self.clients.deadline().into_iter().chain(daemons).min()
     }
 
-    /// Publishes an event: one of another member, or one of this daemon in an overlay of the original's protocol.
+    /// Publishes an event: another member's event or, with [`Protocol::Gossiperl`], this daemon's own.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
@@ -75,12 +76,12 @@ impl Overlay {
         self.clients.member_changed(now, member);
     }
 
-    /// Notifies clients that a member is forgotten. Only for overlays with [`Protocol::Own`].
+    /// Notifies clients that a member has been reaped. Only for overlays with [`Protocol::Own`].
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         self.clients.member_forgotten(now, name);
     }
 
-    /// Notifies the other daemons that this one leaves.
+    /// Tells the other daemons that this daemon is leaving.
     pub fn leave(&mut self, now: Time) {
         if let Some(daemons) = &mut self.daemons {
             daemons.leave(now, &mut self.clients);

@@ -1,14 +1,16 @@
-//! The original's HTTP interface: overlays are added, changed, removed and watched by it.
+//! gossiperl's REST API, which adds, changes, removes and inspects overlays.
 //!
-//! | request | credentials | answer |
+//! | request | credentials | effect |
 //! |---|---|---|
-//! | `GET /overlays` | REST user | the names of the overlays |
-//! | `GET /tokens` | superuser | their tokens |
-//! | `POST /reconfigure` | superuser | the daemon reads its configuration again |
-//! | `POST /overlays/O` | REST user | adds an overlay; the answer has its token |
-//! | `PUT /overlays/O`, `PUT /overlays/O/PROPERTY` | token | changes all settings or one |
+//! | `GET /overlays` | REST user | lists the overlay names |
+//! | `GET /tokens` | superuser | lists the overlay tokens |
+//! | `POST /reconfigure` | superuser | reloads the daemon's configuration |
+//! | `POST /overlays/O` | REST user | adds an overlay and returns its token |
+//! | `PUT /overlays/O`, `PUT /overlays/O/PROPERTY` | token | changes all settings, or one setting |
 //! | `DELETE /overlays/O` | token | removes an overlay |
-//! | `GET /configuration/O`, `/membership/O`, `/subscriptions/O`, `/statistics/O[/WINDOW]` | token | what the names say |
+//! | `GET /configuration/O` | token | returns the settings |
+//! | `GET /membership/O`, `GET /subscriptions/O` | token | lists the members or subscriptions |
+//! | `GET /statistics/O[/WINDOW]` | token | returns message counts |
 //! | `POST /digest/O` | token | publishes a message |
 
 mod access;
@@ -24,7 +26,7 @@ use self::digests::Pairs;
 pub use self::overlays::{Output, Overlays, Saved};
 use super::settings::{Settings, SettingsError};
 
-/// The first part of each path.
+/// The first segment of each path.
 const ROUTES: [&str; 8] = [
     "overlays",
     "tokens",
@@ -36,7 +38,7 @@ const ROUTES: [&str; 8] = [
     "digest",
 ];
 
-/// Whether a request is for this interface.
+/// Whether a request belongs to this API.
 pub fn is_route(request: &HttpRequest) -> bool {
     ROUTES.contains(&request.segments()[0])
 }
@@ -44,10 +46,11 @@ pub fn is_route(request: &HttpRequest) -> bool {
 type Answer = Result<HttpResponse, HttpResponse>;
 
 impl Overlays {
-    /// Answers a request. If it changes the overlays, there are [`Output`]s to carry out before the answer is sent.
+    /// Handles a request. If it changes the overlays, execute the resulting [`Output`]s before sending the
+    /// response.
     pub fn rest(&mut self, now: Time, request: &HttpRequest) -> HttpResponse {
         let mut path = request.segments();
-        // The original takes an optional part that is empty for one that is absent.
+        // gossiperl treats an empty optional segment as absent.
         if path.len() > 1 && path.last() == Some(&"") {
             path.pop();
         }
@@ -184,7 +187,7 @@ impl Overlays {
         ))
     }
 
-    /// An answer with what all have.
+    /// Builds a success response with the common fields `operation` and `timestamp`.
     fn done(&self, now: Time, status: u16, operation: &str, mut answer: Value) -> HttpResponse {
         answer["operation"] = json!(operation);
         answer["timestamp"] = json!(self.unix_seconds(now));
@@ -192,7 +195,7 @@ impl Overlays {
     }
 }
 
-/// The methods of a path that exists.
+/// The methods allowed for `path`. Empty for an unknown path.
 fn allowed(path: &[&str]) -> &'static str {
     match path {
         ["overlays" | "tokens"]
@@ -205,13 +208,13 @@ fn allowed(path: &[&str]) -> &'static str {
     }
 }
 
-/// The object in the body of a request.
+/// Parses the request body as a JSON object, rejecting duplicate keys.
 fn object(request: &HttpRequest) -> Result<Map<String, Value>, HttpResponse> {
     let Pairs(pairs) = request.json::<Pairs<Value>>()?;
     let mut object = Map::new();
     for (property, value) in pairs {
         if object.contains_key(&property) {
-            return Err(HttpResponse::error(409, format!("{property} is there twice")));
+            return Err(HttpResponse::error(409, format!("{property} is given twice")));
         }
         object.insert(property, value);
     }

@@ -1,4 +1,4 @@
-//! The settings of an overlay, as the original's JSON has them.
+//! An overlay's settings, in gossiperl's JSON format.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,19 +16,19 @@ use thiserror::Error;
 pub struct Settings {
     /// The name of this daemon in the overlay.
     pub member_name: String,
-    /// The address to listen on, and the port of all daemons of the overlay.
+    /// The listen address. All daemons of an overlay use the same `port`.
     pub ip: IpAddr,
     pub port: u16,
-    /// If there is one, the first address of this network interface is taken instead of `ip`.
+    /// If set, this network interface's first address is used instead of `ip`.
     pub iface: Option<String>,
-    /// Where others reach this daemon, if that is not `ip`. It is never taken for a seed.
+    /// The address at which others reach this daemon, if it differs from `ip`. It is never used as a seed.
     pub ip_hint: Option<IpAddr>,
     pub rack_name: String,
     /// The seeds of each rack.
     pub racks: BTreeMap<String, Vec<IpAddr>>,
-    /// What daemons show to each other.
+    /// The shared secret with which daemons authenticate each other.
     pub secret: String,
-    /// The packets are sealed with it.
+    /// The key that encrypts packets.
     pub symmetric_key: String,
     pub quarantine_after: u32,
     pub max_quarantined: u32,
@@ -39,27 +39,27 @@ pub struct Settings {
     pub redelivery_retry_every: u32,
     pub gossip_round_every: u32,
     pub drop_stale_subscriptions_after: u32,
-    /// Of the original's sockets. They are kept and shown, and nothing depends on them.
+    /// gossiperl's socket options. They are stored and reported, but have no effect.
     pub incoming_data_buffer_size: u32,
     pub outgoing_data_buffer_size: u32,
     pub read_packet_count: u32,
     pub multicast: Option<Multicast>,
 }
 
-/// An overlay whose daemons find each other through a multicast group.
+/// The multicast group through which an overlay's daemons discover each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Multicast {
     pub ip: IpAddr,
     pub ttl: u8,
     pub local_iface_address: IpAddr,
-    /// For clients of this host. 0 stands for the port after the overlay's.
+    /// The port for local clients. 0 means the overlay's port plus one.
     pub local_port: u16,
 }
 
-/// Settings that are refused.
+/// Why settings were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum SettingsError {
-    #[error("{0} is no setting of an overlay")]
+    #[error("{0} is not an overlay setting")]
     Unknown(String),
     #[error("{property} has to be {expected}, not {found}")]
     Wrong { property: String, expected: &'static str, found: String },
@@ -67,14 +67,14 @@ pub enum SettingsError {
     Missing(&'static str),
     #[error("{0} cannot change; remove the overlay and add it again")]
     Fixed(&'static str),
-    /// The original has a status of its own for this.
+    /// gossiperl uses a separate HTTP status for this error.
     #[error("the rack {0} has no list of seeds")]
     NoSeeds(String),
 }
 
-/// What is shown in the place of secrets. Settings that come back with it keep theirs.
+/// The placeholder shown instead of a secret. Sending it back leaves the secret unchanged.
 const PROTECTED: &str = "protected";
-/// What the original shows for settings that are not there.
+/// gossiperl's placeholders for unset values.
 const ABSENT: [&str; 2] = ["undefined", "off"];
 /// Ten years.
 const SECONDS_MAX: u32 = 315_360_000;
@@ -82,7 +82,7 @@ const TEXT_BYTES_MAX: usize = 255;
 const SEEDS_MAX: usize = 1_024;
 
 impl fmt::Debug for Settings {
-    /// Leaves out the secrets, and what is long.
+    /// Omits secrets and lengthy fields.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { member_name, ip, port, .. } = self;
         let mut shown = f.debug_struct("Settings");
@@ -118,7 +118,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The settings of a new overlay. `id` makes the name of this daemon unique if the settings give it none.
+    /// Parses the settings of a new overlay. If they have no member name, `id` is used to generate a unique
+    /// name.
     pub fn read(overlay: &str, id: &str, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         settings.set_all(properties)?;
@@ -128,8 +129,8 @@ impl Settings {
         settings.checked()
     }
 
-    /// The settings after a full replacement. Those that are left out get their default values, except for what cannot change and
-    /// for the key.
+    /// Replaces all settings. Omitted settings revert to their defaults, except for the key and the immutable
+    /// settings.
     pub fn replaced(&self, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self {
             member_name: self.member_name.clone(),
@@ -146,7 +147,7 @@ impl Settings {
         self.allows(settings)
     }
 
-    /// The settings with another value of one property.
+    /// Returns a copy with one property changed.
     pub fn with(&self, property: &str, value: &Value) -> Result<Self, SettingsError> {
         let mut settings = self.clone();
         settings.set(property, value)?;
@@ -169,7 +170,7 @@ impl Settings {
         shown
     }
 
-    /// Where the daemon listens. Clients send to loopback, whatever the address of the overlay is.
+    /// The addresses to listen on. Clients always send to loopback, regardless of the overlay's address.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let own = SocketAddr::new(self.ip, self.port);
         let loopback: IpAddr =
@@ -179,7 +180,7 @@ impl Settings {
         if is_covered { vec![own] } else { vec![own, local] }
     }
 
-    /// The port for clients of this host.
+    /// The port for local clients.
     pub fn local_port(&self) -> u16 {
         match &self.multicast {
             Some(Multicast { local_port: 0, .. }) => self.port.saturating_add(1),
@@ -188,14 +189,14 @@ impl Settings {
         }
     }
 
-    /// Where the daemons of this rack begin to look for others.
+    /// The seed addresses of this rack, excluding this daemon.
     pub fn seeds(&self) -> Vec<SocketAddr> {
         let seeds = self.racks.get(&self.rack_name).into_iter().flatten();
         let others = seeds.filter(|&&ip| ip != self.ip && Some(ip) != self.ip_hint);
         others.map(|&ip| SocketAddr::new(ip, self.port)).collect()
     }
 
-    /// The group of daemons, if there is one.
+    /// The multicast group's address, if multicast is enabled.
     pub fn group(&self) -> Option<SocketAddr> {
         self.multicast.as_ref().map(|multicast| SocketAddr::new(multicast.ip, self.port))
     }
@@ -263,7 +264,7 @@ impl Settings {
     }
 }
 
-/// A value from JSON, which may be of the wrong type.
+/// An unvalidated JSON value with its property name.
 #[derive(Clone, Copy)]
 struct Given<'a> {
     property: &'a str,
@@ -281,10 +282,10 @@ impl Given<'_> {
 
     fn text(self) -> Result<String, SettingsError> {
         let text = self.value.as_str().filter(|text| !text.is_empty() && text.len() <= TEXT_BYTES_MAX);
-        text.map(str::to_owned).ok_or_else(|| self.wrong("a text of 1 to 255 bytes"))
+        text.map(str::to_owned).ok_or_else(|| self.wrong("a string of 1 to 255 bytes"))
     }
 
-    /// Leaves `known` as it is if the value is the one that is shown for it.
+    /// Updates `known`, unless the value is the [`PROTECTED`] placeholder.
     fn secret(self, known: &mut String) -> Result<(), SettingsError> {
         let text = self.text()?;
         if text != PROTECTED || known.is_empty() {
@@ -359,7 +360,7 @@ impl Given<'_> {
     }
 }
 
-/// What others have written may be long.
+/// Truncates client input for use in an error message.
 fn shortened(text: &str) -> String {
     match text.char_indices().nth(60) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -367,19 +368,19 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// The address of a member to join through. All daemons of an overlay have the same port.
+/// Parses a seed address. All daemons of an overlay must use the same port.
 pub fn seed(contact: &str, port: u16) -> Result<IpAddr, String> {
     let host = contact.trim_start_matches('[').trim_end_matches(']');
     match hosts::socket_of(contact) {
         Some(at) if at.port() == port => Ok(at.ip()),
         Some(_) => {
-            Err(format!("{contact}: all daemons of gossiperl have the same port in an overlay, here {port}"))
+            Err(format!("{contact}: all gossiperl daemons in an overlay must use the same port, {port}"))
         }
-        None => hosts::address_of(host).ok_or_else(|| format!("{contact:?} is no host or address")),
+        None => hosts::address_of(host).ok_or_else(|| format!("{contact:?} is not a host name or address")),
     }
 }
 
-/// Seconds of a setting.
+/// Converts a setting in seconds to a duration.
 pub(super) fn seconds(seconds: u32) -> Duration {
     Duration::from_secs(seconds.into())
 }
@@ -397,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_the_original_are_read_with_its_defaults() {
+    fn settings_are_parsed_with_gossiperl_defaults() {
         let settings = read(&valid()).unwrap();
         assert_eq!(settings.member_name, "test0.0.0.0:6666@1-2");
         assert_eq!(settings.seeds(), ["127.0.0.1:6666".parse().unwrap()]);
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_is_named() {
+    fn invalid_settings_are_explained() {
         for (property, value, message) in [
             ("port", json!("6666"), "port has to be a port between 1 and 65535, not \"6666\""),
             ("ip", json!("no address"), "ip has to be an IP address, not \"no address\""),
@@ -416,7 +417,7 @@ mod tests {
                 "racks has to be an object with a list of IP addresses for each rack",
             ),
             ("gossip_round_every", json!(0), "gossip_round_every has to be a whole number from 1"),
-            ("colour", json!(1), "colour is no setting of an overlay"),
+            ("colour", json!(1), "colour is not an overlay setting"),
             (
                 "multicast",
                 json!({"ttl": 4}),
@@ -437,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_sent_back_and_loses_no_secret() {
+    fn reported_settings_round_trip_without_losing_secrets() {
         let mut given = valid();
         given["secret"] = json!("mine");
         let settings = read(&given).unwrap();
@@ -447,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_resets_what_it_leaves_out_but_not_who_this_daemon_is() {
+    fn a_replacement_resets_omitted_settings_but_keeps_the_identity() {
         let settings = read(&valid()).unwrap().with("quarantine_after", &json!(7)).unwrap();
         let replaced = settings.replaced(json!({"max_quarantined": 1}).as_object().unwrap()).unwrap();
         assert_eq!((replaced.quarantine_after, replaced.max_quarantined), (20, 1));

@@ -1,4 +1,4 @@
-//! How many messages of each type have come and gone, in all and in the windows of time that the original names.
+//! Counts sent and received messages by type, in total and over gossiperl's time windows.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::message::KINDS;
 
-/// The names of the windows, with their seconds. `total` has no end.
+/// The window names with their lengths in seconds. The window `total` is unbounded.
 const WINDOWS: [(&str, u64); 8] = [
     ("1d", 86_400),
     ("12h", 43_200),
@@ -29,23 +29,23 @@ pub enum Way {
 #[derive(Debug)]
 pub struct Statistics {
     total: Counts,
-    /// From short to long parts of time.
+    /// Ordered from the finest to the coarsest resolution.
     levels: [Level; 3],
 }
 
-/// The counts of the last parts of time.
+/// The most recent time buckets at one resolution.
 #[derive(Debug)]
 struct Level {
     seconds: u64,
     parts_max: usize,
-    /// With the number of each part. Parts without messages are left out.
+    /// Each bucket with its number. Empty buckets are omitted.
     parts: VecDeque<(u64, Counts)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     kinds: [[Count; 2]; KINDS.len() + 1],
-    /// Packets that could not be read.
+    /// Packets that could not be decoded.
     failed: u64,
 }
 
@@ -64,7 +64,7 @@ impl Default for Statistics {
 
 impl Statistics {
     pub fn record(&mut self, now: Time, kind: &str, way: Way, bytes: usize) {
-        // All types of programs count as one.
+        // All application message types share one counter.
         let kind = KINDS.iter().position(|known| *known == kind).unwrap_or(KINDS.len());
         self.change(now, |counts| {
             let count = &mut counts.kinds[kind][way as usize];
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_has_what_came_in_its_time() {
+    fn a_window_counts_only_its_own_period() {
         let at = |seconds| Time::since_start(Duration::from_secs(seconds));
         let mut statistics = Statistics::default();
         for seconds in (0..100_000).step_by(100) {
@@ -152,7 +152,7 @@ mod tests {
             let counts = statistics.window(at(100_000), window).expect("a known window");
             counts["digest-in"]["sum_packets"].as_u64().unwrap_or(0)
         };
-        // The first part of a window is counted as a whole.
+        // The oldest bucket of a window is counted in full.
         for (window, least, most) in [
             ("total", 1000, 1000),
             ("1d", 864, 870),

@@ -28,16 +28,16 @@ const KEY: &str = "thekey";
 const PORT: u16 = 6666;
 const DELAY: Duration = Duration::from_millis(1);
 
-/// Hosts with a daemon each, numbered by the last byte of their addresses.
+/// A network of hosts with one daemon each, numbered by the last byte of their addresses.
 struct Net {
     sim: Network<Overlay, (SocketAddr, Bytes)>,
     happened: Vec<(usize, Happened)>,
-    /// What programs have received, by host and port.
+    /// The messages that client programs have received, by host and port.
     received: BTreeMap<(usize, u16), Vec<Message>>,
     packet_bytes_max: usize,
 }
 
-/// A program that sends messages by hand.
+/// A client program that the test drives directly.
 struct Program {
     host: usize,
     name: &'static str,
@@ -123,7 +123,8 @@ impl Net {
         }
     }
 
-    /// Takes what a daemon reports and sends. Loopback and multicast packets are addressed to their own host.
+    /// Drains a daemon's notifications and datagrams. Loopback and multicast packets are routed to the
+    /// sender's host.
     fn collect(&mut self, number: usize) {
         while let Some(happened) = self.host(number).next_happened() {
             self.happened.push((number, happened));
@@ -150,25 +151,26 @@ impl Net {
         }
     }
 
-    /// Passes a datagram to a daemon at once.
+    /// Delivers a datagram to a daemon immediately.
     fn datagram(&mut self, number: usize, from: impl Into<SocketAddr>, bytes: &[u8]) {
         let now = self.sim.now;
         self.host(number).datagram(now, from.into(), bytes);
     }
 
-    /// Sends a message of a program at once. Its answers arrive in the next run.
+    /// Delivers a program's message immediately. The replies arrive when the network next runs.
     fn send(&mut self, program: &mut Program, message: impl Into<Message>) {
         let packet = program.seal(&message.into());
         self.datagram(program.host, program.address, &packet);
     }
 
-    /// What a program has received since the last call.
+    /// The messages that a program has received since the last call.
     fn take(&mut self, program: &Program) -> Vec<Message> {
         self.run_for(DELAY);
         self.received.remove(&(program.host, program.address.port())).unwrap_or_default()
     }
 
-    /// The published messages that a program has received since the last call, by their ids. All are acknowledged.
+    /// Acknowledges the published messages that a program has received since the last call, and returns their
+    /// ids.
     fn take_published(&mut self, program: &mut Program) -> Vec<String> {
         let published = self.take(program).into_iter().filter_map(|message| match message {
             Message::Published(published) => Some(published.id),
@@ -181,7 +183,7 @@ impl Net {
         ids
     }
 
-    /// The changes that a host has seen, without those of its clients.
+    /// The membership changes that a host has seen.
     fn changes(&self, number: usize) -> Vec<(&str, Change)> {
         let happened = self.happened.iter().filter(|(host, _)| *host == number);
         let changes = happened.filter_map(|(_, happened)| match happened {

@@ -1,18 +1,18 @@
-//! Thrift's binary protocol, as far as this wire has it: single structs without a message header.
+//! The subset of Thrift's binary protocol that gossiperl uses: bare structs without a message header.
 //!
-//! The crate `thrift` is not used, because it brings a licence that `deny.toml` does not allow, for what is little here. Nothing
-//! is allocated for a length that a message only claims.
+//! We avoid the `thrift` crate because it brings in a licence that `deny.toml` does not allow, and little of
+//! it is needed. Memory is never allocated on the basis of a length field alone.
 
 use thiserror::Error;
 
-/// A message that cannot be read.
+/// Why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
     #[error("the message ends too early")]
     Short,
-    #[error("{0} is no type of Thrift")]
+    #[error("{0} is not a Thrift type")]
     Kind(u8),
-    #[error("a text is not UTF-8")]
+    #[error("a string is not UTF-8")]
     Text,
     #[error("the field {0} is missing")]
     Missing(&'static str),
@@ -39,14 +39,14 @@ pub enum Kind {
     List = 15,
 }
 
-/// What a field can hold.
+/// A type that can be encoded as a Thrift field.
 pub trait Value: Sized {
     const KIND: Kind;
     fn write(&self, to: &mut Vec<u8>);
     fn read(from: &mut Reader<'_>) -> Result<Self, Malformed>;
 }
 
-/// The end of a struct, in the place of a field's type.
+/// Marks the end of a struct, in place of a field type.
 const STOP: u8 = 0;
 const DEPTH_MAX: usize = 16;
 
@@ -56,7 +56,7 @@ pub fn write_field<V: Value>(to: &mut Vec<u8>, id: i16, value: &V) {
     value.write(to);
 }
 
-/// Appends what precedes the value of a field.
+/// Appends a field's type and id.
 pub fn write_header(to: &mut Vec<u8>, kind: Kind, id: i16) {
     to.push(kind as u8);
     to.extend_from_slice(&id.to_be_bytes());
@@ -67,7 +67,7 @@ pub fn write_end(to: &mut Vec<u8>) {
     to.push(STOP);
 }
 
-/// What is left of a message.
+/// A cursor over the unread part of a message.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(&'a [u8]);
 
@@ -89,12 +89,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Passes over the value of a field that is not known.
+    /// Skips the value of an unknown field.
     pub fn skip(&mut self, kind: Kind) -> Result<(), Malformed> {
         self.skip_nested(kind, DEPTH_MAX)
     }
 
-    /// The bytes of a text.
+    /// Reads a string as raw bytes.
     pub fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let length = self.length()?;
         self.take(length)
@@ -134,7 +134,7 @@ impl<'a> Reader<'a> {
     }
 
     fn length(&mut self) -> Result<usize, Malformed> {
-        // A negative length is one that no message has.
+        // A negative length is invalid.
         usize::try_from(i32::from_be_bytes(self.array()?)).map_err(|_| Malformed::Short)
     }
 
@@ -225,7 +225,7 @@ impl<V: Value> Value for Vec<V> {
         if length > 0 && kind != V::KIND {
             return Err(Malformed::Kind(kind as u8));
         }
-        // Each value has at least one byte, so the loop ends with the message.
+        // Every value takes at least one byte, so the message length bounds this loop.
         let mut values = Self::new();
         for _ in 0..length {
             values.push(V::read(from)?);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deeply_nested_value_is_refused_before_the_stack_ends() {
+    fn a_deeply_nested_value_is_refused_before_the_stack_overflows() {
         let bytes: Vec<u8> = [Kind::Struct as u8, 0, 1].repeat(10_000);
         assert_eq!(Reader::new(&bytes).skip(Kind::Struct), Err(Malformed::Depth));
     }

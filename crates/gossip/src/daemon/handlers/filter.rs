@@ -1,4 +1,4 @@
-//! Which handler is for which event: `[TYPE[,TYPE]=]COMMAND`.
+//! Parses handler specifications, `[TYPE[,TYPE]=]COMMAND`, and matches them against events.
 
 use std::str::FromStr;
 
@@ -6,19 +6,19 @@ use thiserror::Error;
 
 use super::MemberChange;
 
-/// A command, and what it is for.
+/// A command with the event types that trigger it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handler {
-    /// With the name of an event or a query, if it is only for that. No entry means everything.
+    /// Event types, each optionally restricted to one event or query name. An empty list matches everything.
     filters: Vec<(String, Option<String>)>,
     command: String,
 }
 
-/// A text that is not a handler.
+/// Why a handler specification is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum HandlerError {
     #[error(
-        "{0:?} is no type of event; known are {changes}, user, user:NAME, query and query:NAME. If it belongs to the command, put `*=` before that",
+        "{0:?} is not an event type; the types are {changes}, user, user:NAME, query and query:NAME. If it is part of the command, put `*=` before the command",
         changes = MemberChange::ALL.map(MemberChange::name).join(", ")
     )]
     Type(String),
@@ -26,7 +26,7 @@ pub enum HandlerError {
     NoCommand(String),
 }
 
-/// What has happened.
+/// The event that triggers a handler.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Subject<'a> {
     Members(MemberChange),

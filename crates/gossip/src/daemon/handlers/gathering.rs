@@ -1,4 +1,5 @@
-//! Events that are gathered until it is quiet, so that a rack that joins or fails is one call of a handler.
+//! Coalesces events until there is a quiet period, so that a whole rack joining or failing invokes a handler
+//! only once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,21 +8,21 @@ use ovid_agent::time::Time;
 
 use crate::daemon::model::{Event, Member, MemberState};
 
-/// What has happened to a member. Calls come in this order.
+/// A membership change. Handlers are invoked in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberChange {
     Joined,
-    /// It has left in order.
+    /// The member left gracefully.
     Left,
     Failed,
-    /// Its tags or its address have changed.
+    /// The member's tags or address changed.
     Updated,
-    /// It is forgotten.
+    /// The member was removed from the membership table.
     Reaped,
 }
 
 impl MemberChange {
-    /// What handlers learn about a member that was `former` before.
+    /// The change from `former` to `member`, if handlers should be told about it.
     pub fn of(former: Option<&Member>, member: &Member) -> Option<Self> {
         let former_state = former.map(|former| former.state);
         let is_updated = |former: &Member| {
@@ -38,30 +39,31 @@ impl MemberChange {
     }
 }
 
-/// The changes of members. Of several changes of one member the last one counts.
+/// Coalesces membership changes, keeping only the latest change per member.
 #[derive(Debug, Default)]
 pub(super) struct MemberGathering {
-    pause: Pause,
+    window: Pause,
     latest: BTreeMap<String, (MemberChange, Member)>,
-    /// What handlers know about each member.
+    /// The last change reported to handlers for each member.
     known: BTreeMap<String, MemberChange>,
 }
 
-/// The events that are gathered. Of several events of one name the last one counts.
+/// Coalesces user events, keeping only the latest event per name.
 #[derive(Debug, Default)]
 pub(super) struct EventGathering {
-    pause: Pause,
+    window: Pause,
     latest: BTreeMap<String, Vec<Event>>,
     count: usize,
 }
 
-/// Ends after a quiet time, or when it gets too long. It has the time at which it ends in any case, and that at which it ends if nothing more comes.
+/// A coalescing window, which closes after a quiet period or at a hard deadline. Holds the hard deadline and
+/// the current closing time.
 #[derive(Debug, Default)]
 struct Pause(Option<(Time, Time)>);
 
 const QUIET: Duration = Duration::from_secs(1);
 const GATHERING_MAX: Duration = Duration::from_secs(3);
-/// How many events are gathered. More of them end the wait.
+/// The window closes early once it holds this many events.
 const EVENTS_MAX: usize = 1024;
 
 impl MemberChange {
@@ -81,23 +83,23 @@ impl MemberChange {
 impl MemberGathering {
     pub(super) fn add(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         for member in members {
-            // Who has just joined tells its tags a moment later.
+            // A new member publishes its tags just after joining. Report that as part of the join.
             let joined =
                 self.latest.get(&member.name).is_some_and(|(known, _)| *known == MemberChange::Joined);
             let change =
                 if joined && change == MemberChange::Updated { MemberChange::Joined } else { change };
             self.latest.insert(member.name.clone(), (change, member.clone()));
-            self.pause.prolong(now);
+            self.window.prolong(now);
         }
     }
 
     pub(super) fn due(&self) -> Option<Time> {
-        self.pause.due()
+        self.window.due()
     }
 
-    /// The changes that handlers do not know, each with its members.
+    /// Takes the changes that handlers have not seen yet, grouped by type.
     pub(super) fn take(&mut self) -> BTreeMap<MemberChange, Vec<Member>> {
-        self.pause = Pause::default();
+        self.window = Pause::default();
         let mut changes: BTreeMap<MemberChange, Vec<Member>> = BTreeMap::new();
         for (name, (change, member)) in std::mem::take(&mut self.latest) {
             let former = match change {
@@ -120,24 +122,24 @@ impl EventGathering {
             self.count -= latest.len();
             latest.clear();
         }
-        // Events that know nothing of each other may have the same number: none of them is the last.
+        // Concurrent events may have the same Lamport time. Keep them all, since none is the latest.
         if event.number >= newest && !latest.iter().any(|known| known.id == event.id) {
             latest.push(event.clone());
             self.count += 1;
         }
-        self.pause.prolong(now);
+        self.window.prolong(now);
         if self.count >= EVENTS_MAX {
-            self.pause.end(now);
+            self.window.end(now);
         }
     }
 
     pub(super) fn due(&self) -> Option<Time> {
-        self.pause.due()
+        self.window.due()
     }
 
-    /// The events in their order.
+    /// Takes the coalesced events in Lamport time order.
     pub(super) fn take(&mut self) -> Vec<Event> {
-        (self.pause, self.count) = (Pause::default(), 0);
+        (self.window, self.count) = (Pause::default(), 0);
         let mut events: Vec<Event> = std::mem::take(&mut self.latest).into_values().flatten().collect();
         events.sort_by_key(|event| event.number);
         events

@@ -20,7 +20,7 @@ impl Host {
         host
     }
 
-    /// Lets time pass until a command starts, for at most these milliseconds.
+    /// Advances time until a command starts, for at most `milliseconds`.
     fn command_within(&mut self, milliseconds: u64) -> Option<HostCommand> {
         let until = self.now + Duration::from_millis(milliseconds);
         loop {
@@ -49,7 +49,7 @@ impl Host {
         assert!(self.handlers.computed(self.now, TOKEN, done));
     }
 
-    /// The handlers that run from now on: the line of each and its input.
+    /// Runs all remaining handlers and returns the command line and input of each.
     fn all_calls(&mut self) -> Vec<(String, String)> {
         let mut calls = Vec::new();
         while let Some(command) = self.command_within(10_000) {
@@ -117,7 +117,7 @@ fn handlers_get_variables_and_a_line_for_each_member() {
 }
 
 #[test]
-fn changes_of_members_are_gathered_until_a_quiet_second() {
+fn member_changes_are_coalesced_until_a_quiet_second() {
     let mut host = Host::new(&["member-join=join", "member-failed=fail", "member-update=update"]);
     host.members(MemberChange::Joined, &["a"]);
     assert_eq!(host.command_within(900), None);
@@ -135,7 +135,7 @@ fn changes_of_members_are_gathered_until_a_quiet_second() {
 
     host.members(MemberChange::Failed, &["a"]);
     host.members(MemberChange::Joined, &["a"]);
-    assert_eq!(host.all_calls(), [], "it is back before anybody has noticed");
+    assert_eq!(host.all_calls(), [], "the failure and the rejoin cancel out");
     for _ in 0..2 {
         host.members(MemberChange::Updated, &["a"]);
         assert_eq!(names(&host.all_calls()), ["update a"]);
@@ -143,7 +143,7 @@ fn changes_of_members_are_gathered_until_a_quiet_second() {
 }
 
 #[test]
-fn a_gathering_ends_after_three_seconds_whatever_happens() {
+fn coalescing_ends_after_at_most_three_seconds() {
     let mut host = Host::new(&["cmd"]);
     let mut waited = 0;
     while host.command_within(0).is_none() {
@@ -157,7 +157,7 @@ fn a_gathering_ends_after_three_seconds_whatever_happens() {
 }
 
 #[test]
-fn of_several_events_of_one_name_the_last_one_counts_unless_each_is_wanted() {
+fn events_with_one_name_are_coalesced_unless_disabled() {
     let mut host = Host::new(&["user:deploy=deploy", "user=any"]);
     host.event("deploy", 4, "two\n");
     host.event("deploy", 3, "one");
@@ -169,7 +169,7 @@ fn of_several_events_of_one_name_the_last_one_counts_unless_each_is_wanted() {
     for number in [6, 7] {
         host.handlers.event(host.now, &Event { handle_each: true, ..event("each", number, "now") });
     }
-    let command = host.command_within(0).expect("nothing is gathered");
+    let command = host.command_within(0).expect("the event is not coalesced");
     assert_eq!(command.environment["SERF_USER_EVENT"], "each");
     assert_eq!(command.environment["SERF_USER_LTIME"], "6");
     host.end(0, "");
@@ -232,7 +232,7 @@ fn handlers_are_read_as_serf_reads_them() {
 }
 
 #[test]
-fn the_results_of_others_are_left_alone() {
+fn results_with_other_tokens_are_ignored() {
     let mut host = Host::new(&["cmd"]);
     assert!(!host.handlers.computed(host.now, 8, Done::Matches(true)));
 }

@@ -1,6 +1,7 @@
-//! An overlay whose members speak gossiperl's protocol, as clients of this daemon see it: in DNS, by the HTTP APIs and on the page.
+//! Presents a gossiperl-protocol overlay through DNS, the HTTP APIs and the web page.
 //!
-//! Members tell their names, their addresses and what they have subscribed to. The protocol has no services, checks and queries.
+//! Its members publish only their names, addresses and subscriptions. The protocol has no services, checks or
+//! queries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -29,19 +30,19 @@ pub(super) struct View {
     consul: Consul,
     page: Page,
     handlers: Handlers,
-    /// Where others reach this daemon. Its settings may only have the address that stands for all.
+    /// This daemon's advertised address. The overlay's settings may contain only the wildcard address.
     own_ip: IpAddr,
     refreshed_at: Time,
 }
 
-/// What a client gets for the rest of the daemon's API.
-pub(super) const MISSING: &str = "the members of this overlay speak gossiperl's protocol, which has events, but no services, checks, queries and changes of keys";
-/// How old the view may be.
+/// The error message for API calls that gossiperl's protocol cannot support.
+pub(super) const MISSING: &str = "this overlay uses gossiperl's protocol, which has events but no services, checks, queries or key rotation";
+/// How often the view is refreshed from the overlay.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
-/// A tag with subscriptions becomes no longer than about this.
+/// The approximate size limit of the `subscriptions` tag.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 400;
 
-/// What a view needs from the daemon around it.
+/// The dependencies that the daemon passes to a new view.
 pub(super) struct Around {
     pub(super) unix_ms: u64,
     pub(super) own_ip: IpAddr,
@@ -67,14 +68,15 @@ impl View {
         view
     }
 
-    /// Takes over what the overlay knows now.
+    /// Updates the view from the overlay's current members and subscriptions.
     pub(super) fn refresh(&mut self, now: Time, overlay: &gossiperl::Overlay) {
         self.refreshed_at = now;
         let rows = overlay.members(now).into_iter();
         let mut members: BTreeMap<String, Member> =
             rows.map(|row| (row.name.clone(), self.member(row))).collect();
         for subscription in overlay.subscriptions(now) {
-            // The subscribers of other daemons are no members here.
+            // Clients of other daemons are not members here, so attribute their subscriptions to their
+            // daemon.
             let is_member = members.contains_key(&subscription.member_name);
             let owner = if is_member { &subscription.member_name } else { &subscription.origin };
             let Some(member) = members.get_mut(owner) else { continue };
@@ -87,7 +89,7 @@ impl View {
         let is_gone = |member: &&Member| !members.contains_key(&member.name);
         for member in self.directory.members().filter(is_gone).cloned().collect::<Vec<_>>() {
             if member.state.is_alive() {
-                // Only those that leave in order vanish while they are alive.
+                // A member disappears while alive only if it left gracefully.
                 self.set_member(now, Member { state: MemberState::Left, ..member.clone() });
             } else {
                 self.handlers.members(now, MemberChange::Reaped, std::slice::from_ref(&member));
@@ -127,21 +129,21 @@ impl View {
         }
     }
 
-    /// A message was published.
+    /// Reports a published message as an event.
     pub(super) fn event(&mut self, now: Time, event: Event) {
         self.page.event(now, &event);
         self.handlers.event(now, &event);
         self.directory.add_event(event);
     }
 
-    /// The addresses of the other daemons that are alive.
+    /// The addresses of the other live daemons.
     pub(super) fn living_members(&self) -> Vec<SocketAddr> {
         let own = self.directory.own();
         let others = self.directory.members().filter(|member| member.name != own && member.state.is_alive());
         others.map(|member| member.address).filter(|at| !is_client(at.ip())).collect()
     }
 
-    /// What the daemon does with a request.
+    /// Handles an HTTP request.
     pub(super) fn request(&mut self, now: Time, exchange: Exchange, request: &HttpRequest) -> Outcome {
         if let Some(response) = self.page.request(now, exchange, request) {
             return Outcome::Respond(response);
@@ -176,7 +178,8 @@ impl View {
         self.directory.members().map(view).collect()
     }
 
-    /// A client has gone. `false` if its request was not for a stream of the page.
+    /// Handles an HTTP client disconnect. Returns `false` if the request was not one of the page's event
+    /// streams.
     pub(super) fn closed(&mut self, exchange: Exchange) -> bool {
         self.consul.closed(exchange);
         self.page.closed(exchange)
@@ -187,7 +190,7 @@ impl View {
         parts.into_iter().flatten().chain([self.refreshed_at + REFRESH_PERIOD]).min()
     }
 
-    /// Takes the result of a command. `false` if this overlay has not asked for it.
+    /// Handles a command's result. Returns `false` if this overlay did not start the command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.handlers.computed(now, token, done.clone())
     }
@@ -206,10 +209,10 @@ impl View {
         self.settle(now, out);
     }
 
-    /// Passes on what is to be done after any input.
+    /// Flushes the outputs that any input may have produced.
     pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         while let Some(output) = self.handlers.next_output() {
-            // Nobody asks queries here.
+            // These overlays have no queries, so handlers never respond.
             if let HandlerOutput::Work { token, work } = output {
                 out.compute(token, work);
             }
@@ -219,7 +222,7 @@ impl View {
         }
     }
 
-    /// Ends what browsers receive, since the overlay is removed.
+    /// Closes the browsers' event streams because the overlay is being removed.
     pub(super) fn end(&mut self, out: &mut Outbox<NoMessage>) {
         for to in self.page.take_streams() {
             out.outside(NetworkRequest::HttpBody { to, bytes: bytes::Bytes::new(), last: true });

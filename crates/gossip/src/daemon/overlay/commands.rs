@@ -1,4 +1,4 @@
-//! What clients and operators want this member to do.
+//! Executes commands from clients and operators.
 
 use ovid_agent::time::Time;
 
@@ -7,7 +7,7 @@ use crate::daemon::checks;
 use crate::daemon::model::{CheckDefinition, Command, Service};
 
 impl Overlay {
-    /// Checks whether a command can be carried out, before it is stored.
+    /// Validates a command before it is persisted.
     pub(in crate::daemon) fn validate(&self, command: &Command) -> Result<(), String> {
         let valid = |check: &CheckDefinition| checks::validate(check).map_err(|error| error.to_string());
         match command {
@@ -23,7 +23,7 @@ impl Overlay {
         }
     }
 
-    /// Carries out a command. An error is a text for the client.
+    /// Executes a command. The error is a message for the client.
     pub(in crate::daemon) fn command(&mut self, now: Time, command: Command) -> Result<(), String> {
         match command {
             Command::Register { service, checks, replaces_checks } => {
@@ -47,7 +47,7 @@ impl Overlay {
                 let address = self
                     .settings
                     .contact(&contact)
-                    .ok_or_else(|| format!("{contact:?} is no host or address"))?;
+                    .ok_or_else(|| format!("{contact:?} is not a host name or address"))?;
                 self.cluster.join(now, address);
                 Ok(())
             }

@@ -1,8 +1,9 @@
-//! Changing the keys of an overlay while it runs.
+//! Online key rotation.
 //!
-//! Each member tells which keys it has, as an item with a generation. All take those of the greatest generation. A change has two steps: first
-//! all members learn the new key, then they seal with it. The second step comes when all living members have taken the first. A member that was
-//! away meanwhile still has the old key, which the others accept until an operator removes it.
+//! Each member publishes its keyring as an item with a generation number, and all members adopt the highest
+//! generation. A rotation has two steps: every member installs the new key, and then makes it the primary
+//! key. The second step starts once all live members have completed the first. A member that was away in the
+//! meantime still has the old key, which the others accept until an operator removes it.
 
 use bytes::Bytes;
 use log::info;
@@ -12,24 +13,24 @@ use serde::{Deserialize, Serialize};
 use super::{KEYS, Overlay};
 use crate::daemon::cluster::keys::{Key, Keyring};
 
-/// The keys that all members should have.
+/// One generation of the keyring that all members should have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::daemon) struct KeyChange {
     generation: u64,
-    /// In base64, the one that seals first.
+    /// The keys in base64, primary key first.
     keys: Vec<String>,
-    /// A key that takes the first place in the next generation.
+    /// The key that becomes primary in the next generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next: Option<String>,
 }
 
-/// A key as operators see it.
+/// A key's status, as shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(in crate::daemon) struct KeyStatus {
     pub(in crate::daemon) fingerprint: String,
-    /// Whether this member seals with it.
+    /// Whether this is the local member's primary key.
     pub(in crate::daemon) used: bool,
-    /// How many living members have it.
+    /// How many live members have the key.
     pub(in crate::daemon) members: usize,
 }
 
@@ -46,7 +47,7 @@ impl KeyChange {
         self.keys.iter().filter_map(|key| Key::read(key).ok()).collect()
     }
 
-    /// The keys as the members use them. With an old configuration a member may know another one, too.
+    /// Builds the keyring. `configured` is the fallback if this generation has no valid key.
     pub(super) fn keyring(&self, configured: Key) -> Keyring {
         let keys = self.list();
         Keyring::new(keys.first().copied().unwrap_or(configured), keys.into_iter().skip(1))
@@ -62,7 +63,7 @@ impl KeyChange {
 }
 
 impl Overlay {
-    /// Tells the others which keys this member has.
+    /// Publishes this member's keyring.
     pub(super) fn tell_keys(&mut self, now: Time) {
         if self.keys.generation > 0 {
             let keys = self.keys.to_bytes();
@@ -70,7 +71,7 @@ impl Overlay {
         }
     }
 
-    /// Another member, or this one, tells which keys it has.
+    /// Handles a keyring that any member, including this one, has published.
     pub(super) fn learn_keys(&mut self, now: Time, value: Option<Bytes>) {
         if let Some(change) = value.and_then(|value| KeyChange::read(&value))
             && change.is_newer_than(&self.keys)
@@ -90,14 +91,14 @@ impl Overlay {
         self.tell_keys(now);
     }
 
-    /// Begins to replace the key that seals by `new`.
+    /// Starts replacing the primary key with `new`.
     pub(in crate::daemon) fn rotate_keys(&mut self, now: Time, new: Key) -> Result<(), String> {
         if self.keys.next.is_some() {
-            return Err("the keys are being changed already; `keys list` shows how far that is".to_owned());
+            return Err("a key rotation is already in progress; `keys list` shows its state".to_owned());
         }
         let mut keys = self.keys.keys.clone();
         if keys.len() >= KEYS_MAX {
-            return Err(format!("members have at most {KEYS_MAX} keys: remove an old one by `keys remove`"));
+            return Err(format!("members have at most {KEYS_MAX} keys: remove an old key with `keys remove`"));
         }
         keys.push(new.to_text());
         let generation = self.keys.generation + 1;
@@ -106,7 +107,8 @@ impl Overlay {
         Ok(())
     }
 
-    /// Seals with the new key once all living members have it. Any member may find that out first.
+    /// Makes the new key primary once all live members have it. Any member may be the first to take this
+    /// step.
     pub(super) fn continue_rotation(&mut self, now: Time) {
         let Some(next) = self.keys.next.clone() else { return };
         let has_it = |view: &super::super::cluster::MemberView<'_>| {
@@ -122,14 +124,14 @@ impl Overlay {
         self.use_keys(now, KeyChange { generation, keys, next: None });
     }
 
-    /// Removes a key that is no longer used. Members that have no other one are cut off.
+    /// Removes a key that is no longer primary. Members that have no other key are cut off.
     pub(in crate::daemon) fn remove_key(&mut self, now: Time, fingerprint: &str) -> Result<(), String> {
         let is_meant = |key: &Key| key.fingerprint() == fingerprint;
         match self.keys.list().iter().position(is_meant) {
             None => Err(format!("there is no key {fingerprint}")),
             Some(0) => Err("this key is in use: rotate the keys first".to_owned()),
             Some(_) if self.keys.next.is_some() => {
-                Err("the keys are being changed: wait for the end".to_owned())
+                Err("a key rotation is in progress: wait for it to finish".to_owned())
             }
             Some(_) => {
                 let keys =
@@ -159,17 +161,17 @@ impl Overlay {
         self.keys.list().into_iter().enumerate().map(status).collect()
     }
 
-    /// The keys of a member that has told none: it has only the one of its configuration.
+    /// The keys of a member that has not published a keyring: only the configured key.
     fn first_keys(&self) -> Vec<Key> {
         Key::read(&self.settings.key).into_iter().collect()
     }
 }
 
 const KEYS_MAX: usize = 4;
-/// No honest member is further ahead.
+/// An honest member is never this many generations ahead.
 const GENERATIONS_MAX: u64 = 1 << 32;
 
-/// A new key. `secret` cannot be guessed, and no other key has the same number and time.
+/// Derives a new key from the unpredictable `secret`. The pair of `number` and `now` must be unique.
 pub(in crate::daemon) fn key_of(secret: [u8; 32], number: u64, now: Time) -> Key {
     let mut purpose = b"new key ".to_vec();
     purpose.extend(number.to_be_bytes().into_iter().chain(now.as_nanos().to_be_bytes()));

@@ -1,4 +1,4 @@
-//! Queries: answering those of others, and passing answers on to the client that asks.
+//! Responds to other members' queries, and streams the responses to our own queries to the client.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::daemon::cluster::MemberId;
 use crate::daemon::events::{Events, Reply, Scope};
 
 impl Overlay {
-    /// Asks members, and sends each answer to the client as a line of JSON.
+    /// Starts a query and streams each response to the client as a line of JSON.
     pub(in crate::daemon) fn ask(
         &mut self,
         now: Time,
@@ -29,7 +29,8 @@ impl Overlay {
         Ok(())
     }
 
-    /// The client of an HTTP request no longer waits. `false` if it had not asked here.
+    /// Handles an HTTP client disconnect. Returns `false` if the request was not one of this cluster's
+    /// streams.
     pub(in crate::daemon) fn client_gone(&mut self, exchange: Exchange) -> bool {
         self.consul.closed(exchange);
         let known = self.asking.len();
@@ -37,7 +38,7 @@ impl Overlay {
         self.page.closed(exchange) || self.asking.len() < known
     }
 
-    /// A member asks.
+    /// Handles a query from a member.
     pub(super) fn on_query(&mut self, now: Time, asker: MemberId, name: &str, value: Option<Bytes>) {
         let own = self.member(self.cluster.own());
         let (Some(value), Some(own)) = (value, own) else { return };
@@ -55,14 +56,14 @@ impl Overlay {
         }
     }
 
-    /// Sends an answer to the member that has asked.
+    /// Sends a response to the query's originator.
     pub(super) fn answer(&mut self, query: u128, payload: Bytes) {
         if let Some((asker, _)) = self.askers.get(&query) {
             self.cluster.send(*asker, Events::answer(query, Some(payload)));
         }
     }
 
-    /// A member has answered a query of this one.
+    /// Handles a member's reply to one of our queries.
     pub(super) fn on_answer(
         &mut self,
         now: Time,
@@ -81,7 +82,7 @@ impl Overlay {
     }
 }
 
-/// A time as people read it: `3 days, 4:05:06`.
+/// Formats a duration as `3 days, 4:05:06`.
 fn shown(time: Duration) -> String {
     let (days, seconds) = (time.as_secs() / 86_400, time.as_secs() % 86_400);
     let clock = format!("{}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);

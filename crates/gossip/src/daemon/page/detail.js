@@ -1,16 +1,17 @@
-// The details of one member or one service, beside the lists. The address of the page names it, so that it can be shared and left by "back".
+// The detail panel for one member or service. The URL fragment names it, so links can be shared and the back
+// button closes the panel.
 
-/** Entries of one member's history that are shown. */
+/** The maximum number of history entries shown for a member. */
 const HISTORY_MAX = 50;
 
-/** {kind, name} of what is open; null if nothing is. */
+/** The {kind, name} of the open member or service, or null if the panel is closed. */
 let opened = null;
-/** The history of the open member, the newest entry first. */
+/** The open member's history, newest first. */
 let history = [];
-/** What had the focus before. */
+/** The element that had the focus before the panel opened. */
 let openedFrom = null;
 
-/** Opens what the address of the page names. */
+/** Opens the member or service named in the URL fragment. */
 function followAddress() {
   const [, kind, name] = location.hash.match(/^#(member|service)\/(.+)$/) ?? [];
   const before = opened;
@@ -56,7 +57,7 @@ async function loadHistory() {
   fillLog(byId("history"), history);
 }
 
-/** Adds new entries of the log to the history of the open member. */
+/** Adds new log entries to the open member's history. */
 function addToHistory(entries) {
   if (opened?.kind !== "member") return;
   const known = history[0]?.number ?? 0;
@@ -77,7 +78,7 @@ function showMember(member) {
   if (member) setState(byId("detail-state"), ...MEMBER_STATES[member.state]);
   else setState(byId("detail-state"), "gone", "not a member");
   const facts = member
-    ? [["rack", member.rack], ["address", member.address], ["away", distanceText(member.distance_us)], ["state since", member.since_ms], ...Object.entries(member.tags)]
+    ? [["rack", member.rack], ["address", member.address], ["RTT", distanceText(member.distance_us)], ["state since", member.since_ms], ...Object.entries(member.tags)]
     : [];
   showFacts(facts);
   const parts = (member?.instances ?? []).map((instance) => partOf(instance, instance.service.name, linkTo("service", instance.service.name)));
@@ -92,7 +93,7 @@ function showService(service) {
   if (service) setState(byId("detail-state"), CHECK_STATES[service.status][0], `${service.passing} of ${service.instances.length} passing`);
   else setState(byId("detail-state"), "gone", "offered by no member");
   showFacts(service?.tags.size ? [["tags", [...service.tags].join(", ")]] : []);
-  // What fails comes first. The checks of the others are in the details of their members.
+  // Failing instances come first. The checks of passing instances appear only in their members' details.
   const rank = ({ status }) => -Object.keys(CHECK_STATES).indexOf(status);
   const instances = [...(service?.instances ?? [])].sort((one, other) => rank(one) - rank(other));
   showParts(instances.map((instance) => {

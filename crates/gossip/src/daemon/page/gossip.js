@@ -1,21 +1,21 @@
-// The page of a gossip daemon: the lists of members, services and events, the search, and the keys.
+// The gossip daemon's page: the member, service and event lists, search, and keyboard navigation.
 
 const PROBLEMS_MAX = 200;
-/** From this many members on, a picture of all of them stands above their list. */
+/** With at least this many members, an overview of all racks appears above the member list. */
 const PICTURE_MEMBERS_MIN = 25;
-/** A rack with more members than this takes more than one line of the picture. */
+/** The number of members per line in a rack's overview. */
 const RACK_WIDTH = 22;
-/** Rows of the list of members. The search finds the others. */
+/** The maximum number of rows in the member list. Search finds the rest. */
 const ROWS_MAX = 2000;
 const GROUP_ROWS_MAX = 60;
-/** The head of the list of members, which stays. */
+/** Stands for the member table's header, so that updates keep it. */
 const HEAD = { key: "head" };
-/** A list in which the pointer or the focus is does not move for this long after the last use, so that a click hits what it aims at. */
+/** A hovered or focused list is frozen for this long after the last input, so that clicks do not miss. */
 const IN_USE_MS = 4000;
-/** The log moves at most this often, so that it can be read. */
+/** The minimum interval between log updates, which keeps the log readable. */
 const LOG_PERIOD_MS = 900;
 
-/** What the lists show: the words of the search, and the states or kinds that were chosen. An empty set allows all. */
+/** The search terms and the selected states or kinds. An empty set matches everything. */
 const filters = { words: [], members: new Set(), services: new Set(), events: new Set() };
 let usedAt = -Infinity;
 let logShownAt = -Infinity;
@@ -29,11 +29,11 @@ function draw() {
   showDetail(services);
 }
 
-// What is wrong
+// Problems
 
-/** The problems that were last said to screen readers. */
+/** The problems last announced to screen readers. */
 let spoken = null;
-/** Whether the list of problems was not changed because it is in use. */
+/** Whether an update of the problem list was skipped because the list is in use. */
 let isBehind = false;
 
 function showOverlay(services) {
@@ -75,7 +75,7 @@ function showProblem(element, { what, why, level, since_ms }) {
 // Members
 
 function showMembers() {
-  // Only the protocol of gossiperl has subscriptions that others learn of, and it has no services.
+  // gossiperl's protocol has subscriptions instead of services.
   setText(byId("member-rows").tHead.rows[0].cells[5], overlay.protocol ? "subscriptions" : "services");
   const counts = countBy(sorted, (member) => member.state);
   fillChips("member-states", MEMBER_STATES, counts, filters.members);
@@ -84,20 +84,20 @@ function showMembers() {
   showPicture(new Set(found));
   const table = byId("member-rows");
   fill(table, [HEAD, ...groupRows(found.slice(0, ROWS_MAX))], (group) => group.key, () => make("tbody", { role: "rowgroup" }), (body, { rows }) => {
-    // In most groups nothing has changed.
+    // Skip unchanged groups, which are the majority.
     if (!rows || isShownAs(body, rows)) return;
     body.style.setProperty("--rows", rows.length);
     fill(body, rows, (row) => row.name ?? 0, makeMember, showRow);
   });
   keepReachable(table);
   const missing = found.length - ROWS_MAX;
-  if (missing > 0) showNone("members", `${missing.toLocaleString("en")} more are not listed. The search finds them.`);
+  if (missing > 0) showNone("members", `${missing.toLocaleString("en")} more are not listed. Use the search to find them.`);
   else if (overlay.incomplete) showNone("members", "There is more than this page can show.");
-  else if (sorted.length === 1) showNone("members", "This daemon is alone so far. When it started, it printed the command by which others join.");
-  else showNone("members", found.length ? "" : "No member is like that.");
+  else if (sorted.length === 1) showNone("members", "This daemon is alone so far. It printed the join command for other hosts when it started.");
+  else showNone("members", found.length ? "" : "No matching members.");
 }
 
-/** Groups of rows by rack. The browser lays out and paints only those in sight, so they are short. */
+/** Groups rows by rack. Groups are kept short because the browser renders only the visible groups. */
 function groupRows(members) {
   const hasRacks = sorted.length > 0 && sorted[0].rack !== sorted.at(-1).rack;
   const groups = [];
@@ -113,7 +113,7 @@ function isWanted(member) {
   return (!filters.members.size || filters.members.has(member.state)) && hasWords(member.words);
 }
 
-/** A row of a member, or the name of a rack above its members. */
+/** Creates a member's row, or the heading row of a rack. */
 function makeMember(member) {
   const { name } = member;
   if (!name) return make("tr", { role: "row", className: "rack" }, make("th", { role: "rowheader" }, member));
@@ -137,15 +137,17 @@ function showRow(row, member) {
   services.title = member.instances.map(({ service, status }) => `${service.name}: ${status}`).join("\n");
 }
 
-/** One mark a member, rack by rack. For screen readers and keys, the list below has the same. */
+/**
+ * Draws one mark per member, grouped by rack. Screen reader and keyboard users have the list below instead.
+ */
 function showPicture(found) {
   const picture = byId("racks");
-  // It stays once it is there.
+  // Once shown, the overview stays visible.
   picture.hidden &&= sorted.length < PICTURE_MEMBERS_MIN;
   if (picture.hidden) return;
   const racks = Map.groupBy(sorted, (member) => member.rack);
   fill(picture, [...racks], ([rack]) => rack, makeRack, (element, [, members]) => {
-    // Small racks stand side by side, and large ones share the width.
+    // Small racks sit side by side, and large racks stretch to fill the width.
     element.style.flex = `${members.length > RACK_WIDTH ? 1 : 0} 1 calc(${Math.min(members.length, RACK_WIDTH)} * var(--mark))`;
     if (isShownAs(element, members.flatMap((member) => [member, found.has(member)]))) return;
     const [name, marks] = element.children;
@@ -178,8 +180,8 @@ function showServices(services) {
     setText(others, [...tags].join(", "));
   });
   keepReachable(byId("service-rows"));
-  const reason = overlay.protocol ? `The protocol of ${overlay.protocol} has no services.` : "No member offers a service yet.";
-  showNone("services", found.length ? "" : services.length ? "No service is like that." : reason);
+  const reason = overlay.protocol ? `The ${overlay.protocol} protocol has no services.` : "No member offers a service yet.";
+  showNone("services", found.length ? "" : services.length ? "No matching services." : reason);
 }
 
 function makeService({ name }) {
@@ -203,10 +205,10 @@ function showLog() {
   logShownAt = performance.now();
   fillLog(list, found);
   keepReachable(list);
-  showNone("events", found.length ? "" : overlay.log.length ? "No entry is like that." : "Nothing has happened yet.");
+  showNone("events", found.length ? "" : overlay.log.length ? "No matching entries." : "Nothing has happened yet.");
 }
 
-// Parts of all lists
+// Helpers shared by all lists
 
 function countBy(entries, keyOf) {
   const counts = {};
@@ -214,9 +216,9 @@ function countBy(entries, keyOf) {
   return counts;
 }
 
-/** Buttons that choose states or kinds, by their colours and words. */
+/** Renders the filter buttons. `states` maps each state or kind to its colour and label. */
 function fillChips(id, states, counts, chosen) {
-  // The numbers have room to grow, so that the buttons stay where they are.
+  // Reserve space for the counts, so that the buttons do not move.
   const total = Object.values(counts ?? {}).reduce((sum, count) => sum + count, 0);
   byId(id).style.setProperty("--digits", Math.min(String(total).length, 3));
   const create = ([key]) => {
@@ -237,7 +239,7 @@ function fillChips(id, states, counts, chosen) {
   });
 }
 
-/** The title of the first column says how many rows there are if some are hidden. */
+/** While a filter hides rows, the first column's heading shows how many match. */
 function showCount(name, found, all) {
   setText(byId(`${name}-rows`).tHead.rows[0].cells[0], found === all ? name : `${found.toLocaleString("en")} of ${plural(all, name)}`);
 }
@@ -256,18 +258,18 @@ function isInUse(element) {
   return performance.now() - usedAt < IN_USE_MS && element.matches(":hover, :focus-within");
 }
 
-/** Shows everything at once, also in lists that are in use. */
+/** Redraws immediately, including lists that are frozen because they are in use. */
 function release() {
   usedAt = logShownAt = -Infinity;
   draw();
 }
 
-// Keys. Tab reaches one row of a list, and the arrow keys reach the others.
+// Keyboard navigation. Tab reaches one row per list, and the arrow keys move between rows.
 
 const ROWS = "a.row";
 const LISTS = { members: "member-rows", services: "service-rows", events: "log" };
 
-/** Makes sure that Tab reaches a row. */
+/** Ensures that one row of the list is reachable with Tab. */
 function keepReachable(list) {
   if (list.querySelector(`${ROWS}[tabindex="0"]`)) return;
   const first = list.querySelector(ROWS);
@@ -322,13 +324,13 @@ function setSearch(text) {
   release();
 }
 
-/** Where there is no room for all three lists, one is chosen. */
+/** Selects the visible list on screens too narrow for all three. */
 function chooseView(view) {
   document.body.dataset.view = view;
   for (const button of byId("views").children) button.ariaPressed = String(button.dataset.view === view);
 }
 
-/** A click anywhere in a row opens it, unless text was being selected. One on the name of a rack finds its members. */
+/** Clicking a row opens it, unless text is being selected. Clicking a rack name searches for its members. */
 function onClick({ target }) {
   const rack = target.closest(".rack-name");
   if (rack) setSearch(rack.title);
@@ -360,7 +362,7 @@ function start() {
   });
   followAddress();
   keepTime();
-  // What was held back while a list was in use.
+  // Apply the updates that were deferred while a list was in use.
   setInterval(() => (isBehind ? draw() : showLog()), 1000);
 }
 

@@ -1,9 +1,9 @@
-// The log of the overlay as sentences. Each begins with the member that it is about.
+// Renders the cluster's log entries as sentences that start with the member's name.
 
-/** The kinds of entries that can be hidden. */
+/** The entry kinds that the user can filter by. */
 const KINDS = { event: "events", member: "members", service: "services" };
 
-/** An entry as {kind, level, says, note}. */
+/** Converts a log entry to {kind, level, says, note} for display. */
 function describe(entry) {
   const tell = (kind, level, says, note = "") => ({ kind, level, says, note });
   switch (entry.what) {
@@ -20,9 +20,9 @@ function describe(entry) {
     }
     case "event": {
       const size = plural(entry.bytes, "byte");
-      return tell("event", "news", `sent ${entry.name}`, entry.payload ?? (entry.bytes ? `${size} that are no text` : ""));
+      return tell("event", "news", `sent ${entry.name}`, entry.payload ?? (entry.bytes ? `${size} of binary data` : ""));
     }
-    // A newer daemon may know more.
+    // A newer daemon may send unknown entry types.
     default: return tell("member", "gone", entry.what);
   }
 }
@@ -43,7 +43,7 @@ function makeEntry(entry) {
   return make("li", { className: kind }, make("span", { className: `mark ${level}` }), text, time);
 }
 
-/** Shows entries in a list. An entry never changes. */
+/** Renders entries into a list. Entries are immutable, so existing rows are never updated. */
 function fillLog(list, entries) {
   fill(list, entries, (entry) => entry.number, makeEntry, () => {});
 }

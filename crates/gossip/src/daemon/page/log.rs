@@ -1,4 +1,4 @@
-//! What has happened, as the page tells it: a log of the overlay, and one of each member.
+//! The page's activity logs: one for the cluster and one for each member.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -41,27 +41,28 @@ pub(super) enum What {
     },
     Check {
         check: String,
-        /// The name of the service, or an empty text if the check concerns the whole member.
+        /// The service name. Empty for a member-level check.
         service: String,
         status: Status,
         output: String,
     },
     Event {
         name: String,
-        /// `None` if it is no text.
+        /// `None` if the payload is not UTF-8.
         payload: Option<String>,
         bytes: usize,
     },
 }
 
-/// The newest entries. A flood of changes does not push out the events of users, so there are `MAX` of each.
+/// The newest entries. User events and other changes each have `MAX` slots, so that a flood of changes cannot
+/// evict the events.
 #[derive(Debug)]
 pub(super) struct Log<const MAX: usize = 100> {
     events: VecDeque<Arc<Entry>>,
     changes: VecDeque<Arc<Entry>>,
 }
 
-/// The most characters of a check's output or an event's payload in an entry.
+/// The maximum length of a check output or event payload in an entry, in characters.
 const TEXT_CHARS_MAX: usize = 400;
 
 impl What {
@@ -87,7 +88,7 @@ impl<const MAX: usize> Log<MAX> {
         entries.push_back(entry);
     }
 
-    /// The entries with greater numbers than this, in order.
+    /// The entries numbered above `number`, in order.
     pub(super) fn after(&self, number: u64) -> Vec<&Entry> {
         let newer = |entries: &VecDeque<Arc<Entry>>| entries.partition_point(|entry| entry.number <= number);
         let events = self.events.range(newer(&self.events)..);
@@ -98,7 +99,7 @@ impl<const MAX: usize> Log<MAX> {
     }
 }
 
-/// The beginning of a long text.
+/// Truncates long text and adds an ellipsis.
 pub(super) fn shorten(text: &str) -> String {
     match text.char_indices().nth(TEXT_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -1,4 +1,4 @@
-//! What the page knows about one member.
+//! The page's state for one member.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,23 +12,23 @@ use super::super::model::{Check, Member, MemberState, Service};
 use super::log::{Log, What, shorten};
 use super::ms;
 
-/// A member, once it is known, and what it tells.
+/// A member with its services and checks, which may arrive before the member itself.
 #[derive(Debug)]
 pub(super) struct Known {
     member: Option<Member>,
-    /// When changes of its services begin to be news.
+    /// Changes to the member's services are logged only after this time.
     settled_at: Time,
-    /// When it came into its state.
+    /// When the member entered its current state.
     since: Time,
-    /// By their ids.
+    /// Keyed by id.
     services: BTreeMap<String, Service>,
-    /// By their ids, with the time of the last change of their status.
+    /// Keyed by id, with the time of each check's last status change.
     checks: BTreeMap<String, (Check, Time)>,
     distance: Option<Duration>,
     pub(super) history: Log<HISTORY_MAX>,
 }
 
-/// A member as the page reads it.
+/// The JSON form of a member.
 #[derive(Serialize)]
 pub(super) struct MemberView<'a> {
     name: &'a str,
@@ -37,7 +37,7 @@ pub(super) struct MemberView<'a> {
     rack: &'a str,
     address: SocketAddr,
     tags: &'a BTreeMap<String, String>,
-    /// The estimated time for a packet there and back; `None` if it is not known.
+    /// The estimated round-trip time, if known.
     distance_us: Option<u64>,
     services: Vec<&'a Service>,
     checks: Vec<CheckView<'a>>,
@@ -50,22 +50,22 @@ struct CheckView<'a> {
     since_ms: u64,
 }
 
-/// What a change of a member writes into the log, if it is news.
+/// The outcome of an update: the log entry for a noteworthy change, or why nothing changed.
 pub(super) type Change = Result<Option<What>, NoChange>;
 
 #[derive(Debug)]
 pub(super) enum NoChange {
-    /// The page shows the same as before.
+    /// Nothing visible changed.
     Same,
-    /// There is no room for a further service or check.
+    /// The member has too many services or checks.
     Full,
 }
 
-/// The most changes in the history of one member, and the most events.
+/// The number of changes, and separately of events, kept in a member's history.
 const HISTORY_MAX: usize = 20;
-/// The most services of one member, and the most checks.
+/// The maximum number of services, and separately of checks, per member.
 const ITEMS_MAX: usize = 1000;
-/// The services of a member arrive with it. They are no news until this time has passed.
+/// Services that arrive within this time of a member joining are its initial state, and are not logged.
 const SETTLING: Duration = Duration::from_secs(5);
 
 impl Known {
@@ -81,7 +81,7 @@ impl Known {
         }
     }
 
-    /// Whether the member itself is known, and not only what it offers.
+    /// Whether the member itself is known, and not just its services or checks.
     pub(super) fn is_member(&self) -> bool {
         self.member.is_some()
     }
@@ -119,10 +119,10 @@ impl Known {
     }
 
     pub(super) fn set_service(&mut self, now: Time, id: &str, service: Option<&Service>) -> Change {
-        let is_news = self.is_settled(now);
+        let should_log = self.is_settled(now);
         let Some(service) = service else {
             let removed = self.services.remove(id).ok_or(NoChange::Same)?;
-            return Ok(is_news.then_some(What::Deregistered { service: removed.name }));
+            return Ok(should_log.then_some(What::Deregistered { service: removed.name }));
         };
         match self.services.get(id) {
             Some(before) if before == service => return Err(NoChange::Same),
@@ -130,7 +130,7 @@ impl Known {
             _ => {}
         }
         let is_new = self.services.insert(id.to_owned(), service.clone()).is_none();
-        Ok((is_new && is_news).then(|| What::Registered { service: service.name.clone() }))
+        Ok((is_new && should_log).then(|| What::Registered { service: service.name.clone() }))
     }
 
     pub(super) fn set_check(&mut self, now: Time, id: &str, check: Option<&Check>) -> Change {
@@ -156,7 +156,7 @@ impl Known {
         Ok(what)
     }
 
-    /// Whether the distance to the member at `own` has changed so much that the page shows it.
+    /// Updates the distance from the coordinate `own`. Returns whether it changed enough to be shown.
     pub(super) fn update_distance(&mut self, own: &Coordinate) -> bool {
         let distance = self.member.as_ref().and_then(|member| own.distance(&member.coordinate));
         let is_close = match (self.distance, distance) {
@@ -169,7 +169,7 @@ impl Known {
         !is_close
     }
 
-    /// The member as the page reads it, once it is known.
+    /// The member's JSON form, or `None` if the member itself is not known yet.
     pub(super) fn view(&self) -> Option<MemberView<'_>> {
         let member = self.member.as_ref()?;
         Some(MemberView {
@@ -189,7 +189,8 @@ impl Known {
         })
     }
 
-    /// Whether changes of services and checks are news. What a member offered goes with it when it fails.
+    /// Whether service and check changes should be logged. They are not for a failed member, whose services
+    /// disappear with it.
     fn is_settled(&self, now: Time) -> bool {
         let is_here = self.member.as_ref().is_some_and(|member| member.state.is_alive());
         is_here && now >= self.settled_at

@@ -1,30 +1,31 @@
-// What the page knows about the overlay. The daemon sends its whole state once (ui/state), and then each member that has changed (ui/events).
+// The page's copy of the cluster state. The daemon sends the full state once (ui/state), and then each
+// changed member (ui/events).
 
-/** The most events in the log, and the most changes. A flood of changes does not push out the events. */
+/** The log keeps this many user events and this many other changes, so changes cannot evict events. */
 const LOG_MAX = 100;
-/** The page tries again after this long if the state cannot be loaded. */
+/** The delay before retrying a failed state load. */
 const RELOAD_MS = 2000;
 const LOAD_MS_MAX = 30_000;
 
-/** The colour and the word for each state of a member and of a check. */
+/** The colour and label for each member state and check status. */
 const MEMBER_STATES = { alive: ["good", "alive"], suspected: ["warn", "suspected"], failed: ["bad", "failed"], left: ["gone", "left"] };
 const CHECK_STATES = { passing: ["good", "passing"], warning: ["warn", "warning"], critical: ["bad", "critical"] };
 
-/** The overlay that the address of the page names; null for the first one of the daemon. */
+/** The cluster named in the URL, or null for the daemon's first cluster. */
 const CHOSEN = new URLSearchParams(location.search).get("overlay");
 
-/** Members by name; the log with the newest entry first; the number of the last change that is in here. */
+/** The members by name, the log (newest first), and the number of the last applied change. */
 const overlay = { run: null, number: 0, members: new Map(), log: [] };
-/** The members in the order of the page: by rack and name. */
+/** The members in display order: by rack, then by name. */
 let sorted = [];
-/** What the daemon that sends the changes calls its run. It counts changes from 0 after a restart. */
+/** The run id from the event stream. Change numbers restart from 0 when the daemon restarts. */
 let runOfDaemon = null;
-/** The changes that arrive while the state is being loaded; null at other times. */
+/** Buffers the changes that arrive while the state is loading. Null at other times. */
 let waiting = null;
-/** The time of the daemon minus that of the page. */
+/** The daemon's clock minus the page's clock. */
 let clockOffset = -Infinity;
 
-/** Receives the state and all changes. `onChange` is called after each, with the new entries of the log. */
+/** Loads the state and follows its changes. Calls `onChange` with the new log entries after each update. */
 function followOverlay(onChange) {
   follow(addressOf("ui/events"), "this daemon", {
     hello(hello) {
@@ -42,7 +43,7 @@ function followOverlay(onChange) {
   });
 }
 
-/** The address of something that the daemon knows about this overlay. */
+/** The URL of a daemon endpoint for the selected cluster. */
 function addressOf(path, parameters = {}) {
   const query = new URLSearchParams(CHOSEN === null ? parameters : { ...parameters, overlay: CHOSEN }).toString();
   return query ? `${path}?${query}` : path;
@@ -64,13 +65,13 @@ async function load(onChange) {
     onChange([]);
     if (overlay.run !== runOfDaemon) load(onChange);
   } catch (error) {
-    console.warn(`The state of the overlay cannot be loaded: ${error}`);
+    console.warn(`Cannot load the cluster state: ${error}`);
     waiting = null;
     setTimeout(load, RELOAD_MS, onChange);
   }
 }
 
-/** Returns the new entries of the log. */
+/** Applies a `changes` event and returns its new log entries. */
 function apply(changes) {
   if (changes.number <= overlay.number) return [];
   const racks = () => changes.members.map(({ name }) => overlay.members.get(name)?.rack).join("\n");
@@ -99,13 +100,14 @@ function remember(member) {
   });
   const tags = Object.entries(member.tags).map(([name, value]) => `${name}=${value}`);
   const services = member.services.flatMap((service) => [service.name, service.id]);
-  // For the search. What a member offers does not describe its other services.
+  // Search text. `about` omits service names, so that searching for one service does not match the member's
+  // other services.
   member.about = [member.name, member.address, member.rack, ...tags].join("\n").toLowerCase();
   member.words = [member.about, member.state, ...services].join("\n").toLowerCase();
   overlay.members.set(member.name, member);
 }
 
-/** The state of a service on a member, since when it is in it, and the check that is the reason. */
+/** An instance's status, when the status began, and the check that causes it. */
 function statusOf(member, checks) {
   if (member.state === "failed") return { status: "critical", since_ms: member.since_ms, reason: null };
   const found = (status) => checks.filter((check) => check.status === status).sort((one, other) => one.since_ms - other.since_ms)[0];
@@ -113,7 +115,7 @@ function statusOf(member, checks) {
   return { status: reason?.status ?? "passing", since_ms: reason?.since_ms ?? member.since_ms, reason };
 }
 
-/** All services by name: {name, instances, tags, passing, status}. */
+/** Groups instances by service name into {name, instances, tags, passing, status}. */
 function findServices() {
   const services = new Map();
   for (const instance of sorted.flatMap((member) => member.instances)) {
@@ -131,7 +133,7 @@ function findServices() {
   return [...services.values()].sort(byName((service) => service.name));
 }
 
-/** What is wrong, the worst first, and the newest first of what is equally bad: {key, level, what, why, since_ms, to}. */
+/** Lists the problems by severity, then newest first, as {key, level, what, why, since_ms, to}. */
 function findProblems(services) {
   const found = [];
   const down = services.filter((service) => service.status === "critical");
@@ -165,20 +167,21 @@ function firstLine(text) {
   return text.trimStart().split("\n", 1)[0];
 }
 
-/** The address of the details of a member or a service on this page. */
+/** The URL fragment that opens the details of a member or service. */
 function linkTo(kind, name) {
   return `#${kind}/${encodeURIComponent(name)}`;
 }
 
-// Time. The daemon sends times of its own clock, which need not be that of the page.
+// Time. Timestamps come from the daemon's clock, which may differ from the page's clock.
 
 function setClock(nowMs) {
   const offset = nowMs - performance.now();
-  // A message that was on its way for longer shows an older time. A great difference means that a clock stood still.
+  // Delayed messages underestimate the offset, so keep the maximum. A large jump means that a clock was
+  // paused.
   clockOffset = Math.abs(offset - clockOffset) < 2000 ? Math.max(offset, clockOffset) : offset;
 }
 
-/** The time since a moment of the daemon, with one unit, so that it seldom changes. */
+/** Formats the age of a daemon timestamp in a single unit, so that the text rarely changes. */
 function age(atMs) {
   const s = Math.max(Math.floor((performance.now() + clockOffset - atMs) / 1000), 0);
   if (s < 60) return `${s} s`;
@@ -186,14 +189,14 @@ function age(atMs) {
   return s < 172_800 ? `${Math.floor(s / 3600)} h` : `${Math.floor(s / 86_400)} d`;
 }
 
-/** Lets an element show a time span that goes on. */
+/** Makes an element show the continuously updated age of a timestamp. */
 function setSince(element, atMs) {
   if (element.atMs === atMs) return;
   element.atMs = atMs;
   setText(element, age(atMs));
 }
 
-/** Lets time spans go on, and shows the time of day at which one began when the pointer is on it. */
+/** Updates all ages every second, and shows the absolute time on hover. */
 function keepTime() {
   setInterval(() => {
     for (const time of document.querySelectorAll("time, #facts span")) if (time.atMs !== undefined) setText(time, age(time.atMs));

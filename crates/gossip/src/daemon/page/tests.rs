@@ -8,7 +8,7 @@ use super::super::model::Status;
 use super::*;
 use crate::daemon::model::MemberState;
 
-/// A browser: it applies what it gets, as the page's script does.
+/// A model browser that applies events as the page's script does.
 #[derive(Debug, Default)]
 struct Browser {
     run: Value,
@@ -114,7 +114,7 @@ fn check(service: &str, status: Status) -> Check {
     }
 }
 
-/// What the log says, in order, without numbers and times.
+/// The log entries in order, without their numbers and times.
 fn told(page: &mut Page, now: Time) -> Vec<Value> {
     let mut log: Vec<Value> = list(&get(page, now, "/ui/state")["log"]).cloned().collect();
     for entry in &mut log {
@@ -142,7 +142,7 @@ fn change(page: &mut Page, now: Time, rng: &mut Rng) {
 }
 
 #[test]
-fn a_browser_that_applies_all_changes_knows_what_one_knows_that_loads_the_state() {
+fn applying_all_changes_equals_loading_the_state() {
     for seed in 0..30 {
         let (mut rng, mut page, mut now) = (Rng::new(seed), Page::new("o", "m0", seed), Time::ZERO);
         let (mut browser, mut is_open, mut exchange) = (Browser::default(), false, 0);
@@ -180,7 +180,7 @@ fn a_browser_that_applies_all_changes_knows_what_one_knows_that_loads_the_state(
         fresh.load(&mut page, now);
         assert_eq!(browser.number, fresh.number, "seed {seed}");
         assert_eq!(browser.members, fresh.members, "seed {seed}");
-        // The browser in this test forgets nothing, so it has more than the page's log.
+        // The model browser never evicts entries, so it has more than the page's log.
         let numbers: BTreeSet<u64> = fresh.log.iter().map(|entry| number(&entry["number"])).collect();
         browser.log.retain(|entry| numbers.contains(&number(&entry["number"])));
         assert_eq!(browser.log, fresh.log, "seed {seed}");
@@ -213,7 +213,7 @@ fn changes_are_sent_a_few_times_a_second_and_a_beat_when_there_are_none() {
     ask(&mut page, at(0), 1, "/ui/events");
     let (mut events, mut now) = (Vec::new(), Time::ZERO);
     while let Some(deadline) = page.deadline().filter(|&deadline| deadline <= at(4000)) {
-        // A change each 10 ms in the first two seconds.
+        // One change every 10 ms for the first two seconds.
         now = deadline.min(now + Duration::from_millis(10));
         if now <= at(2000) {
             page.event(now, &Event::default());
@@ -232,11 +232,11 @@ fn changes_are_sent_a_few_times_a_second_and_a_beat_when_there_are_none() {
 }
 
 #[test]
-fn the_log_says_what_is_news() {
+fn only_noteworthy_changes_are_logged() {
     let mut page = Page::new("o", "a", 1);
     let bob = |state| member("bob", state);
     page.member_changed(at(0), &bob(MemberState::Alive));
-    // What a member brings along is no news.
+    // A new member's initial services are not logged.
     page.service_changed(at(10), "bob", "web", Some(&service("web")));
     page.check_changed(at(20), "bob", "c", Some(&check("web", Status::Critical)));
     page.check_changed(at(30), "bob", "c", Some(&check("web", Status::Passing)));
@@ -244,7 +244,7 @@ fn the_log_says_what_is_news() {
     page.service_changed(at(9100), "bob", "api", Some(&service("api")));
     page.member_changed(at(10_000), &bob(MemberState::Suspected));
     page.member_changed(at(11_000), &bob(MemberState::Failed));
-    // Its services go with it.
+    // Removing a failed member's services is not logged.
     page.service_changed(at(11_000), "bob", "api", None);
     page.member_changed(at(20_000), &Member { id: 2, ..bob(MemberState::Alive) });
     page.member_changed(at(30_000), &Member { id: 3, ..bob(MemberState::Alive) });
@@ -331,7 +331,7 @@ fn every_table_has_a_limit() {
 }
 
 #[test]
-fn what_goes_after_its_member_takes_no_room() {
+fn items_removed_after_their_member_do_not_leak() {
     let mut page = Page::new("o", "a", 1);
     page.member_changed(at(0), &member("b", MemberState::Alive));
     page.member_forgotten(at(1), "b");

@@ -1,4 +1,4 @@
-//! Two daemons with three overlays each, one of them with the protocol of gossiperl.
+//! Tests with two daemons in three clusters, one of which uses gossiperl's protocol.
 
 use std::time::Duration;
 
@@ -94,12 +94,12 @@ fn each_overlay_has_its_own_members_and_services() {
 }
 
 #[test]
-fn an_overlay_that_is_not_there_is_named() {
+fn an_unknown_cluster_is_reported() {
     let mut world = world();
     for (target, status, text) in [
         ("/v1/catalog/services?dc=nope", 500, "No path to datacenter"),
-        ("/api/members?overlay=nope", 404, "there is no overlay \"nope\" here, but default, staging, old"),
-        ("/?overlay=nope", 404, "there is no overlay \"nope\" here, but default, staging, old"),
+        ("/api/members?overlay=nope", 404, "unknown cluster \"nope\"; this daemon has default, staging, old"),
+        ("/?overlay=nope", 404, "unknown cluster \"nope\"; this daemon has default, staging, old"),
     ] {
         let answer = ask(&mut world, Peer(0), HttpRequest::new("GET", target));
         assert_eq!(answer, (status, text.to_owned()), "{target}");

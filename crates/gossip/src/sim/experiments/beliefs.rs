@@ -1,4 +1,4 @@
-//! Who believes that whom is dead, and for how long living members were called dead.
+//! Tracks which members consider which others dead, and how long each false positive lasts.
 
 use std::time::Duration;
 
@@ -7,19 +7,19 @@ use ovid_agent::time::Time;
 pub(super) struct Beliefs {
     members: Vec<Member>,
     living: usize,
-    /// Pairs of living members of which one believes that the other is dead.
+    /// The number of pairs of live members in which one considers the other dead.
     pub(super) errors: usize,
     corrections: Vec<Duration>,
 }
 
-/// What others believe about a member.
+/// The other members' view of one member.
 #[derive(Clone, Default)]
 struct Member {
     is_killed: bool,
-    /// One bit for each member that believes it dead. Empty if none ever did.
+    /// A bitset of the members that consider this member dead. Empty if none ever has.
     believers: Vec<u64>,
     count: usize,
-    /// Since when anyone believes it dead.
+    /// Since when at least one member has considered this member dead.
     since: Option<Time>,
     was_called_dead: bool,
 }
@@ -38,7 +38,7 @@ impl Beliefs {
         self.living
     }
 
-    /// Notes what `observer` believes about a member.
+    /// Records whether `observer` considers `member` dead.
     pub(super) fn set(&mut self, now: Time, observer: usize, member: usize, is_dead: bool) {
         let words = self.members.len().div_ceil(64);
         let about = &mut self.members[member];
@@ -66,7 +66,7 @@ impl Beliefs {
         }
     }
 
-    /// A member no longer exists, and believes nothing.
+    /// Records that a member was killed, and discards its view of the others.
     pub(super) fn killed(&mut self, member: usize) {
         self.living -= 1;
         let about = &mut self.members[member];
@@ -83,17 +83,17 @@ impl Beliefs {
         }
     }
 
-    /// Whether all living members know that a killed one is dead.
+    /// Whether all live members have detected that `killed` is dead.
     pub(super) fn all_know(&self, killed: usize) -> bool {
         self.members[killed].count == self.living
     }
 
-    /// Whether no living member is believed dead.
+    /// Whether no live member is considered dead.
     pub(super) fn are_right(&self) -> bool {
         self.errors == 0
     }
 
-    /// Forgets who was called dead until now.
+    /// Resets the false positive statistics.
     pub(super) fn begin(&mut self) {
         self.corrections.clear();
         for about in &mut self.members {
@@ -101,13 +101,13 @@ impl Beliefs {
         }
     }
 
-    /// How many living members were called dead by any other, of those that `counts` selects.
+    /// How many live members, among those selected by `counts`, were declared dead by another member.
     pub(super) fn called_dead(&self, counts: impl Fn(usize) -> bool) -> usize {
         let members = self.members.iter().enumerate();
         members.filter(|(index, about)| about.was_called_dead && !about.is_killed && counts(*index)).count()
     }
 
-    /// For how long a living member was called dead at most.
+    /// The duration of the longest false positive.
     pub(super) fn longest(&self, now: Time) -> Duration {
         let open = self.members.iter().filter(|about| !about.is_killed).filter_map(|about| about.since);
         let open = open.map(|since| now.since(since));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_living_member_that_was_called_dead_counts_until_all_know_better() {
+    fn a_false_positive_lasts_until_every_member_has_corrected_it() {
         let mut beliefs = Beliefs::new(100);
         for (second, observer, is_dead) in [(1, 70, true), (2, 71, true), (3, 70, false), (7, 71, false)] {
             assert_eq!(beliefs.called_dead(|_| true), usize::from(second > 1));

@@ -1,5 +1,5 @@
-//! Thousands of members that exchange packets. They are the state machines of real daemons, with sealed packets, without the daemons' ports
-//! for clients.
+//! A simulated network of thousands of members. Each runs the real membership state machine with encrypted
+//! packets, but without the daemon's client interfaces.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,7 +25,7 @@ pub(super) struct Network {
     queue: Queue<Due>,
     hosts: Vec<Host>,
     places: BTreeMap<MemberId, usize>,
-    /// Who believes that whom is dead.
+    /// Which members consider which others dead.
     pub(super) beliefs: Beliefs,
     /// How many members have seen the newest value of the item [`NEWS`].
     informed: usize,
@@ -34,10 +34,10 @@ pub(super) struct Network {
 }
 
 struct Host {
-    /// `None` after it was killed.
+    /// `None` once the member has been killed.
     member: Option<Cluster>,
     paused_until: Time,
-    /// When its next timeout is in the queue.
+    /// The time of the member's queued timeout.
     planned: Option<Time>,
 }
 
@@ -46,41 +46,41 @@ enum Due {
     Packet { from: usize, to: usize, bytes: Bytes },
 }
 
-/// What is wrong with the network.
+/// The active network faults.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
-    /// How many packets are lost.
+    /// The packet loss probability.
     pub(super) loss: Probability,
-    /// How many of all pairs of members have a link that works in one direction only. Each pair counts twice, once for each direction.
+    /// The probability that a given direction of a link is cut. Each pair of members has two directions.
     pub(super) one_way: Probability,
-    /// Members on different sides hear nothing of each other.
+    /// Each member's side of a partition. Empty if there is no partition.
     pub(super) sides: Vec<bool>,
 }
 
-/// What all members have sent, with the headers of IP and UDP or TCP.
+/// The total traffic sent by all members, including IP and UDP or TCP headers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     pub(super) packets: u64,
     pub(super) bytes: u64,
 }
 
-/// The item that spreads in an experiment.
+/// The key of the item whose dissemination is measured.
 const NEWS: &str = "news";
 const PORT: u16 = 7946;
-/// The headers of IPv4 with UDP, and with TCP.
+/// The IPv4 header plus the UDP or TCP header, in bytes.
 const UDP_HEADERS: u64 = 28;
 const TCP_HEADERS: u64 = 40;
-/// The contents of a packet on a connection.
+/// The payload of one TCP segment.
 const SEGMENT: u64 = 1_448;
-/// Packets that open and close a connection, and acknowledge.
+/// The extra segments for a connection's handshake, acknowledgements and teardown.
 const SEGMENTS_MORE: u64 = 7;
-/// A lost packet of a connection is sent again after this time.
+/// The retransmission timeout for a lost TCP segment.
 const SENT_AGAIN: Duration = Duration::from_millis(200);
-/// Members have begun in the course of this time, so they do not act at the same moments.
+/// Member start times are spread over this period, so that their timers are not synchronised.
 const STARTS: Duration = Duration::from_secs(1);
 
 impl Network {
-    /// Members that know each other.
+    /// Creates a network whose members already know each other.
     pub(super) fn new(setup: &Setup, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let keys = Keyring::new(Key::new([7; 32]), []);
@@ -117,7 +117,7 @@ impl Network {
         self.now
     }
 
-    /// Members that were not killed.
+    /// The members that have not been killed.
     pub(super) fn living(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].member.is_some()).collect()
     }
@@ -132,12 +132,12 @@ impl Network {
         self.beliefs.killed(index);
     }
 
-    /// A member does not run for a while. What arrives meanwhile waits.
+    /// Pauses a member for `time`. Incoming packets are queued until it resumes.
     pub(super) fn pause(&mut self, index: usize, time: Duration) {
         self.hosts[index].paused_until = self.now + time;
     }
 
-    /// A member changes an item.
+    /// Makes a member publish a new value.
     pub(super) fn publish(&mut self, index: usize, value: Vec<u8>) {
         self.informed = 0;
         let member = self.hosts[index].member.as_mut().expect("it was not killed");
@@ -145,7 +145,7 @@ impl Network {
         self.collect(index);
     }
 
-    /// Whether all living members have the last change of an item.
+    /// Whether all live members have received the last published value.
     pub(super) fn all_informed(&self) -> bool {
         self.informed >= self.beliefs.living()
     }
@@ -154,7 +154,7 @@ impl Network {
         self.run_until(time, |_| false);
     }
 
-    /// Runs until the condition holds, but not longer than `time`. Returns how long it took.
+    /// Runs until the condition holds, for at most `time`. Returns how long it took.
     pub(super) fn run_until(&mut self, time: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (start, end) = (self.now, self.now + time);
         while !holds(self) {
@@ -173,7 +173,7 @@ impl Network {
 
     fn timeout(&mut self, index: usize) {
         let host = &mut self.hosts[index];
-        // Otherwise an earlier one has replaced it.
+        // Ignore a timeout that an earlier timeout has superseded.
         if host.planned != Some(self.now) {
             return;
         }
@@ -208,7 +208,7 @@ impl Network {
         }
     }
 
-    /// Takes what a member sends and reports.
+    /// Drains a member's transmissions and events.
     fn collect(&mut self, index: usize) {
         while let Some(member) = &mut self.hosts[index].member
             && let Some(transmission) = member.next_transmission()
@@ -243,7 +243,8 @@ impl Network {
         }
     }
 
-    /// A connection needs both directions. It is opened anew for each transmission, and packets that are lost arrive later.
+    /// Models TCP: both directions must work, each transmission opens a new connection, and packet loss adds
+    /// delay.
     fn send_by_stream(&mut self, from: usize, to: usize, bytes: Bytes) {
         let segments = bytes.len() as u64 / SEGMENT + 1 + SEGMENTS_MORE;
         self.traffic.packets += segments;

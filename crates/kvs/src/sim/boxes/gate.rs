@@ -1,4 +1,4 @@
-//! An agent with ports through which users drive another agent: one for lines, one for HTTP.
+//! A gateway agent that lets users drive another agent through a line-based port or an HTTP port.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -11,17 +11,17 @@ use ovid_agent::{
     NetworkRequest, Outbox, PortId, Setup, Stream, Text,
 };
 
-/// The port for lines. Each line is a command, and gets one line as its answer.
+/// The line-based port. Each line is a command and gets a one-line response.
 pub(super) const LINES_PORT: u16 = 7000;
-/// The port for HTTP. The body of each request is a command, and that of the response its answer.
+/// The HTTP port. The request body is a command, and the response body is its result.
 pub(super) const HTTP_PORT: u16 = 7001;
-/// How long a user of HTTP may wait for an answer.
+/// The timeout for HTTP requests.
 const HTTP_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The agent `gate`. Its route `app` leads to the other agent, which answers all commands in order.
+/// The `gate` agent. Its `app` route leads to the target agent, which responds to commands in order.
 pub(super) struct Gate {
     ip: IpAddr,
-    /// Who has asked and got no answer, in order.
+    /// The requesters that are waiting for a response, oldest first.
     askers: VecDeque<Asker>,
 }
 

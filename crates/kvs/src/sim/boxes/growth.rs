@@ -1,5 +1,6 @@
-//! The operator of the scenario `boxes-growing`. It adds shards and boxes, changes the number of replicas and drains
-//! boxes, without waiting for the last change. Each box gets a new configuration at a time of its own.
+//! The operator in the `boxes-growing` scenario. It adds shards and boxes, changes the number of replicas and
+//! drains boxes, without waiting for earlier changes to finish. Each box receives a new configuration at a
+//! different time.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -22,9 +23,9 @@ pub(super) struct Growth {
     layout: Layout,
     attrs: Value,
     clients: u16,
-    /// The configuration with which a box starts.
+    /// The current configuration, which a box reads when it starts.
     pub(super) file: Rc<RefCell<Configuration>>,
-    /// The boxes that have an older one.
+    /// The boxes that still run an older configuration.
     outdated: BTreeSet<u16>,
     rng: Rng,
 }
@@ -58,7 +59,7 @@ impl Growth {
         self.reload(world, || rng.chance(Probability::percent(30)));
     }
 
-    /// Starts the boxes that are down, and gives all boxes the last configuration.
+    /// Starts any boxes that are down, and reloads all boxes with the final configuration.
     pub(super) fn finish(&mut self, world: &mut ServerWorld) {
         for id in 0..BOXES + self.clients {
             if !world.runs(id) {
@@ -69,7 +70,7 @@ impl Growth {
         self.reload(world, || true);
     }
 
-    /// Describes something that has not moved to its place.
+    /// Describes one unfinished migration, if there is any.
     pub(super) fn pending(&self, world: &mut ServerWorld) -> Option<String> {
         let status = |id| serde_json::from_slice(&world.ask_inside(id, "status").concat()).expect("a status");
         let statuses: Vec<_> = (0..BOXES).map(status).collect();

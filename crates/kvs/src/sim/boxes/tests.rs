@@ -1,4 +1,5 @@
-//! Runs of correct boxes, and of boxes with one broken agent each, which prove that the rules can fail.
+//! Runs the scenario with correct boxes, and with deliberately broken agents to prove that each checker can
+//! fail.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Setup, Text};
@@ -13,7 +14,7 @@ fn plan(seed: u64) -> Plan {
     Plan { seed, failure_model, ..BoxesScenario.default_plan() }
 }
 
-/// The checkers that fail in runs with these agents.
+/// The names of the checkers that fail when the agents in `registry` are used.
 fn caught(registry: &Registry, seeds: u64) -> Vec<&'static str> {
     let violations =
         (0..seeds).filter_map(|seed| Run::new(&plan(seed), registry.clone(), false, None).run().violation);
@@ -46,7 +47,7 @@ fn a_traced_run_is_the_same_and_shows_all_boxes() {
     assert!(trace.iter().any(|event| is_http(&event.what)));
 }
 
-/// A store that answers reads at once from its own state, which may be behind that of the others.
+/// Injected bug: serves reads immediately from local state, which may be stale.
 struct Stale {
     kvs: Kvs,
     values: std::collections::BTreeMap<String, String>,
@@ -90,7 +91,7 @@ fn a_store_that_answers_reads_from_its_own_state_is_caught() {
     assert_eq!(caught(&registry().with::<Stale>("kvs"), 12), ["linearizable"]);
 }
 
-/// A store that never reads one of the keys.
+/// Injected bug: ignores reads of one key.
 struct Mute(Kvs);
 
 impl Configure for Mute {
@@ -116,7 +117,7 @@ fn a_key_that_cannot_be_read_is_noticed() {
     assert_eq!(caught(&registry().with::<Mute>("kvs"), 3), ["served"]);
 }
 
-/// A gate that gives every answer twice.
+/// Injected bug: a gate that sends every response twice.
 struct Echo(Gate);
 
 impl Configure for Echo {
@@ -142,7 +143,7 @@ fn a_box_that_answers_twice_is_caught() {
 }
 
 #[test]
-fn a_store_keeps_its_promises_while_its_configuration_changes() {
+fn a_store_keeps_its_guarantees_while_its_configuration_changes() {
     for seed in 1..=4 {
         let plan = Plan { seed, ..GrowingScenario.default_plan() };
         assert_eq!(GrowingScenario.run(&plan, None).violation, None, "seed {seed}");

@@ -1,5 +1,5 @@
-//! The users of the boxes. Each sends one command at a time, and changes the way by which it reaches its box whenever a
-//! connection ends.
+//! The simulated users of the boxes. Each sends one command at a time, and picks a random protocol whenever
+//! it reconnects.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,40 +16,40 @@ use super::gate::{HTTP_PORT, LINES_PORT};
 use super::{FIRST_USER, KEYS, address, client_name, ip};
 use crate::sim::{Asked, Histories};
 
-/// A broken rule: its name, and a description.
+/// A violation: the property's name and a description.
 pub(super) type Failure = (&'static str, String);
 
-/// After this long without an answer a user hangs up. It is longer than all time limits of the boxes.
+/// A user disconnects after waiting this long for a response. It exceeds every timeout in the boxes.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The probability that a user without a pending command sends one in a step.
+/// The probability per step that an idle user sends a command.
 const COMMAND: Probability = Probability::percent(50);
-/// The probability that a user hangs up after an answer.
+/// The probability that a user disconnects after a response.
 const LEAVES: Probability = Probability::percent(10);
 
 pub(super) struct Users {
     users: Vec<User>,
-    /// The users by their connections.
+    /// Maps each connection to the index of its user.
     connections: BTreeMap<Visitor, usize>,
     histories: Histories,
     answers: u64,
 }
 
 struct User {
-    /// Its box, and the machine from which it dials.
+    /// The user's box. `machine` is the machine that the user connects from.
     home: u16,
     machine: u16,
     connection: Option<Connection>,
     pending: Option<Pending>,
-    /// After healing: how many keys it has read.
+    /// The number of keys read since the faults were healed.
     keys_read: u64,
 }
 
-/// The way by which a user reaches its box.
+/// How a user talks to its box.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
-    /// A session that is attached to the client. The first line says so.
+    /// A control session whose first line attaches it to the client.
     Session,
-    /// The port for lines.
+    /// The line-based port.
     Lines,
     /// One HTTP request for each command.
     Http,
@@ -58,12 +58,12 @@ enum Way {
 struct Connection {
     visitor: Visitor,
     way: Way,
-    /// The beginning of a line.
+    /// An incomplete line.
     unfinished: Vec<u8>,
     attached: bool,
 }
 
-/// A command without an answer.
+/// A command that is waiting for its response.
 struct Pending {
     command: String,
     asked: Asked,
@@ -71,7 +71,7 @@ struct Pending {
 }
 
 impl Users {
-    /// Users of the clients, each with a machine of its own.
+    /// Creates one user per client, each on its own machine.
     pub(super) fn new(world: &mut ServerWorld, stores: u16, clients: u16) -> Self {
         let user = |number| User {
             home: stores + number,
@@ -84,7 +84,7 @@ impl Users {
         Self { users, connections: BTreeMap::new(), histories: Histories::default(), answers: 0 }
     }
 
-    /// The number of answers so far.
+    /// The number of responses so far.
     pub(super) fn answers(&self) -> u64 {
         self.answers
     }
@@ -94,7 +94,7 @@ impl Users {
         self.histories.check(at_once).map_err(|what| ("linearizable", what))
     }
 
-    /// Describes what could not be checked.
+    /// Describes any history that was too complex to check.
     pub(super) fn undecided(&self) -> Option<String> {
         self.histories.undecided()
     }
@@ -116,7 +116,8 @@ impl Users {
         }
     }
 
-    /// After all faults have ended: lets every user read the next key. Describes a user who has not read all keys.
+    /// Makes every user read its next key, once all faults have ended. Describes a user that has not read all
+    /// keys yet, if there is one.
     pub(super) fn read_all(&mut self, world: &mut ServerWorld, rng: &mut Rng) -> Option<String> {
         let mut unserved = None;
         for number in 0..self.users.len() {
@@ -129,7 +130,7 @@ impl Users {
         unserved
     }
 
-    /// Sends a command, if the user has none pending.
+    /// Sends a command, unless the user already has one pending.
     fn command(&mut self, world: &mut ServerWorld, number: usize, command: String, rng: &mut Rng) {
         if let Some(pending) = &self.users[number].pending {
             if world.now().since(pending.since) > PATIENCE {
@@ -156,7 +157,7 @@ impl Users {
         *pending = Some(Pending { command, asked, since: world.now() });
     }
 
-    /// Ends a user's connection. The result of a pending command stays unknown.
+    /// Closes a user's connection. The outcome of a pending command stays unknown.
     fn hang_up(&mut self, world: &mut ServerWorld, number: usize) {
         let user = &mut self.users[number];
         user.pending = None;
@@ -166,7 +167,7 @@ impl Users {
         }
     }
 
-    /// Reads the answers that have arrived.
+    /// Processes the responses that have arrived.
     pub(super) fn read(&mut self, world: &mut ServerWorld) -> Result<(), Failure> {
         for visitor in world.take_visited() {
             let Some(&number) = self.connections.get(&visitor) else { continue };
@@ -199,7 +200,7 @@ impl Users {
         self.check(false)
     }
 
-    /// From now on only commands of [`Users::read_all`] count.
+    /// Resets the read counters, so that only reads from [`Users::read_all`] count.
     pub(super) fn begin_reading_all(&mut self) {
         for user in &mut self.users {
             user.keys_read = 0;
@@ -207,8 +208,8 @@ impl Users {
     }
 }
 
-/// Connects a user to its box. HTTP requests carry their command at once. `None` if there is no session, because the box
-/// does not run.
+/// Connects a user to its box. For HTTP, this also sends `command`. Returns `None` if a control session
+/// cannot be opened because the box is down.
 fn connect(world: &mut ServerWorld, way: Way, (home, machine): (u16, u16), command: &str) -> Option<Visitor> {
     let port = |number| SocketAddr::new(address(home).ip(), number);
     Some(match way {
@@ -227,11 +228,11 @@ fn connect(world: &mut ServerWorld, way: Way, (home, machine): (u16, u16), comma
 }
 
 impl Connection {
-    /// Reads the answers that are complete.
+    /// Returns the complete responses received so far.
     fn read(&mut self, world: &mut ServerWorld) -> Vec<String> {
         if self.way == Way::Http {
             let response = world.response(self.visitor).filter(|response| !response.open);
-            // An error of the host says nothing about the command.
+            // An HTTP error from the host leaves the command's outcome unknown.
             let text = |status, body| if status == 200 { body } else { format!("unknown status {status}") };
             return response
                 .map(|response| text(response.status, String::from_utf8_lossy(&response.body).into_owned()))

@@ -1,19 +1,19 @@
-//! Runs of stores with a replicated log that keep their states in rows, and of some that lose a row.
+//! Tests snapshots of replicated stores, including broken stores that lose a row.
 
 use ovid_agent::Row;
 
 use super::*;
 use crate::sim::ReplicatedKvsScenario;
 
-/// A store that sometimes loses the row of one key.
+/// Injected bug: drops the row of one key from snapshots.
 struct Leaky {
     kvs: Kvs,
-    /// Whether it loses the row when its state is restored, rather than when its rows are read.
+    /// Whether the row is lost when a snapshot is restored, instead of when it is taken.
     restoring: bool,
 }
 
 impl Leaky {
-    fn giving(clients: u32) -> Self {
+    fn taking(clients: u32) -> Self {
         Self { kvs: Kvs::new(clients), restoring: false }
     }
 
@@ -22,7 +22,7 @@ impl Leaky {
     }
 }
 
-/// Removes the first row of a key.
+/// Removes the first row that holds a key's value.
 fn leak(rows: &mut Vec<Row>) {
     if let Some(place) = rows.iter().position(|row| row.key.starts_with(b"k")) {
         rows.remove(place);
@@ -56,8 +56,8 @@ impl Agent for Leaky {
     }
 }
 
-/// Runs stores with several seeds. Returns the violations, and in how many runs a running store received the
-/// state of another one.
+/// Runs the scenario with several seeds. Returns the violations and the number of runs in which a running
+/// store installed another store's snapshot.
 fn runs<A: Agent<Msg = KvsMessage> + 'static>(
     carrier: Carrier,
     make: fn(u32) -> A,
@@ -78,7 +78,7 @@ fn runs<A: Agent<Msg = KvsMessage> + 'static>(
 }
 
 #[test]
-fn stores_that_get_the_states_of_others_in_the_middle_of_a_run_keep_their_promises() {
+fn stores_that_install_snapshots_keep_their_guarantees() {
     for carrier in [Carrier::Stream, Carrier::Datagram] {
         let (violations, replaced) = runs(carrier, Kvs::new);
         assert_eq!(violations, []);
@@ -87,8 +87,8 @@ fn stores_that_get_the_states_of_others_in_the_middle_of_a_run_keep_their_promis
 }
 
 #[test]
-fn a_store_that_loses_a_row_when_it_is_restored_or_gives_them_away_is_caught() {
-    for make in [Leaky::restoring, Leaky::giving] {
+fn a_store_that_loses_a_snapshot_row_is_caught() {
+    for make in [Leaky::restoring, Leaky::taking] {
         let (violations, _) = runs(Carrier::Stream, make);
         let linearizable = violations.iter().filter(|violation| violation.checker == "linearizable");
         assert!(linearizable.count() > 0, "{violations:?}");

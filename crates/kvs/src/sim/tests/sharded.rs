@@ -1,4 +1,4 @@
-//! Runs of a store that grows, and of stores that move their keys wrongly.
+//! Tests a growing store, and broken stores that migrate their keys incorrectly.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, Outbox, Routed, Row, WireError};
@@ -22,12 +22,12 @@ fn violations<A: Divisible<Msg = KvsMessage> + 'static>(
 }
 
 #[test]
-fn a_growing_store_keeps_its_promises_for_each_key() {
+fn a_growing_store_keeps_its_guarantees_for_each_key() {
     assert_eq!(violations(|kvs| kvs).next(), None);
 }
 
 #[test]
-fn shards_that_lose_keys_on_the_way_are_caught() {
+fn shards_that_lose_migrating_keys_are_caught() {
     let mut found = violations(|kvs| Broken(kvs, |_| Ok(())));
     assert!(found.any(|violation| violation.checker == "linearizable"));
 }
@@ -38,7 +38,7 @@ fn a_move_that_never_finishes_is_caught() {
     assert!(found.any(|violation| violation.checker == "moved"));
 }
 
-/// A store with another function in place of its import.
+/// A store whose `import` is replaced by the given function.
 struct Broken(Kvs, fn(&[u8]) -> Result<(), WireError>);
 
 impl Agent for Broken {

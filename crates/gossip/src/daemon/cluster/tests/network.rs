@@ -16,11 +16,11 @@ pub(super) const KEY: Key = Key::new([7; 32]);
 pub(super) struct Network {
     pub(super) sim: network::Network<Cluster, Bytes>,
     hosts: BTreeMap<usize, Host>,
-    /// How often a living member was called dead by a member that is watched.
+    /// How often an observer selected by `watched` declared a live member dead.
     pub(super) false_deaths: usize,
     watched: fn(usize) -> bool,
     pub(super) name_taken: BTreeSet<usize>,
-    /// The packets that were delivered, with receiver and sender, while this is `Some`.
+    /// While this is `Some`, delivered packets are recorded with their receiver and sender.
     pub(super) recorded: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
 }
 
@@ -32,7 +32,7 @@ struct Host {
 }
 
 impl Network {
-    /// Members of which all but the first join through the first.
+    /// Starts `members` members, which join through the first.
     pub(super) fn of(seed: u64, members: usize) -> Self {
         let delay =
             Delay::Uniform { shortest: Duration::from_micros(100), longest: Duration::from_millis(2) };
@@ -62,7 +62,7 @@ impl Network {
         let host = self.hosts.entry(member).or_default();
         host.starts += 1;
         name.clone_into(&mut host.name);
-        // The clock of the second life may be behind.
+        // After a restart, the clock may be behind.
         let incarnation = 1_000_000 - member as u64 * 1000 - host.starts;
         let cluster = Cluster::new(settings, incarnation, self.sim.rng.fork(), self.sim.now);
         self.sim.start(member, cluster);
@@ -85,7 +85,7 @@ impl Network {
         self.sim.node(member).alive()
     }
 
-    /// Whether all running members know the same, and that so many are alive.
+    /// Whether all running members have the same view, with `alive` live members.
     pub(super) fn agree_on(&self, alive: usize) -> bool {
         let first = self.sim.nodes().next().expect("one runs").1.digest();
         self.sim.nodes().all(|(_, member)| member.alive() == alive && member.digest() == first)
@@ -130,7 +130,7 @@ impl Network {
         holds(self).then_some(time)
     }
 
-    /// Takes what a member sends and reports.
+    /// Drains a member's transmissions and events.
     fn collect(&mut self, index: usize) {
         while let Some(transmission) = self.member(index).next_transmission() {
             if let Transmission::Datagram { bytes, .. } = &transmission {

@@ -1,4 +1,4 @@
-//! What clients get: answers to their digests, events, published messages, errors.
+//! The messages sent to clients: digest acks, events, published messages and errors.
 
 use std::net::SocketAddr;
 
@@ -12,14 +12,15 @@ use crate::daemon::gossiperl::message::{
     DigestAck, DigestError, DigestEvent, DigestForwardedAck, DigestMember, Message, Published,
 };
 
-/// The clients for Java read no more of a datagram.
+/// The Java client truncates datagrams to this size.
 pub(super) const PACKET_BYTES_MAX: usize = 1_024;
-/// An answer names so many clients, the one that asks first. No client needs the others.
+/// The maximum number of clients listed in an ack, starting with the requester. No client needs the full
+/// list.
 const NAMED_MAX: usize = 50;
 const ERRORS_MAX: usize = 1_000;
 
 impl LocalClients {
-    /// Answers a digest.
+    /// Sends the ack for a digest.
     pub(super) fn acknowledge(&mut self, now: Time, to: SocketAddr, key: KeyId, name: &str, reply_id: &str) {
         let settings = &self.channel.settings;
         let heartbeat = self.channel.unix_seconds(now);
@@ -47,7 +48,7 @@ impl LocalClients {
         }
     }
 
-    /// Sends an error, though not too often.
+    /// Sends an error, subject to a rate limit.
     pub(super) fn refuse(&mut self, now: Time, to: SocketAddr, key: KeyId, mistake: &Mistake<'_>) {
         let Mistake { entity, name, reply_id, code, why } = *mistake;
         let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_EVERY);
@@ -57,14 +58,14 @@ impl LocalClients {
         self.errors.insert(to, now);
         self.checks.start(now);
         if self.channel.should_warn() {
-            log::warn!("gossiperl: refused a {entity} of the client {name:.60?} at {to}: {why}");
+            log::warn!("gossiperl: rejected a {entity} from the client {name:.60?} at {to}: {why}");
         }
         let error = DigestError {
             name: self.channel.settings.member_name.clone(),
             heartbeat: self.channel.unix_seconds(now),
             error_code: code,
             error_entity: entity.to_owned(),
-            // What is too long is left out, so that the error reaches its client.
+            // Omit oversized fields so that the error still fits in a datagram.
             error_entity_name: Some(name)
                 .filter(|name| name.len() <= TEXT_BYTES_MAX)
                 .unwrap_or_default()
@@ -75,7 +76,7 @@ impl LocalClients {
         self.channel.send_to_client(now, to, key, &error.into());
     }
 
-    /// Handles a message that a client publishes. Returns it if it has not come before.
+    /// Handles a message that a client publishes. Returns the message unless it is a duplicate.
     pub(super) fn published(
         &mut self,
         now: Time,
@@ -91,7 +92,7 @@ impl LocalClients {
             self.refuse(now, from, key, &mistake);
             return None;
         }
-        // The field for a secret stays empty: the publisher may be any program of this host.
+        // Leave the secret empty, because the publisher may be any local program.
         let (name, reply_id) = (self.channel.settings.member_name.clone(), message.id.clone());
         let ack = DigestForwardedAck { name, reply_id, secret: String::new() };
         self.channel.send_to_client(now, from, key, &ack.into());
@@ -105,7 +106,7 @@ impl LocalClients {
         Some(message)
     }
 
-    /// Sends a published message to all clients that have subscribed to its type, except for the publisher.
+    /// Sends a published message to all subscribers of its type except the publisher.
     pub(in crate::daemon::gossiperl) fn deliver(
         &mut self,
         now: Time,
@@ -116,7 +117,7 @@ impl LocalClients {
             if !client.subscriptions.contains(&message.kind) || Some(client.address) == publisher {
                 continue;
             }
-            // A client that is away gets it later.
+            // An unreachable client gets the message when it returns.
             let sent = client.liveness.is_reachable().then_some(now);
             let lost = client.deliveries.push(message.clone(), sent);
             if lost > 0 && self.channel.should_warn() {
@@ -129,7 +130,7 @@ impl LocalClients {
         }
     }
 
-    /// Sends messages again that are not acknowledged.
+    /// Retransmits unacknowledged messages.
     pub(super) fn redeliver(&mut self, now: Time) {
         for client in self.clients.values_mut().filter(|client| client.liveness.is_reachable()) {
             for message in client.deliveries.due(now, &self.channel.settings) {
@@ -139,7 +140,7 @@ impl LocalClients {
         }
     }
 
-    /// Sends an event about a member to all clients that have subscribed to its type.
+    /// Sends a membership event to the clients that subscribe to its type.
     pub(super) fn notify(&mut self, now: Time, member: &str, change: Change) {
         let event = DigestEvent {
             event_type: change.name().to_owned(),

@@ -1,4 +1,4 @@
-//! What clients have subscribed to.
+//! Client subscriptions.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -13,11 +13,11 @@ use crate::daemon::gossiperl::message::{
     DigestSubscribe, DigestSubscribeAck, DigestSubscription, DigestUnsubscribe, DigestUnsubscribeAck,
 };
 
-/// Types that one client can subscribe to.
+/// The maximum number of message types per client.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 impl LocalClients {
-    /// A client may subscribe before its first digest.
+    /// Adds subscriptions. A client may subscribe before it sends its first digest.
     pub(super) fn subscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestSubscribe) {
         let DigestSubscribe { name, id, event_types, secret, .. } = digest;
         let address = self.clients.get(&name).map_or(from, |client| client.address);
@@ -47,7 +47,7 @@ impl LocalClients {
         }
     }
 
-    /// A client that is not known has no subscriptions, which is what it asks for.
+    /// Removes subscriptions. This also succeeds for an unknown client, which has none.
     pub(super) fn unsubscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestUnsubscribe) {
         let DigestUnsubscribe { name, id, event_types, secret, .. } = digest;
         let mut address = from;
@@ -70,12 +70,12 @@ impl LocalClients {
         }
     }
 
-    /// All types that a client has subscribed to.
+    /// Every type that at least one client subscribes to.
     pub(in crate::daemon::gossiperl) fn subscribed(&self) -> BTreeSet<&str> {
         self.clients.values().flat_map(|client| &client.subscriptions).map(String::as_str).collect()
     }
 
-    /// The subscriptions of clients.
+    /// Lists the subscriptions of all local clients.
     pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
         let heartbeat = self.channel.unix_seconds(now);
         let of_client = |(name, kinds): (&String, &BTreeSet<String>)| -> Vec<_> {

@@ -1,4 +1,4 @@
-//! Digests and their answers: how daemons learn of each other.
+//! Digests and their acks, through which daemons discover each other.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -15,19 +15,19 @@ use crate::daemon::gossiperl::message::{
 };
 use crate::daemon::gossiperl::settings::seconds;
 
-/// A packet that no network splits.
+/// Small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1_400;
-/// The ids of digests for [`Question::Alive`] begin with this.
+/// The id prefix of digests sent for [`Question::Alive`].
 const BRIEF: &str = "brief-";
-/// Unknown members of one answer that are asked whether they exist.
+/// The maximum number of unknown members from one ack that are probed to verify that they exist.
 const STRANGERS_MAX: usize = 64;
-/// The next round after a new member is found.
+/// The delay until the next round after a new member is discovered.
 const EAGER_ROUND_AFTER: Duration = Duration::from_millis(250);
-/// An unknown member that has not answered is asked again after this.
+/// The retry interval for probing an unknown member.
 const STRANGER_EVERY: Duration = Duration::from_secs(3);
 
 impl Daemons {
-    /// Sends a digest. `secret` is the one that the receiver is known to accept.
+    /// Sends a digest. Pass `secret` if the receiver is known to accept that particular secret.
     pub(super) fn ask(
         &mut self,
         now: Time,
@@ -60,7 +60,7 @@ impl Daemons {
         channel.send_to_daemon(now, to, &keys, &digest.into());
     }
 
-    /// Answers a digest with the members and the subscriptions.
+    /// Replies to a digest with the members and subscriptions.
     pub(super) fn answer(
         &mut self,
         now: Time,
@@ -110,9 +110,10 @@ impl Daemons {
         }
     }
 
-    /// The members that an answer names.
+    /// The members to list in an ack.
     fn known_to(&self, now: Time, asker: &str, sender: Sender, local: &LocalClients) -> Vec<DigestMember> {
-        // The original takes over each time that it reads, even if it knows a newer one. So it gets new ones only.
+        // gossiperl adopts every heartbeat that it receives, even over a newer one, so send it only recent
+        // heartbeats.
         let lately = seconds(local.channel.settings.quarantine_after) / 2;
         let is_known = |(name, member): &(&String, &Daemon)| {
             let is_fresh = sender.is_signed || now.since(member.liveness.heard) < lately;
@@ -127,7 +128,7 @@ impl Daemons {
         self.members.iter().filter(is_known).map(entry).collect()
     }
 
-    /// Handles the answer to a digest.
+    /// Handles the ack for a digest.
     pub(super) fn acknowledged(
         &mut self,
         now: Time,
@@ -136,7 +137,7 @@ impl Daemons {
         local: &mut LocalClients,
     ) {
         if !self.asked.contains_key(&ack.reply_id) {
-            return log::debug!("gossiperl: ignored an answer from {} to no open digest", sender.address);
+            return log::debug!("gossiperl: ignored an unsolicited ack from {}", sender.address);
         }
         if ack.name == local.channel.settings.member_name || !is_name(&ack.name) {
             return;
@@ -150,7 +151,7 @@ impl Daemons {
         }
     }
 
-    /// Handles a message that the client of another daemon has published.
+    /// Handles a message published by another daemon's client.
     pub(super) fn published(
         &mut self,
         now: Time,
@@ -161,8 +162,8 @@ impl Daemons {
     ) {
         let publisher = self.members.iter().find(|(_, member)| member.address == sender.address);
         let Some((name, member)) = publisher else {
-            // The sender repeats it. Until then it may be a member.
-            return log::debug!("gossiperl: ignored a message from {}, which is no member", sender.address);
+            // The sender will retransmit, and may be a member by then.
+            return log::debug!("gossiperl: ignored a message from {}, which is not a member", sender.address);
         };
         let channel = &mut local.channel;
         let ack = DigestForwardedAck {
@@ -177,10 +178,10 @@ impl Daemons {
         }
     }
 
-    /// Notes that a daemon has answered from an address.
+    /// Records that a daemon has acknowledged a digest from its address.
     fn confirm(&mut self, now: Time, sender: Sender, ack: &DigestAck, local: &mut LocalClients) {
         let Sender { address, key, is_signed } = sender;
-        // A daemon that was started again may have another name. The former one does not come back.
+        // A restarted daemon may have a new name. Remove the old name, which will not return.
         let is_former = |(name, member): &(&String, &Daemon)| member.address == address && **name != ack.name;
         let former: Vec<String> =
             self.members.iter().filter(is_former).map(|(name, _)| name.clone()).collect();
@@ -191,7 +192,7 @@ impl Daemons {
         let heard = local.channel.unix_seconds(now);
         if let Some(member) = self.members.get_mut(&ack.name) {
             (member.address, member.key, member.is_signing) = (address, key, is_signed);
-            // Its clock may have been set back.
+            // Overwrite unconditionally, because the daemon's clock may have been set back.
             member.heartbeat = ack.heartbeat;
             member.heard = heard;
             if let Some(change) = member.liveness.hear(now, now, &local.channel.settings) {
@@ -200,7 +201,7 @@ impl Daemons {
             return;
         }
         if self.members.len() >= MEMBERS_MAX {
-            return log::warn!("gossiperl: no room for the member {:?}", ack.name);
+            return log::warn!("gossiperl: too many members, ignored {:?}", ack.name);
         }
         let member = Daemon {
             address,
@@ -213,12 +214,12 @@ impl Daemons {
             deliveries: Deliveries::default(),
         };
         self.members.insert(ack.name.clone(), member);
-        // Where there is one new member, there may be more.
+        // A new member may know more members, so run the next round early.
         self.round_at = self.round_at.min(now + EAGER_ROUND_AFTER);
         local.changed(now, &ack.name, Change::In);
     }
 
-    /// Applies what another daemon says about a member.
+    /// Applies one entry of another daemon's member list.
     fn hear(
         &mut self,
         now: Time,

@@ -1,4 +1,4 @@
-//! Which daemons have subscribers for which messages.
+//! Tracks which daemons have subscribers for each message type.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use crate::daemon::gossiperl::clients::LocalClients;
 use crate::daemon::gossiperl::liveness::Change;
 use crate::daemon::gossiperl::message::{DigestSubscription, DigestSubscriptions};
 
-/// When subscriptions were last announced, by type and daemon, in seconds since 1970. They end if that does not go on.
+/// When each subscription was last announced, in Unix seconds, by type and daemon. Subscriptions expire
+/// unless they are refreshed.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     kinds: BTreeMap<String, BTreeMap<String, i64>>,
@@ -20,7 +21,7 @@ pub(super) struct Routes {
 const ROUTES_MAX: usize = 20_000;
 
 impl Routes {
-    /// Takes over what another daemon knows.
+    /// Merges another daemon's subscription list.
     pub(super) fn learn(&mut self, now: Time, digest: &DigestSubscriptions, channel: &Channel) {
         for DigestSubscription { event_type, origin, heartbeat, .. } in &digest.subscriptions {
             if *origin == channel.settings.member_name || !is_name(origin) || !is_name(event_type) {
@@ -50,7 +51,7 @@ impl Routes {
         daemons.filter(move |(_, heard)| **heard > oldest).map(|(name, _)| name)
     }
 
-    /// The subscriptions that another daemon is to know of: those of this daemon's clients, and those of third ones.
+    /// The subscriptions to announce to the daemon `with`: our clients' and those learned from other daemons.
     pub(super) fn shared(&self, now: Time, with: &str, local: &LocalClients) -> Vec<DigestSubscription> {
         let own_name = &local.channel.settings.member_name;
         let subscribed = local.subscribed().into_iter().filter(|kind| !Change::is_name(kind));
@@ -77,7 +78,7 @@ impl Routes {
     }
 }
 
-/// Subscriptions that were not announced since then have ended.
+/// Subscriptions that were last announced before this time have expired.
 fn oldest(now: Time, channel: &Channel) -> i64 {
     channel.unix_seconds(now) - i64::from(channel.settings.drop_stale_subscriptions_after)
 }

@@ -1,22 +1,22 @@
-//! Who may do what: two users for the daemon, and a token for each overlay.
+//! Authorisation for the REST API: two daemon-wide users, and one token per overlay.
 
 use std::fmt;
 
 use ovid_agent::{HttpRequest, HttpResponse, is_same_secret};
 
-/// The users of the interface, with their passwords. What is for a user that is absent cannot be used.
+/// The API's users and passwords. If a user is not configured, its endpoints are unavailable.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Access {
     /// May add overlays.
     pub rest_user: Option<(String, String)>,
-    /// May see all tokens, and have the configuration read again.
+    /// May list all tokens and reload the configuration.
     pub superuser: Option<(String, String)>,
-    /// Whether the daemon has a configuration that it can read again.
+    /// Whether the daemon has a configuration file to reload.
     pub has_file: bool,
 }
 
 impl fmt::Debug for Access {
-    /// Leaves out the passwords.
+    /// Omits the passwords.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = |user: &Option<(String, String)>| user.as_ref().map(|(name, _)| name.clone());
         let mut shown = f.debug_struct("Access");
@@ -35,7 +35,8 @@ impl Access {
     }
 }
 
-/// Checks the token of an overlay: in a header of its own, or as the password of a user with the name of the overlay.
+/// Checks an overlay's token, sent either in `x-session-token` or as the Basic password with the overlay's
+/// name as the user.
 pub(super) fn check_token(request: &HttpRequest, overlay: &str, token: &str) -> Result<(), HttpResponse> {
     let is_right = match request.header("x-session-token") {
         Some(given) => is_same_secret(given, token),

@@ -1,4 +1,4 @@
-//! Messages that are published by HTTP: `{"TYPE": [{"FIELD": VALUE, "THRIFT-TYPE": ID}, ...]}`.
+//! Publishing over HTTP. The body has the form `{"TYPE": [{"FIELD": VALUE, "THRIFT-TYPE": ID}, ...]}`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,7 +15,7 @@ use crate::daemon::gossiperl::clients::{Happened, TEXT_BYTES_MAX, is_client};
 use crate::daemon::gossiperl::message::{KINDS, Message, Published};
 use crate::daemon::gossiperl::thrift::{self, Kind, Value as _};
 
-/// The entries of an object in their order. Two of them may have the same name.
+/// The entries of a JSON object in their original order, including duplicate keys.
 pub(super) struct Pairs<V>(pub Vec<(String, V)>);
 
 impl<'de, V: Deserialize<'de>> Deserialize<'de> for Pairs<V> {
@@ -49,7 +49,7 @@ enum Entry {
     Other(Value),
 }
 
-/// A message, with a receiver if it is not for all subscribers.
+/// A message to publish. If `to` is set, it goes only to that address instead of to all subscribers.
 struct Body {
     kind: String,
     payload: Vec<u8>,
@@ -108,12 +108,13 @@ fn body(entries: Vec<(String, Entry)>) -> Result<Body, String> {
     let to = match (ip, port) {
         (Some(ip), Some(port)) => Some(SocketAddr::new(ip, port)),
         (None, None) => None,
-        _ => return Err("recipient_ip and recipient_port belong together".to_owned()),
+        _ => return Err("recipient_ip and recipient_port must be given together".to_owned()),
     };
     Ok(Body { kind, payload, to })
 }
 
-/// A field has its name with the value, then its type with the id. Some libraries sort the two.
+/// Encodes a field, given as `name: value` and `type: id`. Either order is accepted, because some libraries
+/// sort keys.
 fn write_field(to: &mut Vec<u8>, field: &[(String, Value)]) -> Result<(), String> {
     let [first, second] = field else {
         return Err("a field has a name with its value, and a type with its id".to_owned());
@@ -130,7 +131,7 @@ fn write_field(to: &mut Vec<u8>, field: &[(String, Value)]) -> Result<(), String
         }
     };
     thrift::write_header(to, kind, id);
-    write_value(to, kind, value).ok_or_else(|| format!("the value of {name:.60?} does not have its type"))
+    write_value(to, kind, value).ok_or_else(|| format!("the value of {name:.60?} does not match its type"))
 }
 
 fn write_value(to: &mut Vec<u8>, kind: Kind, value: &Value) -> Option<()> {

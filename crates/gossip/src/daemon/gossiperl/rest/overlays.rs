@@ -1,4 +1,4 @@
-//! The overlays of a daemon, and what it has to do for them.
+//! The set of a daemon's overlays, and the actions that they need from the host.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -15,26 +15,25 @@ use crate::daemon::gossiperl::clients::Happened;
 use crate::daemon::gossiperl::overlay::{Overlay, Protocol};
 use crate::daemon::gossiperl::settings::Settings;
 
-/// What the daemon has to do.
+/// An action for the daemon to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send from the port of the overlay.
+    /// Send a datagram from the overlay's port.
     Datagram { overlay: String, datagram: Datagram },
-    /// For overlays with a protocol of their own: pass it on to the members there.
+    /// For an overlay on the native protocol: forward this notification to its members.
     Happened { overlay: String, happened: Happened },
-    /// Listen for the datagrams of a new overlay, at all addresses of its settings ([`Settings::addresses`]). With `iface`, the
-    /// first address of that interface takes the place of `ip`. If that fails, [`Overlays::failed`] has the answer for the
-    /// client.
+    /// Bind a new overlay's sockets at [`Settings::addresses`]. If `iface` is set, that interface's first
+    /// address replaces `ip`. If binding fails, call [`Overlays::failed`] to get the client's response.
     Open { overlay: String, settings: Box<Settings> },
-    /// Close the port of an overlay that is removed.
+    /// Close the port of a removed overlay.
     Close { overlay: String },
-    /// Store [`Overlays::saved`], so that it is there after a restart.
+    /// Persist [`Overlays::saved`] so that it survives a restart.
     Save,
-    /// Read the configuration again.
+    /// Reload the configuration.
     Reload,
 }
 
-/// The overlays as they are kept over a restart.
+/// The persisted form of the overlays.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saved(BTreeMap<String, SavedOverlay>);
 
@@ -43,7 +42,8 @@ struct SavedOverlay {
     token: String,
     protocol: Protocol,
     settings: Settings,
-    /// Whether it belonged to the configuration of the daemon, which says whether it is still there.
+    /// Whether the overlay came from the daemon's configuration. If so, it is restored only if it is still
+    /// configured.
     #[serde(default)]
     configured: bool,
 }
@@ -51,9 +51,9 @@ struct SavedOverlay {
 /// Why an overlay cannot be added.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum AddError {
-    #[error("there is an overlay of this name")]
+    #[error("an overlay with this name already exists")]
     Present,
-    #[error("the port {0} is that of the overlay {1}")]
+    #[error("the port {0} is used by the overlay {1}")]
     PortTaken(u16, String),
     #[error("a name has 1 to 64 characters, without control characters")]
     Name,
@@ -62,7 +62,7 @@ pub enum AddError {
 }
 
 impl AddError {
-    /// The status for the client.
+    /// The HTTP status for this error.
     pub fn status(&self) -> u16 {
         if *self == Self::TooMany { 507 } else { 409 }
     }
@@ -82,7 +82,7 @@ pub struct Overlays {
 struct Entry {
     token: String,
     protocol: Protocol,
-    /// Whether it belongs to the configuration of the daemon.
+    /// Whether the overlay comes from the daemon's configuration.
     is_configured: bool,
     overlay: Overlay,
 }
@@ -96,12 +96,13 @@ impl Overlays {
         Self { overlays: BTreeMap::new(), access, nonces, host, outputs: VecDeque::new() }
     }
 
-    /// Adds the overlays of before a restart. Those that are there already keep their settings, and get their former tokens.
+    /// Restores the overlays after a restart. Overlays that already exist keep their settings and get their
+    /// previous tokens back.
     pub fn restore(&mut self, now: Time, Saved(overlays): Saved) {
         for (name, SavedOverlay { token, protocol, settings, configured }) in overlays {
             let added = match protocol {
                 Protocol::Gossiperl if !configured => self.insert(now, &name, settings, protocol),
-                // These are there if the configuration of the daemon still has them.
+                // These overlays already exist if they are still configured.
                 _ => Ok(String::new()),
             };
             if let Err(error) = added
@@ -167,7 +168,7 @@ impl Overlays {
         Ok(token)
     }
 
-    /// Notes that an overlay belongs to the configuration of the daemon. Clients cannot change it.
+    /// Marks an overlay as part of the daemon's configuration, so that clients cannot change it.
     pub fn set_configured(&mut self, name: &str) {
         if let Some(entry) = self.overlays.get_mut(name) {
             entry.is_configured = true;
@@ -178,7 +179,7 @@ impl Overlays {
         self.overlays.get(name).is_some_and(|entry| entry.is_configured)
     }
 
-    /// Removes an overlay, after its other daemons are notified.
+    /// Notifies an overlay's other daemons, then removes it.
     pub fn remove(&mut self, now: Time, name: &str) {
         let Some(Entry { mut overlay, .. }) = self.overlays.remove(name) else {
             return;
@@ -191,16 +192,16 @@ impl Overlays {
         self.push(Output::Save);
     }
 
-    /// Removes an overlay whose port cannot be opened. Returns the answer for the client that has added it.
+    /// Removes an overlay whose port could not be opened. Returns the response for the client that added it.
     pub fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
         self.overlays.remove(name);
-        // It may have another port, which is open.
+        // The overlay's other port may have been opened.
         self.push(Output::Close { overlay: name.to_owned() });
         self.push(Output::Save);
         HttpResponse::error(500, format!("the overlay {name} cannot be started: {why}"))
     }
 
-    /// Takes other settings for an overlay.
+    /// Applies new settings to an overlay.
     pub fn configure(&mut self, now: Time, name: &str, settings: Settings) {
         if let Some(overlay) = self.get_mut(name) {
             overlay.configure(now, settings);
@@ -216,7 +217,7 @@ impl Overlays {
         self.overlays.get_mut(name).map(|entry| &mut entry.overlay)
     }
 
-    /// Handles a datagram that has come to the port of an overlay. Returns whether it was one of this protocol.
+    /// Handles a datagram received on an overlay's port. Returns whether it was a gossiperl packet.
     pub fn datagram(&mut self, now: Time, overlay: &str, from: SocketAddr, bytes: &[u8]) -> bool {
         self.get_mut(overlay).is_some_and(|overlay| overlay.datagram(now, from, bytes))
     }
@@ -227,12 +228,12 @@ impl Overlays {
         }
     }
 
-    /// When [`Self::timeout`] has to be called next.
+    /// When to call [`Self::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         self.overlays.values().filter_map(|entry| entry.overlay.deadline()).min()
     }
 
-    /// What the daemon has to do next, if there is more.
+    /// Takes the next action for the daemon to perform.
     pub fn next_output(&mut self) -> Option<Output> {
         self.outputs.pop_front().or_else(|| {
             self.overlays.iter_mut().find_map(|(name, Entry { overlay, .. })| {
@@ -258,7 +259,7 @@ impl Overlays {
         if self.is_configured(name) { Err(HttpResponse::error(409, why)) } else { Ok(()) }
     }
 
-    /// The overlay of a request, if its token is right.
+    /// Returns the overlay `name` if the request has its token.
     pub(super) fn authorized(
         &mut self,
         request: &HttpRequest,

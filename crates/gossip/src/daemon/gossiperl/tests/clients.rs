@@ -3,7 +3,7 @@ use crate::daemon::gossiperl::clients::LocalClients;
 use crate::daemon::gossiperl::message::{DigestEvent, DigestExit, DigestUnsubscribe};
 use crate::daemon::model::{Event, Member, MemberState};
 
-/// The clients of an overlay with a protocol of its own.
+/// The local clients of an overlay that uses the native protocol.
 struct Local {
     clients: LocalClients,
     now: Time,
@@ -20,7 +20,7 @@ impl Local {
         self.take()
     }
 
-    /// Passes time, with a digest of each of these programs every two seconds.
+    /// Advances time, with each program in `alive` sending a digest every two seconds.
     fn pass(&mut self, seconds: u64, alive: &mut [&mut Program]) -> Vec<(u16, Message)> {
         let mut sent = Vec::new();
         for second in 0..seconds {
@@ -40,7 +40,7 @@ impl Local {
         let keys = Keyring::new(KEY);
         let datagrams = std::iter::from_fn(|| self.clients.next_datagram());
         let opened = datagrams.map(|datagram| {
-            assert!(datagram.bytes.len() <= 1_024, "clients for Java read no more");
+            assert!(datagram.bytes.len() <= 1_024, "the Java client would truncate this datagram");
             let opened = keys.open(Time::ZERO, &datagram.bytes, |plain| message::decode(plain).ok());
             (datagram.to.port(), opened.expect("the key of the client").content)
         });
@@ -96,7 +96,7 @@ fn a_digest_is_answered_with_the_daemon_and_its_clients() {
 }
 
 #[test]
-fn the_answer_to_one_of_many_clients_fits_into_the_packets_that_all_can_read() {
+fn acks_stay_within_the_client_packet_limit() {
     let mut local = Local::new();
     for number in 0..200 {
         let name: &'static str = format!("a client with a long name, number {number}").leak();
@@ -117,20 +117,20 @@ fn a_published_message_reaches_all_subscribers_but_its_publisher_and_is_passed_o
 
     let sent = local.send(&mut publisher, published("deployed", "1"));
     assert_eq!(kinds(&sent), [(7001, "digestForwardedAck"), (7002, "deployed")]);
-    // A publisher that has not got the answer sends it again.
+    // A publisher that missed the ack retransmits.
     let again = local.send(&mut publisher, published("deployed", "1"));
     assert_eq!(kinds(&again), [(7001, "digestForwardedAck")]);
     let happened = local.clients.next_happened();
     assert!(matches!(&happened, Some(Happened::Published { by, .. }) if by == "publisher"), "{happened:?}");
     assert_eq!(local.clients.next_happened(), None);
 
-    // What the overlay returns to its publisher's daemon is known there.
+    // When the overlay echoes the message to the publisher's daemon, it is dropped as a duplicate.
     let Some(Happened::Published { message, .. }) = happened else { panic!() };
     let event = Event { name: "deployed".to_owned(), payload: message.envelope, ..Event::default() };
     local.clients.publish(local.now, &event);
     assert_eq!(local.take(), []);
 
-    // It is repeated until the subscriber acknowledges it.
+    // The message is retransmitted until the subscriber acknowledges it.
     let mut alive = [&mut publisher, &mut subscriber];
     let repeated = local.pass(11, &mut alive);
     assert_eq!(kinds(&repeated), [(7002, "deployed"), (7002, "deployed")]);
@@ -140,7 +140,7 @@ fn a_published_message_reaches_all_subscribers_but_its_publisher_and_is_passed_o
 }
 
 #[test]
-fn events_of_other_members_keep_the_bytes_of_clients_and_wrap_the_rest() {
+fn client_messages_are_forwarded_unchanged_and_other_events_wrapped() {
     let mut local = Local::new();
     local.connected("subscriber", 7001, &["deployed"]);
     let Message::Published(message) = published("deployed", "1") else { panic!() };
@@ -180,7 +180,7 @@ fn events_about_members_follow_their_states() {
 }
 
 #[test]
-fn a_silent_client_is_given_up_step_by_step_and_gets_its_messages_when_it_is_back() {
+fn a_silent_client_times_out_in_stages_and_gets_its_messages_when_it_is_back() {
     let mut local = Local::new();
     let all = ["member_quarantine", "member_unreachable", "member_rejoin", "member_drop", "member_out"];
     let mut watcher = local.connected("watcher", 7001, &all);
@@ -220,7 +220,7 @@ fn a_name_belongs_to_its_first_secret_until_the_client_is_gone() {
     let sent = local.send(&mut second, digest.clone());
     let [(7002, Message::DigestError(error))] = &*sent else { panic!("{sent:?}") };
     assert_eq!((error.error_code, &error.reply_id), (401, &digest.id));
-    // Clients written in Erlang restart after an error, so there is only one a minute.
+    // Erlang clients restart after an error, so errors are limited to one per minute.
     assert_eq!(local.send(&mut second, again), []);
 
     local.pass(40, &mut []);

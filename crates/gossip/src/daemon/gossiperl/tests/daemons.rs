@@ -10,7 +10,7 @@ fn daemons_find_each_other_through_a_seed() {
 }
 
 #[test]
-fn a_dead_daemon_is_given_up_by_all_and_one_that_comes_back_is_taken_again() {
+fn a_dead_daemon_times_out_everywhere_and_can_rejoin() {
     let mut net = Net::new(5);
     net.run(10);
     net.sim.partition(|host| host == 5);
@@ -52,7 +52,7 @@ fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
     let mut received = [0; 4];
     for _ in 0..18 {
         for (program, received) in programs.iter_mut().zip(&mut received) {
-            // Repeated only until the acknowledgement arrives.
+            // The message is retransmitted only until it is acknowledged.
             *received = (*received).max(net.take_published(program).len());
             let digest = program.digest();
             net.send(program, digest);

@@ -1,4 +1,5 @@
-//! What the original does wrong, and this one must not. Each test is one of its measured faults.
+//! Regression tests for defects observed in gossiperl. Each test shows that this implementation does not
+//! share one of them.
 
 use proptest::prelude::*;
 
@@ -8,13 +9,13 @@ use crate::daemon::gossiperl::message::{
     DigestUnsubscribe,
 };
 
-/// Packets as a daemon of the original sends them: with the right key, but not signed.
-fn packet_of_original(message: &Message) -> Vec<u8> {
+/// Builds a packet as gossiperl sends it: encrypted with the right key, but unsigned.
+fn gossiperl_packet(message: &Message) -> Vec<u8> {
     Program::new(1, "original", 1).seal(message)
 }
 
 #[test]
-fn one_a_published_message_arrives_once_although_the_original_repeats_it_without_end() {
+fn one_a_published_message_arrives_once_although_gossiperl_relays_it_endlessly() {
     let (mut net, mut programs) = with_subscribers();
     net.send(&mut programs[0], published("deployed", "1"));
     let mut received = vec![0; 4];
@@ -23,7 +24,7 @@ fn one_a_published_message_arrives_once_although_the_original_repeats_it_without
         for (program, received) in programs.iter_mut().zip(&mut received) {
             *received += net.take_published(program).len();
         }
-        // Daemons of the original pass it on to each other again and again.
+        // gossiperl daemons relay the message to each other endlessly.
         let content = message::encode(&published("deployed", "1"), "");
         let keys = Keyring::new(KEY);
         let relayed = keys.seal(keys.newest(), [1; 16], content, true);
@@ -36,7 +37,7 @@ fn one_a_published_message_arrives_once_although_the_original_repeats_it_without
 }
 
 #[test]
-fn two_looking_at_members_does_not_delay_their_end() {
+fn two_listing_members_does_not_delay_their_timeout() {
     let mut net = Net::new(3);
     net.run(5);
     net.sim.partition(|host| host == 3);
@@ -49,8 +50,9 @@ fn two_looking_at_members_does_not_delay_their_end() {
 }
 
 #[test]
-fn three_no_healthy_member_is_ever_given_up() {
-    // The original did so from 60 members on. That takes a minute here, and was tried with 100.
+fn three_no_healthy_member_ever_times_out() {
+    // gossiperl timed out healthy members in overlays of 60 or more. That size takes a minute to simulate, so
+    // this test uses fewer.
     let mut net = Net::new(16);
     net.sim.loss = Probability::percent(5);
     net.run(20);
@@ -61,11 +63,11 @@ fn three_no_healthy_member_is_ever_given_up() {
 }
 
 #[test]
-fn three_older_news_does_not_replace_newer() {
+fn three_stale_heartbeats_do_not_replace_newer_ones() {
     let mut net = Net::new(2);
     net.run(30);
     let seconds = 1_700_000_000 + 30;
-    // An answer that says that the other was last heard of 25 seconds ago. Its id is one that the daemon waits for.
+    // An ack for an outstanding digest, which claims that `m2` was last heard from 25 seconds ago.
     let old = DigestMember {
         name: "m2".to_owned(),
         ip: "10.0.0.2".to_owned(),
@@ -83,7 +85,8 @@ fn three_older_news_does_not_replace_newer() {
 
 const STRANGER: ([u8; 4], u16) = ([10, 0, 0, 77], PORT);
 
-/// Has a daemon of the original say hello to the first host. Returns the id of the digest that it has to answer.
+/// Sends host 1 a digest from an unknown gossiperl daemon. Returns the id of the digest that host 1 sends
+/// back to verify it.
 fn ask_by_stranger(net: &mut Net) -> String {
     let digest = Digest {
         name: "original".to_owned(),
@@ -92,7 +95,7 @@ fn ask_by_stranger(net: &mut Net) -> String {
         id: "hello".to_owned(),
         secret: "default-overlay-secret".to_owned(),
     };
-    net.datagram(1, STRANGER, &packet_of_original(&digest.into()));
+    net.datagram(1, STRANGER, &gossiperl_packet(&digest.into()));
     net.collect(1);
     let asked =
         net.sim.in_flight().filter(|(to, _)| *to == STRANGER.into()).find_map(|(_, bytes)| digest_id(bytes));
@@ -104,7 +107,7 @@ fn digest_id(packet: &[u8]) -> Option<String> {
 }
 
 fn answer_as_stranger(net: &mut Net, ack: &DigestAck) {
-    net.datagram(1, STRANGER, &packet_of_original(&ack.clone().into()));
+    net.datagram(1, STRANGER, &gossiperl_packet(&ack.clone().into()));
     net.collect(1);
 }
 
@@ -117,7 +120,7 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
     assert!(net.changes(1).contains(&("m2", Change::Out)));
     assert_eq!(net.reachable(1), ["m1", "m3"]);
 
-    // An event that only clients should get, and an answer to no digest.
+    // Send an event that only clients should receive, and an unsolicited ack.
     let event =
         DigestEvent { event_type: "member_in".to_owned(), event_object: "ghost".to_owned(), heartbeat: 1 };
     let ghost =
@@ -125,11 +128,11 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
     let (name, reply_id) = ("original".to_owned(), "forged".to_owned());
     let ack = DigestAck { name, heartbeat: 1_700_000_205, reply_id, membership: vec![ghost.clone()] };
     for message in [event.into(), ack.clone().into()] {
-        net.datagram(1, STRANGER, &packet_of_original(&message));
+        net.datagram(1, STRANGER, &gossiperl_packet(&message));
     }
     assert_eq!(net.reachable(1), ["m1", "m3"]);
 
-    // Even a member cannot add one that does not answer.
+    // Even a member cannot add a member that does not respond.
     let reply_id = ask_by_stranger(&mut net);
     answer_as_stranger(&mut net, &DigestAck { reply_id, ..ack });
     net.run(5);
@@ -157,7 +160,8 @@ fn five_packets_do_not_begin_alike_and_a_changed_one_is_ignored() {
     begins.dedup();
     assert_eq!(begins.len(), count);
 
-    // The first block holds the type of the message: a change in front turns it into a message of a program.
+    // The first block holds the message type, so flipping a bit in the IV turns the packet into an
+    // application message.
     let mut changed = last.expect("there was a packet");
     changed[12] ^= 1;
     net.sim.drop_in_flight();
@@ -177,7 +181,7 @@ fn six_a_new_key_and_a_new_secret_cut_nobody_off() {
         let new = |secret: &str, key: &str, number| Settings {
             secret: secret.to_owned(),
             symmetric_key: key.to_owned(),
-            // Fewer packets for the hour until the former key ends.
+            // Send fewer packets during the hour until the old key expires.
             gossip_round_every: 9,
             ..settings(number)
         };
@@ -189,11 +193,11 @@ fn six_a_new_key_and_a_new_secret_cut_nobody_off() {
         net.run(60);
     }
     assert_eq!(net.happened, []);
-    // Clients keep the key that they were started with. What they get can be opened with it.
+    // Clients keep the key that they started with, and replies to them use that key.
     let digest = program.digest();
     net.send(&mut program, digest);
     assert!(matches!(&*net.take(&program), [Message::DigestAck(_)]));
-    // The former key ends, and the overlay goes on.
+    // The overlay keeps working after the old key expires.
     net.run(3_700);
     assert_eq!(net.reachable(1), ["m1", "m2", "m3"]);
 }
@@ -208,7 +212,7 @@ fn seven_the_subscriptions_of_clients_that_have_gone_end_everywhere() {
     net.run(12);
     let now = net.sim.now;
     assert_eq!(net.host(3).subscriptions(now).len(), 1);
-    // The client never says goodbye.
+    // The client disappears without sending an exit message.
     net.run(210);
     let now = net.sim.now;
     for number in 1..=3 {
@@ -227,11 +231,11 @@ fn eight_the_packets_stay_small_however_many_members_there_are() {
         let (port, heartbeat, id) = (PORT.into(), 1_700_000_005, number.to_string());
         let digest =
             Digest { name: name.clone(), port, heartbeat, id, secret: "default-overlay-secret".to_owned() };
-        net.datagram(1, address, &packet_of_original(&digest.into()));
+        net.datagram(1, address, &gossiperl_packet(&digest.into()));
         let asked =
             std::iter::from_fn(|| net.host(1).next_datagram()).find_map(|sent| digest_id(&sent.bytes));
         let ack = DigestAck { name, heartbeat, reply_id: asked.unwrap(), membership: Vec::new() };
-        net.datagram(1, address, &packet_of_original(&ack.into()));
+        net.datagram(1, address, &gossiperl_packet(&ack.into()));
     }
     assert_eq!(net.reachable(1).len(), 602);
     net.packet_bytes_max = 0;
@@ -267,7 +271,7 @@ fn eleven_no_client_gets_the_secret_of_the_overlay() {
     assert!(!format!("{received:?}").contains("default-overlay-secret"));
 }
 
-/// A message of any type with these values.
+/// Builds a message of the type selected by `kind` from arbitrary values.
 fn any_message(kind: u8, text: &[String; 4], numbers: (i32, i64, i64)) -> Message {
     let [name, id, secret, other] = text.clone();
     let (port, heartbeat, older) = numbers;
@@ -309,9 +313,9 @@ fn any_message(kind: u8, text: &[String; 4], numbers: (i32, i64, i64)) -> Messag
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Texts that mean something are among the random ones, so that messages get further.
+    /// The random strings include meaningful values, so that some messages pass validation.
     #[test]
-    fn whatever_the_holders_of_the_key_send_the_daemon_goes_on(
+    fn the_daemon_survives_any_message_from_a_key_holder(
         messages in prop::collection::vec(
             (
                 0..10_u8,
@@ -326,8 +330,8 @@ proptest! {
         net.run(3);
         for (kind, text, numbers, is_client) in messages {
             let from = if is_client { ([127, 0, 0, 1], 7001) } else { STRANGER };
-            net.datagram(1, from, &packet_of_original(&any_message(kind, &text, numbers)));
-            // What goes to the client is of no interest.
+            net.datagram(1, from, &gossiperl_packet(&any_message(kind, &text, numbers)));
+            // Discard the replies to the client.
             while net.host(1).next_datagram().is_some() {}
             net.run(1);
         }

@@ -23,7 +23,7 @@ impl Api {
         (answer.status, answer.read().unwrap_or_default())
     }
 
-    /// `credentials` are a token, or a name and a password.
+    /// `credentials` is either a token or `name:password`.
     fn answer(&mut self, method: &str, path: &str, credentials: &str, body: &str) -> HttpResponse {
         let request = HttpRequest::new(method, path).with_body(body.to_owned());
         assert!(is_route(&request));
@@ -49,7 +49,7 @@ impl Api {
 }
 
 #[test]
-fn overlays_are_added_listed_and_removed_by_those_who_may() {
+fn overlays_are_added_listed_and_removed_by_authorised_users() {
     let mut api = Api::new();
     let refused = api.answer("POST", "/overlays/test", "", VALID);
     assert_eq!(refused.status, 401);
@@ -77,7 +77,7 @@ fn overlays_are_added_listed_and_removed_by_those_who_may() {
 }
 
 #[test]
-fn each_mistake_has_its_status() {
+fn each_error_has_its_status() {
     let mut api = Api::new();
     let token = api.add();
     for (method, path, body, status) in [
@@ -98,7 +98,7 @@ fn each_mistake_has_its_status() {
         assert_eq!(api.ask(method, path, &token, body).0, status, "{method} {path} {body}");
     }
     let (status, answer) = api.ask("POST", "/overlays/more", "rest:pass:word", VALID);
-    assert_eq!((status, &answer["error"]), (409, &json!("the port 6666 is that of the overlay test")));
+    assert_eq!((status, &answer["error"]), (409, &json!("the port 6666 is used by the overlay test")));
 }
 
 #[test]
@@ -220,7 +220,7 @@ fn an_overlay_of_the_configuration_can_be_watched_but_not_changed() {
         assert_eq!(api.ask(method, path, "wrong", body).0, 401);
         assert_eq!(api.ask(method, path, &token, body).0, 409);
     }
-    // After a restart it has its former token, if it is still there.
+    // After a restart, the overlay gets its old token back if it is still configured.
     let saved = api.0.saved();
     let mut restarted = Api::new();
     restarted.0.restore(Time::ZERO, saved.clone());

@@ -261,8 +261,9 @@ pub(crate) mod agents {
     pub mod kvs {
         pub use ovid_kvs::{
             Answer, Ask, Client, ClientMessage, ClientSession, KEY_BYTES_MAX, Kvs, KvsMessage, Operation,
-            Patience, VALUE_BYTES_MAX,
+            RetryPolicy, VALUE_BYTES_MAX,
         };
+        renamed! { Patience = RetryPolicy; }
     }
     #[cfg(feature = "full")]
     pub mod ledger {
@@ -509,7 +510,8 @@ pub mod chaos {
             pub use ovid_gossip::chaos::logs::{EVENT, LogReader};
         }
         pub mod programs {
-            pub use ovid_gossip::chaos::programs::{Counts, Ledger, Programs};
+            pub use ovid_gossip::chaos::programs::{Counts, Programs, WorkloadState};
+            renamed! { Ledger = WorkloadState; }
         }
         pub mod timeline {
             pub use ovid_gossip::chaos::timeline::{Absence, Contact, Span, Timeline};

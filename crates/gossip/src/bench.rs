@@ -41,7 +41,7 @@ enum Program {
 }
 
 /// The member processes of one cluster, with their log files.
-struct Overlay {
+struct TestCluster {
     program: Program,
     folder: Folder,
     members: Vec<Option<Member>>,
@@ -57,19 +57,19 @@ struct Member {
 #[derive(Debug, Default)]
 struct Sample {
     joined: f64,
-    bytes_a_second: f64,
+    bytes_per_second: f64,
     detected: Vec<f64>,
     spread: Vec<f64>,
     false_deaths: usize,
 }
 
 /// The timeout for every wait.
-const LIMIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay between starting one member and the next.
-const START_PAUSE: Duration = Duration::from_millis(10);
+const START_INTERVAL: Duration = Duration::from_millis(10);
 /// Serf's first push/pull state sync happens after 30 s. Wait for it, so that it is not counted.
-const SETTLING: Duration = Duration::from_secs(35);
+const WARM_UP: Duration = Duration::from_secs(35);
 /// The cluster's encryption key, in base64.
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
 
@@ -104,14 +104,14 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
                 members.to_string(),
                 program.name().to_owned(),
                 format!("{:.2}", sample.joined),
-                format!("{:.0}", sample.bytes_a_second),
+                format!("{:.0}", sample.bytes_per_second),
                 spread(&sample.detected, 1),
                 spread(&sample.spread, 0),
                 sample.false_deaths.to_string(),
             ]);
             report.samples.push(json!({
                 "members": members, "program": program.name(), "joined_s": sample.joined,
-                "bytes_a_second": sample.bytes_a_second, "detected_s": sample.detected,
+                "bytes_a_second": sample.bytes_per_second, "detected_s": sample.detected,
                 "spread_ms": sample.spread, "false_deaths": sample.false_deaths,
             }));
             progress.step();
@@ -126,42 +126,42 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
 }
 
 fn measure(program: &Program, count: usize, options: &Options) -> anyhow::Result<Sample> {
-    let mut overlay = Overlay::new(program, count)?;
+    let mut cluster = TestCluster::new(program, count)?;
     let mut sample = Sample::default();
-    overlay.start(0)?;
+    cluster.start(0)?;
     thread::sleep(Duration::from_secs(1));
     let begun = Instant::now();
     for member in 1..count {
-        overlay.start(member)?;
-        thread::sleep(START_PAUSE);
+        cluster.start(member)?;
+        thread::sleep(START_INTERVAL);
     }
-    overlay.wait("members", |overlay| {
-        let (sign, own) = overlay.program.joined();
-        Ok(overlay.count(0, sign)? + own >= count)
+    cluster.wait("members", |cluster| {
+        let (pattern, own) = cluster.program.joined();
+        Ok(cluster.count(0, pattern)? + own >= count)
     })?;
     sample.joined = begun.elapsed().as_secs_f64();
-    thread::sleep(SETTLING);
+    thread::sleep(WARM_UP);
     let (bytes, begun) = (bytes_sent()?, Instant::now());
     thread::sleep(options.idle);
     let members = u32::try_from(count).expect("few");
-    sample.bytes_a_second =
+    sample.bytes_per_second =
         f64::from(u32::try_from(bytes_sent()? - bytes)?) / begun.elapsed().as_secs_f64() / f64::from(members);
     for member in 0..count {
-        sample.false_deaths += overlay.count(member, overlay.program.failed())?;
+        sample.false_deaths += cluster.count(member, cluster.program.failed())?;
     }
     for event in 0..options.events {
         let name = format!("event{event}");
         let begun = Instant::now();
-        overlay.publish(&name)?;
-        let sign = overlay.program.event(&name);
-        overlay.wait("event", |overlay| overlay.all(&sign))?;
+        cluster.publish(&name)?;
+        let pattern = cluster.program.event(&name);
+        cluster.wait("event", |cluster| cluster.all(&pattern))?;
         sample.spread.push(begun.elapsed().as_secs_f64() * 1e3);
     }
     for victim in (count - options.kills..count).rev() {
         let begun = Instant::now();
-        overlay.members[victim] = None;
-        let sign = format!("{}m{victim}", overlay.program.failed());
-        overlay.wait("death", |overlay| overlay.all(&sign))?;
+        cluster.members[victim] = None;
+        let pattern = format!("{}m{victim}", cluster.program.failed());
+        cluster.wait("death", |cluster| cluster.all(&pattern))?;
         sample.detected.push(begun.elapsed().as_secs_f64());
         thread::sleep(Duration::from_secs(2));
     }
@@ -251,7 +251,7 @@ impl Program {
     }
 }
 
-impl Overlay {
+impl TestCluster {
     fn new(program: &Program, count: usize) -> anyhow::Result<Self> {
         let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-gossip")?;
         Ok(Self { program: program.clone(), folder, members: (0..count).map(|_| None).collect() })
@@ -269,22 +269,25 @@ impl Overlay {
 
     fn publish(&self, name: &str) -> anyhow::Result<()> {
         let output = self.program.publish(name).output()?;
-        require(output.status.success(), format!("cannot publish the event: {}", String::from_utf8_lossy(&output.stderr)))
+        require(
+            output.status.success(),
+            format!("cannot publish the event: {}", String::from_utf8_lossy(&output.stderr)),
+        )
     }
 
     /// How many times `pattern` appears in a member's log.
-    fn count(&mut self, member: usize, sign: &str) -> anyhow::Result<usize> {
+    fn count(&mut self, member: usize, pattern: &str) -> anyhow::Result<usize> {
         let Some(member) = &mut self.members[member] else { return Ok(0) };
         let mut new = Vec::new();
         member.log.read_to_end(&mut new)?;
         member.text.push_str(&String::from_utf8_lossy(&new));
-        Ok(member.text.matches(sign).count())
+        Ok(member.text.matches(pattern).count())
     }
 
     /// Whether `pattern` appears in the log of every running member.
-    fn all(&mut self, sign: &str) -> anyhow::Result<bool> {
+    fn all(&mut self, pattern: &str) -> anyhow::Result<bool> {
         for member in 0..self.members.len() {
-            if self.members[member].is_some() && self.count(member, sign)? == 0 {
+            if self.members[member].is_some() && self.count(member, pattern)? == 0 {
                 return Ok(false);
             }
         }
@@ -297,6 +300,6 @@ impl Overlay {
         mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         let what = format!("all members of {} to notice the {what}", self.program.name());
-        wait_for(&what, LIMIT, POLL, || holds(self))
+        wait_for(&what, WAIT_TIMEOUT, POLL_INTERVAL, || holds(self))
     }
 }

@@ -10,10 +10,11 @@
 //! - [`overlay`] connects these components for one cluster. A daemon can belong to several clusters (called
 //!   overlays in flags and settings), each with its own port and key.
 //!
-//! **This module** manages the state that survives a restart ([`persistent`]). A service registration is
+//! **This module** manages the state that survives a restart ([`storage`]). A service registration is
 //! acknowledged only after it is on disk. [`requests`] serves the client ports.
 
 mod api;
+mod bridge;
 pub mod checks;
 pub mod cluster;
 pub mod consul;
@@ -24,15 +25,14 @@ mod events;
 pub mod files;
 pub mod gossiperl;
 pub mod handlers;
-mod kept;
 pub mod model;
-mod originals;
 mod overlay;
 pub mod page;
 pub mod prometheus;
-mod registered;
+mod registrations;
 mod requests;
 mod settings;
+mod storage;
 mod streams;
 
 use std::collections::BTreeMap;
@@ -50,16 +50,16 @@ use ovid_agent::{
 };
 use ovid_log::values::Change;
 
+use self::bridge::{BridgeAction, GossiperlBridge};
 pub use self::cluster::keys::Key;
 use self::directory::Directory;
 use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
-use self::kept::Kept;
 use self::model::Command;
-use self::originals::{Originals, Wanted};
-use self::overlay::{Overlay, Ports, Surroundings};
+use self::overlay::{Overlay, OverlayContext, Ports};
 pub use self::settings::check_overlay_name;
 use self::settings::{OverlaySettings, Settings};
+use self::storage::Storage;
 
 /// The agent `gossip`.
 pub struct Gossip {
@@ -68,17 +68,17 @@ pub struct Gossip {
     secret: [u8; 32],
     calendar: Calendar,
     has_log: bool,
-    kept: Kept,
+    storage: Storage,
     overlays: Vec<Overlay>,
     dns: Option<Dns>,
     /// Open DNS-over-TCP connections.
-    resolvers: BTreeMap<Conn, Questions>,
-    originals: Option<Originals>,
+    dns_connections: BTreeMap<Conn, Questions>,
+    bridge: Option<GossiperlBridge>,
     /// Client requests waiting for their change to be persisted, by the change's token.
     waiting: BTreeMap<u64, Pending>,
     changes: u64,
     /// When member addresses are next persisted.
-    remember_at: Time,
+    persist_members_at: Time,
 }
 
 /// A command to execute, and the response to send, once the change is persisted.
@@ -90,7 +90,7 @@ struct Pending {
 }
 
 /// The storage key for the overlays that gossiperl clients have added.
-const ORIGINALS: &str = "gossiperl";
+const GOSSIPERL_KEY: &str = "gossiperl";
 const DNS_DATAGRAMS: PortId = PortId(1);
 const DNS_STREAMS: PortId = PortId(2);
 /// The id of the first HTTP port. Cluster ports have higher ids ([`Ports`]).
@@ -100,9 +100,9 @@ const HTTP_PORTS_MAX: usize = 12;
 const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
 /// Each blocking query holds a connection open.
 const HTTP_CONNECTIONS_MAX: usize = 4096;
-const REMEMBER_PERIOD: Duration = Duration::from_secs(60);
+const PERSIST_MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 /// How many member addresses are persisted for the next start.
-const REMEMBERED: usize = 8;
+const PERSISTED_MEMBERS_MAX: usize = 8;
 
 impl fmt::Debug for Gossip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -125,14 +125,14 @@ impl Configure for Gossip {
             secret: setup.secret(),
             calendar: setup.calendar(),
             has_log: setup.log() != LogKeeper::Nothing,
-            kept: Kept::new(setup.log_keeps_rows()),
+            storage: Storage::new(setup.log_keeps_rows()),
             overlays: Vec::new(),
             dns,
-            resolvers: BTreeMap::new(),
-            originals: None,
+            dns_connections: BTreeMap::new(),
+            bridge: None,
             waiting: BTreeMap::new(),
             changes: 0,
-            remember_at: Time::ZERO,
+            persist_members_at: Time::ZERO,
         })
     }
 }
@@ -148,19 +148,22 @@ impl Agent for Gossip {
             Input::Outside(event) => self.network(now, event, out),
             Input::Computed { token, done } => {
                 let is_own = self.overlays.iter_mut().any(|overlay| overlay.computed(now, token, &done, out));
-                if let Some(originals) = self.originals.as_mut().filter(|_| !is_own) {
-                    originals.computed(now, token, &done);
+                if let Some(bridge) = self.bridge.as_mut().filter(|_| !is_own) {
+                    bridge.computed(now, token, &done);
                 }
             }
-            Input::Restore { rows, first, .. } => self.kept.restore(rows, first),
+            Input::Restore { rows, first, .. } => self.storage.restore(rows, first),
             Input::Committed { record, .. } => self.committed(now, record, out),
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             _ => {}
         }
-        self.settle_originals(now, out);
-        self.keep_changes(out);
+        self.flush_bridge(now, out);
+        self.persist_changes(out);
         if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
-            error!("gossip: the member at {by} already has the name {:?}: choose another name", self.settings.name);
+            error!(
+                "gossip: the member at {by} already has the name {:?}: choose another name",
+                self.settings.name
+            );
             out.stop();
         }
     }
@@ -168,8 +171,8 @@ impl Agent for Gossip {
     fn deadline(&self) -> Option<Time> {
         let overlays = self.overlays.iter().filter_map(Overlay::deadline);
         overlays
-            .chain(self.originals.as_ref().and_then(Originals::deadline))
-            .chain(self.originals.is_some().then_some(self.remember_at))
+            .chain(self.bridge.as_ref().and_then(GossiperlBridge::deadline))
+            .chain(self.bridge.is_some().then_some(self.persist_members_at))
             .min()
     }
 
@@ -178,7 +181,7 @@ impl Agent for Gossip {
     }
 
     fn take_rows(&mut self) -> Vec<Row> {
-        self.kept.take_rows()
+        self.storage.take_rows()
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
@@ -216,14 +219,14 @@ impl Gossip {
                 continue;
             }
             let contacts = self.known_members(&settings.name);
-            let around = Surroundings {
+            let context = OverlayContext {
                 settings: &self.settings,
                 calendar: self.calendar.clone(),
                 rng: &mut self.rng,
-                keys: self.kept.get(&settings.keys_key()).cloned(),
+                keys: self.storage.get(&settings.keys_key()).cloned(),
                 contacts,
             };
-            let mut overlay = Overlay::new(now, settings, Ports::of(index), around);
+            let mut overlay = Overlay::new(now, settings, Ports::of(index), context);
             for (service, checks) in self.settings.services.clone() {
                 let command = Command::Register { service, checks, replaces_checks: true };
                 report(overlay.command(now, command));
@@ -234,14 +237,14 @@ impl Gossip {
             let from_files: Vec<&str> =
                 self.settings.services.iter().map(|(service, _)| service.id.as_str()).collect();
             let scripts = self.settings.remote_scripts;
-            for command in registered::commands(&self.kept, overlay.name(), &from_files, scripts) {
+            for command in registrations::commands(&self.storage, overlay.name(), &from_files, scripts) {
                 report(overlay.command(now, command));
             }
             overlay.start(now, out);
             self.overlays.push(overlay);
         }
-        self.start_originals(now);
-        self.remember_at = now + REMEMBER_PERIOD / 4;
+        self.start_bridge(now);
+        self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL / 4;
         for (port, at) in (HTTP.0..).zip(self.settings.http.clone()) {
             let http = HttpSettings {
                 // Local `ovid gossip` commands use plain HTTP.
@@ -261,12 +264,12 @@ impl Gossip {
 
     fn timeout(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.each_overlay(|overlay| overlay.timeout(now, out));
-        if let Some(originals) = &mut self.originals {
-            originals.timeout(now, out);
+        if let Some(bridge) = &mut self.bridge {
+            bridge.timeout(now, out);
         }
-        if self.originals.is_some() && self.remember_at <= now {
-            self.remember_at = now + REMEMBER_PERIOD;
-            self.remember_members(out);
+        if self.bridge.is_some() && self.persist_members_at <= now {
+            self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL;
+            self.persist_members(out);
         }
     }
 
@@ -277,28 +280,28 @@ impl Gossip {
     /// Leaves all clusters gracefully because the daemon is shutting down.
     fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.each_overlay(|overlay| overlay.leave(now, out));
-        if let Some(originals) = &mut self.originals {
-            originals.leave(now);
+        if let Some(bridge) = &mut self.bridge {
+            bridge.leave(now);
         }
         // Flush now: if `stop` follows, nothing more is sent.
-        self.settle_originals(now, out);
-        self.keep_changes(out);
+        self.flush_bridge(now, out);
+        self.persist_changes(out);
     }
 
     /// Persists the addresses of a few members, so that this member can rejoin after a restart.
-    fn remember_members(&mut self, out: &mut Outbox<NoMessage>) {
+    fn persist_members(&mut self, out: &mut Outbox<NoMessage>) {
         let mut values = Vec::new();
         for OverlaySettings { name, .. } in &self.settings.overlays {
             let former = self.known_members(name);
             let own = self.overlays.iter().find(|overlay| overlay.name() == name);
-            let originals = || self.originals.as_ref().map(|originals| originals.living_members(name));
-            let others = own.map(Overlay::living_members).or_else(originals).unwrap_or_default();
+            let bridge = || self.bridge.as_ref().map(|bridge| bridge.live_members(name));
+            let others = own.map(Overlay::live_members).or_else(bridge).unwrap_or_default();
             // Keep the stored members that are still alive, so that nothing is written while membership is
             // stable.
             let mut known: Vec<SocketAddr> =
                 former.iter().copied().filter(|at| others.contains(at)).collect();
             known.extend(others.iter().filter(|at| !former.contains(at)));
-            known.truncate(REMEMBERED);
+            known.truncate(PERSISTED_MEMBERS_MAX);
             if known != former && !known.is_empty() {
                 values.push((members_key(name), Some(serde_json::to_vec(&known).expect("addresses").into())));
             }
@@ -308,33 +311,33 @@ impl Gossip {
 
     /// The persisted member addresses of a cluster.
     fn known_members(&self, overlay: &str) -> Vec<SocketAddr> {
-        let known = self.kept.get(&members_key(overlay));
+        let known = self.storage.get(&members_key(overlay));
         known.and_then(|known| serde_json::from_slice(known).ok()).unwrap_or_default()
     }
 
     /// Persists the changes that the clusters made without a client request.
-    fn keep_changes(&mut self, out: &mut Outbox<NoMessage>) {
+    fn persist_changes(&mut self, out: &mut Outbox<NoMessage>) {
         let mut values = Vec::new();
         for overlay in &mut self.overlays {
-            values.append(&mut overlay.to_keep);
-            for command in std::mem::take(&mut overlay.carried_out) {
-                values.extend(registered::changes(&self.kept, overlay.name(), &command));
+            values.append(&mut overlay.to_persist);
+            for command in std::mem::take(&mut overlay.executed) {
+                values.extend(registrations::changes(&self.storage, overlay.name(), &command));
             }
         }
         self.propose(0, values, out);
     }
 
     fn propose(&self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
-        let is_new = |(key, value): &(String, Option<Bytes>)| self.kept.get(key) != value.as_ref();
+        let is_new = |(key, value): &(String, Option<Bytes>)| self.storage.get(key) != value.as_ref();
         if self.has_log && (token > 0 || values.iter().any(is_new)) {
             out.propose(Change { token, values }.to_record());
         }
     }
 
     fn committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<NoMessage>) {
-        let Some(change) = self.kept.apply(record) else { return };
+        let Some(change) = self.storage.apply(record) else { return };
         if let Some(pending) = self.waiting.remove(&change.token) {
-            self.carry_out(now, pending, out);
+            self.execute(now, pending, out);
         }
     }
 
@@ -346,13 +349,13 @@ impl Gossip {
         }
     }
 
-    fn carry_out(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
+    fn execute(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
         let Pending { exchange, overlay, command, response } = pending;
         let leaves = command == Command::Leave;
         let overlay = &mut self.overlays[overlay];
         let result = overlay.command(now, command);
         out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
-        overlay.settle(now, out);
+        overlay.flush(now, out);
         if leaves {
             self.leave(now, out);
             out.stop();
@@ -365,9 +368,9 @@ impl Gossip {
         if let Err(why) = overlay.validate(&pending.command) {
             return out.respond(pending.exchange, consul::refusal(&why));
         }
-        let values = registered::changes(&self.kept, overlay.name(), &pending.command);
+        let values = registrations::changes(&self.storage, overlay.name(), &pending.command);
         if values.is_empty() || !self.has_log {
-            return self.carry_out(now, pending, out);
+            return self.execute(now, pending, out);
         }
         self.changes += 1;
         let token = self.changes;
@@ -378,56 +381,58 @@ impl Gossip {
 
 /// Support for gossiperl clients and daemons.
 impl Gossip {
-    fn start_originals(&mut self, now: Time) {
+    fn start_bridge(&mut self, now: Time) {
         let host =
             gossiperl::Host { calendar: self.calendar.clone(), rng: self.rng.fork(), secret: self.secret };
         let own = &self.settings.overlays[0];
         let own_ip = own.advertise.unwrap_or(own.at).ip();
-        let mut originals =
-            Originals::new(self.settings.access(), host, own_ip, self.settings.handlers.clone());
+        let mut bridge =
+            GossiperlBridge::new(self.settings.access(), host, own_ip, self.settings.handlers.clone());
         for overlay in &self.overlays {
-            originals.add(now, overlay.name(), overlay.for_original_clients(), Protocol::Own);
+            bridge.add(now, overlay.name(), overlay.gossiperl_client_settings(), Protocol::Own);
         }
         for overlay in self.settings.overlays.iter().filter(|overlay| overlay.wire == Protocol::Gossiperl) {
-            let settings = overlay.to_original(&self.settings, &self.known_members(&overlay.name));
-            originals.add(now, &overlay.name, settings, Protocol::Gossiperl);
+            let settings = overlay.to_gossiperl(&self.settings, &self.known_members(&overlay.name));
+            bridge.add(now, &overlay.name, settings, Protocol::Gossiperl);
         }
-        if let Some(saved) = self.kept.get(ORIGINALS).and_then(|saved| serde_json::from_slice(saved).ok()) {
-            originals.restore(now, saved);
+        if let Some(saved) =
+            self.storage.get(GOSSIPERL_KEY).and_then(|saved| serde_json::from_slice(saved).ok())
+        {
+            bridge.restore(now, saved);
         }
-        self.originals = Some(originals);
+        self.bridge = Some(bridge);
     }
 
-    fn settle_originals(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
-        let Some(originals) = &mut self.originals else { return };
+    fn flush_bridge(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        let Some(bridge) = &mut self.bridge else { return };
         for overlay in &mut self.overlays {
-            for (from, bytes) in std::mem::take(&mut overlay.not_understood) {
-                originals.datagram(now, overlay.name(), from, &bytes);
+            for (from, bytes) in std::mem::take(&mut overlay.unopened) {
+                bridge.datagram(now, overlay.name(), from, &bytes);
             }
-            for happened in std::mem::take(&mut overlay.for_clients) {
-                originals.happened(now, overlay.name(), happened);
+            for happened in std::mem::take(&mut overlay.client_notifications) {
+                bridge.happened(now, overlay.name(), happened);
             }
         }
         let overlays = &mut self.overlays;
-        let wanted = originals.settle(now, |name| overlays.iter().any(|overlay| overlay.name() == name), out);
+        let actions = bridge.flush(now, |name| overlays.iter().any(|overlay| overlay.name() == name), out);
         let mut values = Vec::new();
-        for wanted in wanted {
+        for action in actions {
             let named = |name: &str| overlays.iter().position(|overlay| overlay.name() == name);
-            match wanted {
-                Wanted::Datagram { overlay, to, bytes } => {
+            match action {
+                BridgeAction::Datagram { overlay, to, bytes } => {
                     if let Some(index) = named(&overlay) {
                         overlays[index].send_datagram(to, bytes, out);
                     }
                 }
-                Wanted::Publish { overlay, event } => {
+                BridgeAction::Publish { overlay, event } => {
                     if let Some(index) = named(&overlay) {
                         report(overlays[index].command(now, Command::Publish { event }));
-                        overlays[index].settle(now, out);
+                        overlays[index].flush(now, out);
                     }
                 }
-                Wanted::Save(saved) => {
+                BridgeAction::Save(saved) => {
                     let saved = serde_json::to_vec(&saved).expect("strings and numbers serialize");
-                    values.push((ORIGINALS.to_owned(), Some(saved.into())));
+                    values.push((GOSSIPERL_KEY.to_owned(), Some(saved.into())));
                 }
             }
         }

@@ -68,10 +68,10 @@ fn measure(options: &Options, ports: Ports, report: &mut Report) -> anyhow::Resu
 
 /// Measures puts per second, after one warm-up round.
 fn rate(store: &mut Store, duration: Duration) -> anyhow::Result<f64> {
-    store.put(0..PUTS_A_ROUND, VALUE_BYTES)?;
+    store.put(0..PUTS_PER_ROUND, VALUE_BYTES)?;
     let (begun, mut puts) = (Instant::now(), 0);
     while puts == 0 || begun.elapsed() < duration {
-        puts += store.put(0..PUTS_A_ROUND, VALUE_BYTES)?;
+        puts += store.put(0..PUTS_PER_ROUND, VALUE_BYTES)?;
     }
     Ok(as_f64(puts) / begun.elapsed().as_secs_f64())
 }
@@ -91,7 +91,7 @@ fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()>
         let (begun, is_over) = (Instant::now(), AtomicBool::new(false));
         let (took, longest) = thread::scope(|scope| {
             let reader = scope.spawn(|| store.longest_read(keys, MOVED_VALUE_BYTES, &is_over));
-            let took = super::reloading::settle(&configuration, MOVE_LIMIT).map(|()| begun.elapsed());
+            let took = super::reload::settle(&configuration, MOVE_TIMEOUT).map(|()| begun.elapsed());
             is_over.store(true, Ordering::Relaxed);
             (took, reader.join().unwrap_or_else(|_| Err(anyhow!("the reader has panicked"))))
         });
@@ -102,7 +102,7 @@ fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()>
     Ok(())
 }
 
-const PUTS_A_ROUND: u64 = 200;
+const PUTS_PER_ROUND: u64 = 200;
 const VALUE_BYTES: usize = 100;
 const MOVED_VALUE_BYTES: usize = 4096;
-const MOVE_LIMIT: Duration = Duration::from_secs(900);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(900);

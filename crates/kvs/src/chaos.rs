@@ -46,7 +46,7 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
     if let Some(nats) = engine.start(options)? {
         nats.take_logs(&grid.configuration_path(), "kvs")?;
     }
-    attack(grid, engine, None, options, progress)
+    run_with_faults(grid, engine, None, options, progress)
 }
 
 /// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
@@ -54,10 +54,10 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     let growth = grid.growth(options.clients, shards)?;
-    attack(grid, &mut Engine::default(), Some(growth), options, progress)
+    run_with_faults(grid, &mut Engine::default(), Some(growth), options, progress)
 }
 
-fn attack(
+fn run_with_faults(
     mut grid: Grid,
     engine: &mut Engine,
     growth: Option<Growth>,

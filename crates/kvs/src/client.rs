@@ -54,7 +54,7 @@ impl Wire for ClientMessage {
 #[derive(Debug)]
 pub struct Client {
     rng: Rng,
-    patience: Patience,
+    retry_policy: RetryPolicy,
     stores: Vec<String>,
     /// The index of the current store.
     store: usize,
@@ -70,7 +70,7 @@ pub struct Client {
 
 /// A client's retry intervals and timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Patience {
+pub struct RetryPolicy {
     /// The delay before the first retry.
     pub first: Duration,
     /// The maximum delay between retries.
@@ -105,8 +105,8 @@ enum Requester {
 struct Attempt {
     /// Either the request to open a session or the operation itself.
     message: KvsMessage,
-    pause: Duration,
-    again_at: Time,
+    backoff: Duration,
+    retry_at: Time,
     give_up_at: Time,
     /// The number of stores that have rejected the request.
     refusals: usize,
@@ -115,7 +115,7 @@ struct Attempt {
     refusal: Option<Answer>,
 }
 
-impl Default for Patience {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             first: Duration::from_millis(300),
@@ -127,13 +127,13 @@ impl Default for Patience {
 
 impl Configure for Client {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
-        let usual = Patience::default();
-        let patience = Patience {
-            first: setup.ms_or("retry_ms", usual.first)?,
-            longest: setup.ms_or("retry_ms_max", usual.longest)?,
-            give_up: setup.ms_or("give_up_ms", usual.give_up)?,
+        let defaults = RetryPolicy::default();
+        let retry_policy = RetryPolicy {
+            first: setup.ms_or("retry_ms", defaults.first)?,
+            longest: setup.ms_or("retry_ms_max", defaults.longest)?,
+            give_up: setup.ms_or("give_up_ms", defaults.give_up)?,
         };
-        let client = Self::new(setup.rng(), patience, setup.all_routes());
+        let client = Self::new(setup.rng(), retry_policy, setup.all_routes());
         if let Some(stray) = setup.all_routes().iter().find(|name| !is_store(name) && *name != TTY) {
             return Err(Mistake::in_route(stray, "unknown route; known are kvs, kvs-<anything> and tty"));
         }
@@ -147,10 +147,10 @@ impl Configure for Client {
 impl Client {
     /// Creates a client with the given routes. `rng` must be seeded differently on every start, so that new
     /// sessions differ from earlier sessions.
-    pub fn new(rng: Rng, patience: Patience, routes: &[String]) -> Self {
+    pub fn new(rng: Rng, retry_policy: RetryPolicy, routes: &[String]) -> Self {
         let mut client = Self {
             rng,
-            patience,
+            retry_policy,
             stores: Vec::new(),
             store: 0,
             has_tty: false,
@@ -203,7 +203,7 @@ impl Client {
                             KvsMessage::Ask(Ask { session, number: self.number, operation })
                         }
                     };
-                    let give_up_at = now + self.patience.give_up;
+                    let give_up_at = now + self.retry_policy.give_up;
                     self.send_request(now, message, give_up_at, out);
                 }
             }
@@ -218,9 +218,9 @@ impl Client {
         out: &mut Outbox<ClientMessage>,
     ) {
         self.send(&message, out);
-        let pause = self.patience.first;
-        let again_at = now + pause;
-        self.attempt = Some(Attempt { message, pause, again_at, give_up_at, refusals: 0, refusal: None });
+        let backoff = self.retry_policy.first;
+        let retry_at = now + backoff;
+        self.attempt = Some(Attempt { message, backoff, retry_at, give_up_at, refusals: 0, refusal: None });
     }
 
     fn send(&self, message: &KvsMessage, out: &mut Outbox<ClientMessage>) {
@@ -235,24 +235,24 @@ impl Client {
         if now >= attempt.give_up_at {
             let result = match &attempt.message {
                 message if message.changes_keys() => {
-                    Answer::Unknown(format!("no answer within {} ms", self.patience.give_up.as_millis()))
+                    Answer::Unknown(format!("no answer within {} ms", self.retry_policy.give_up.as_millis()))
                 }
                 _ => Answer::Refused(format!(
                     "no answer within {} ms; nothing was changed",
-                    self.patience.give_up.as_millis()
+                    self.retry_policy.give_up.as_millis()
                 )),
             };
             self.counts.given_up += 1;
             self.finish(&result, out);
             return;
         }
-        if now < attempt.again_at {
+        if now < attempt.retry_at {
             return;
         }
         // Back off by up to a factor of two, with jitter so that clients do not retry in lockstep.
-        let longest = (attempt.pause * 2).min(self.patience.longest).max(self.patience.first);
-        attempt.pause = self.rng.duration(attempt.pause.min(longest), longest);
-        attempt.again_at = now + attempt.pause;
+        let longest = (attempt.backoff * 2).min(self.retry_policy.longest).max(self.retry_policy.first);
+        attempt.backoff = self.rng.duration(attempt.backoff.min(longest), longest);
+        attempt.retry_at = now + attempt.backoff;
         let message = attempt.message.clone();
         self.counts.retries += 1;
         self.next_store();
@@ -308,7 +308,7 @@ impl Client {
             return;
         }
         attempt.refusal = Some(result);
-        attempt.again_at = now + attempt.pause;
+        attempt.retry_at = now + attempt.backoff;
         // Keep the sequence number, so that the request is applied only once even if several stores receive
         // it.
         let message = attempt.message.clone();
@@ -363,7 +363,7 @@ impl Agent for Client {
     }
 
     fn deadline(&self) -> Option<Time> {
-        self.attempt.as_ref().map(|attempt| attempt.again_at.min(attempt.give_up_at))
+        self.attempt.as_ref().map(|attempt| attempt.retry_at.min(attempt.give_up_at))
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

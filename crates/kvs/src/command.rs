@@ -13,17 +13,17 @@ pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
         // The value is everything after the first space that follows the key, including further spaces.
         "put" => match rest.split_once(char::is_whitespace) {
             None | Some(("", _) | (_, "")) => {
-                return Err(wrong("put needs a key and a value: put <key> <value>"));
+                return Err(invalid("put needs a key and a value: put <key> <value>"));
             }
             Some((key, value)) => Operation::Put { key: key.to_owned(), value: value.to_owned() },
         },
         "get" => Operation::Get { key: only_key(verb, rest)? },
         "delete" => Operation::Delete { key: only_key(verb, rest)? },
         "help" => return Err(Refused(HELP.to_owned())),
-        "" => return Err(wrong(&format!("an empty command; {HELP}"))),
-        other => return Err(wrong(&format!("unknown command {other:?}; {HELP}"))),
+        "" => return Err(invalid(&format!("an empty command; {HELP}"))),
+        other => return Err(invalid(&format!("unknown command {other:?}; {HELP}"))),
     };
-    operation.check().map_err(|why| wrong(&why))?;
+    operation.check().map_err(|why| invalid(&why))?;
     Ok(operation)
 }
 
@@ -31,15 +31,15 @@ pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refused(pub(super) String);
 
-fn wrong(why: &str) -> Refused {
+fn invalid(why: &str) -> Refused {
     Refused(format!("error {why}"))
 }
 
 fn only_key(verb: &str, rest: &str) -> Result<String, Refused> {
     match split(rest.trim_end()) {
-        ("", _) => Err(wrong(&format!("{verb} needs a key: {verb} <key>"))),
+        ("", _) => Err(invalid(&format!("{verb} needs a key: {verb} <key>"))),
         (key, "") => Ok(key.to_owned()),
-        (_, more) => Err(wrong(&format!("{verb} takes one key; unexpected {more:?}"))),
+        (_, more) => Err(invalid(&format!("{verb} takes one key; unexpected {more:?}"))),
     }
 }
 

@@ -7,7 +7,7 @@ use ovid_agent::{ErasedAgent, Outcome, Routed, WireError};
 use ovid_log::shard::Divisible;
 
 use super::Kvs;
-use super::client::{Client, Patience};
+use super::client::{Client, RetryPolicy};
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
 
 impl Divisible for Kvs {
@@ -16,7 +16,7 @@ impl Divisible for Kvs {
     }
 
     fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
-        route_of_beginning(bytes)
+        route_from_prefix(bytes)
     }
 
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
@@ -36,7 +36,7 @@ impl Divisible for Kvs {
     }
 
     fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
-        Some(<dyn ErasedAgent>::of(Client::new(rng, Patience::default(), &["kvs".to_owned()])))
+        Some(<dyn ErasedAgent>::of(Client::new(rng, RetryPolicy::default(), &["kvs".to_owned()])))
     }
 
     fn first_shards(&self) -> u32 {
@@ -69,7 +69,7 @@ fn route(message: &KvsMessage) -> Routed<&str> {
 /// The fast path for routing: parses only the start of a request or final response, in the exact form that
 /// this program writes. Any other JSON needs a full decode, which costs more than the rest of a front's work
 /// combined.
-fn route_of_beginning(bytes: &[u8]) -> Option<Routed<&str>> {
+fn route_from_prefix(bytes: &[u8]) -> Option<Routed<&str>> {
     if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
         let (call, rest) = take_call(rest)?;
         let rest = rest.strip_prefix(br#","operation":{""#)?;
@@ -139,8 +139,8 @@ mod tests {
                 (KvsMessage::Opened { session }, false),
             ] {
                 let bytes = serde_json::to_vec(&message).expect("JSON");
-                prop_assert_eq!(route_of_beginning(&bytes), is_quick.then(|| route(&message)));
-                let of_part = route_of_beginning(&bytes[..cut.index(bytes.len())]);
+                prop_assert_eq!(route_from_prefix(&bytes), is_quick.then(|| route(&message)));
+                let of_part = route_from_prefix(&bytes[..cut.index(bytes.len())]);
                 prop_assert!(of_part.is_none_or(|routed| routed == route(&message)));
             }
         }

@@ -14,7 +14,7 @@ const CLIENT: Peer = Peer(1);
 const STORE: Peer = Peer(9);
 const SESSION: ClientSession = ClientSession { index: 4, nonce: 7 };
 
-struct Desk {
+struct Harness {
     front: Front,
     now: Time,
     replies: Vec<String>,
@@ -23,7 +23,7 @@ struct Desk {
 /// A message that a front has sent.
 type Sent = (Dest, KvsMessage);
 
-impl Desk {
+impl Harness {
     /// Creates the front of a store that has two shards with three members each.
     fn new() -> Self {
         let routes: Vec<String> =
@@ -36,11 +36,11 @@ impl Desk {
 
     /// Like `new`, after the first shard has reported that the keys are divided among `shards` shards.
     fn divided(shards: u32) -> Self {
-        let mut desk = Self::new();
-        desk.input(Input::Start);
+        let mut harness = Self::new();
+        harness.input(Input::Start);
         let progress = Progress { from: 1, to: shards, finished: true };
-        assert_eq!(desk.control(&Control::Status { shard: 0, leads: false, progress }), []);
-        desk
+        assert_eq!(harness.control(&Control::Status { shard: 0, leads: false, progress }), []);
+        harness
     }
 
     fn input(&mut self, input: Input<'_, AgentBytes>) -> Vec<Sent> {
@@ -99,78 +99,78 @@ fn to(name: &str) -> Dest {
 
 #[test]
 fn a_request_follows_its_key_and_the_leader_without_a_retry() {
-    let (mut desk, request) = (Desk::new(), get(1, &key_in(1)));
-    assert_eq!(desk.receive(CLIENT, &request), [(to("1/1.1"), request.clone())]);
+    let (mut harness, request) = (Harness::new(), get(1, &key_in(1)));
+    assert_eq!(harness.receive(CLIENT, &request), [(to("1/1.1"), request.clone())]);
     let Routed::Request { key: Some(key), call } = Kvs::route(&request).hashed() else { panic!("a request") };
-    assert_eq!(desk.control(&Control::Moved { call, key: Key::of("another"), shard: 1 }), []);
+    assert_eq!(harness.control(&Control::Moved { call, key: Key::of("another"), shard: 1 }), []);
     let moved = Control::Moved { call, key, shard: 1 };
-    assert_eq!(desk.control(&moved), [(to("1/2.1"), request.clone())]);
-    assert_eq!(desk.control(&moved), []);
+    assert_eq!(harness.control(&moved), [(to("1/2.1"), request.clone())]);
+    assert_eq!(harness.control(&moved), []);
     let progress = Progress { from: 1, to: 1, finished: true };
     assert_eq!(
-        desk.control(&Control::Status { shard: 1, leads: true, progress }),
+        harness.control(&Control::Status { shard: 1, leads: true, progress }),
         [((STORE, Port(1)).into(), request)]
     );
 }
 
 #[test]
 fn a_request_goes_to_the_shard_of_its_key_and_the_answer_to_its_client() {
-    let mut desk = Desk::divided(2);
+    let mut harness = Harness::divided(2);
     let (one, two) = (get(1, &key_in(1)), get(2, &key_in(1)));
-    assert_eq!(desk.receive(CLIENT, &one), [(to("1/2.1"), one)]);
-    assert_eq!(desk.receive(Peer(2), &two), [(to("1/2.1"), two)]);
+    assert_eq!(harness.receive(CLIENT, &one), [(to("1/2.1"), one)]);
+    assert_eq!(harness.receive(Peer(2), &two), [(to("1/2.1"), two)]);
     let (one, two) = (answer(1, Answer::Value("v".into())), answer(2, Answer::Nothing));
-    assert_eq!(desk.receive(STORE, &two), [(Peer(2).into(), two.clone())]);
-    assert_eq!(desk.receive(STORE, &one), [(CLIENT.into(), one)]);
-    assert_eq!(desk.receive(STORE, &two), [], "a second answer to the same request");
+    assert_eq!(harness.receive(STORE, &two), [(Peer(2).into(), two.clone())]);
+    assert_eq!(harness.receive(STORE, &one), [(CLIENT.into(), one)]);
+    assert_eq!(harness.receive(STORE, &two), [], "a second answer to the same request");
 }
 
 #[test]
 fn a_repeated_request_goes_to_the_next_member() {
-    let mut desk = Desk::divided(2);
+    let mut harness = Harness::divided(2);
     let request = get(1, &key_in(1));
     for name in ["1/2.1", "1/2.2", "1/2.3", "1/2.1"] {
-        assert_eq!(desk.receive(CLIENT, &request), [(to(name), request.clone())]);
+        assert_eq!(harness.receive(CLIENT, &request), [(to(name), request.clone())]);
     }
 }
 
 #[test]
 fn the_worst_rejection_is_forwarded_once_all_members_have_rejected() {
-    let mut desk = Desk::divided(2);
+    let mut harness = Harness::divided(2);
     let request = get(1, &key_in(1));
     let refused = answer(1, Answer::Refused("full".into()));
     let unknown = answer(1, Answer::Unknown("failed".into()));
     for (name, refusal) in [("1/2.1", &refused), ("1/2.2", &unknown)] {
-        assert_eq!(desk.receive(CLIENT, &request), [(to(name), request.clone())]);
-        assert_eq!(desk.receive(STORE, refusal), []);
+        assert_eq!(harness.receive(CLIENT, &request), [(to(name), request.clone())]);
+        assert_eq!(harness.receive(STORE, refusal), []);
     }
-    assert_eq!(desk.receive(CLIENT, &request), [(to("1/2.3"), request)]);
-    assert_eq!(desk.receive(STORE, &refused), [(CLIENT.into(), unknown)]);
+    assert_eq!(harness.receive(CLIENT, &request), [(to("1/2.3"), request)]);
+    assert_eq!(harness.receive(STORE, &refused), [(CLIENT.into(), unknown)]);
 }
 
 #[test]
 fn commands_of_an_attached_session_are_requests_of_the_front_itself() {
-    let mut desk = Desk::divided(2);
+    let mut harness = Harness::divided(2);
     let key = key_in(1);
-    let sent = desk.command(&format!("put {key} v"));
+    let sent = harness.command(&format!("put {key} v"));
     let [(_, KvsMessage::Open { nonce })] = sent[..] else { panic!("no session: {sent:?}") };
     assert_eq!(sent[0].0, to("1/1.1"));
     let session = ClientSession { index: 1, nonce };
-    let sent = desk.receive(STORE, &KvsMessage::Opened { session });
+    let sent = harness.receive(STORE, &KvsMessage::Opened { session });
     let [(_, KvsMessage::Ask(Ask { number, .. }))] = &sent[..] else { panic!("no request: {sent:?}") };
     assert_eq!(sent[0].0, to("1/2.1"));
-    desk.receive(STORE, &KvsMessage::Answer { session, number: *number, answer: Answer::Done });
-    assert_eq!(desk.replies, ["ok"]);
+    harness.receive(STORE, &KvsMessage::Answer { session, number: *number, answer: Answer::Done });
+    assert_eq!(harness.replies, ["ok"]);
 }
 
 #[test]
 fn a_receipt_goes_to_the_sender_of_its_parcel_even_if_no_leader_is_known() {
-    let (mut desk, mut out) = (Desk::new(), Outbox::default());
+    let (mut harness, mut out) = (Harness::new(), Outbox::default());
     let parcel = Control::Parcel(Parcel { source: 0, target: 1, batch: 1, exported: "".into() });
     let receipt = Control::Receipt { source: 0, target: 1, batch: 1 };
     for (from, control) in [(STORE, parcel), (Peer(8), receipt)] {
         let input = Input::Message { from, port: Port::ANSWERS, message: control.to_bytes() };
-        desk.front.handle(desk.now, input, &mut out);
+        harness.front.handle(harness.now, input, &mut out);
     }
     assert!(matches!(out.drain().nth(1), Some(Output::Send { to: Dest::Peer(STORE, _), .. })));
 }

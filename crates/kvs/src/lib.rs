@@ -49,7 +49,7 @@ mod division;
 #[cfg(test)]
 mod front_tests;
 mod message;
-mod reloading;
+mod reload;
 #[cfg(test)]
 mod shard_tests;
 pub mod sim;
@@ -65,9 +65,9 @@ use ovid_agent::{
 };
 use ovid_log::shard;
 
-pub use self::client::{Client, ClientMessage, Patience};
+pub use self::client::{Client, ClientMessage, RetryPolicy};
 pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
-use self::state::{Known, State};
+use self::state::{Lookup, State};
 
 /// The `kvs` agent: the store. It accepts requests on any port.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl Kvs {
     /// shard.
     #[must_use]
     pub fn of_later_shard(mut self) -> Self {
-        self.state.accept_guests();
+        self.state.accept_foreign_sessions();
         self
     }
 
@@ -133,17 +133,17 @@ impl Kvs {
                 Ok(()) => self.state.known(ask),
                 Err(why) => {
                     self.counts.refused += 1;
-                    Known::Answered(Answer::Refused(why))
+                    Lookup::Answered(Answer::Refused(why))
                 }
             };
             match known {
-                Known::New | Known::Stranger => {}
-                Known::Answered(answer) => {
+                Lookup::New | Lookup::UnknownSession => {}
+                Lookup::Answered(answer) => {
                     self.counts.repeated += 1;
                     out.send(from, id.answer(answer));
                     return;
                 }
-                Known::Past => return,
+                Lookup::Superseded => return,
             }
         }
         if self.waiting.len() >= WAITING_MAX && !self.waiting.contains_key(&id) {
@@ -423,7 +423,11 @@ mod tests {
         assert_eq!(store.log.len(), 4, "proposed again");
         store.committed = 2;
         store.commit_all();
-        assert_eq!(store.answers(), [(ANN.into(), Answer::Value("v1".into()))], "one response for both proposals");
+        assert_eq!(
+            store.answers(),
+            [(ANN.into(), Answer::Value("v1".into()))],
+            "one response for both proposals"
+        );
     }
 
     #[test]

@@ -157,9 +157,9 @@ fn repeated_requests_and_parcels_change_nothing_even_if_sessions_are_evicted() {
                     mail.extend(members[member].commit());
                 }
                 4..10 if !mail.is_empty() => {
-                    let place = rng.index(mail.len());
+                    let position = rng.index(mail.len());
                     let message =
-                        if rng.below(4) == 0 { mail[place].clone() } else { mail.swap_remove(place) };
+                        if rng.below(4) == 0 { mail[position].clone() } else { mail.swap_remove(position) };
                     mail.extend(carry(&mut members, message));
                 }
                 10..15 if !done.is_empty() => {

@@ -30,7 +30,7 @@ use ovid_trace::Event;
 use self::checkers::{Answered, Durable, Linearizable};
 use self::node::{Node, ServiceMessage, Store};
 pub use self::sharded::ShardedKvsScenario;
-use crate::{Client, Kvs, KvsMessage, Patience};
+use crate::{Client, Kvs, KvsMessage, RetryPolicy};
 
 /// The scenario `kvs`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,8 +64,8 @@ impl Scenario for ReplicatedKvsScenario {
     }
 
     fn default_plan(&self) -> Plan {
-        let usual = KvsScenario.default_plan();
-        Plan { servers: 7, faults: self.faults(usual.carrier), ..usual }
+        let defaults = KvsScenario.default_plan();
+        Plan { servers: 7, faults: self.faults(defaults.carrier), ..defaults }
     }
 
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
@@ -266,12 +266,12 @@ impl<M: ServiceMessage> Service for Cluster<M> {
             ));
         }
         // Make clients give up occasionally, so that the checkers also see calls without a response.
-        let patience = Patience {
+        let retry_policy = RetryPolicy {
             first: Duration::from_millis(40),
             longest: Duration::from_millis(300),
             give_up: Duration::from_millis(1500),
         };
-        Node::Client(Box::new(Client::new(Rng::new(seed), patience, &["kvs".to_owned()])))
+        Node::Client(Box::new(Client::new(Rng::new(seed), retry_policy, &["kvs".to_owned()])))
     }
 
     fn build(&mut self, world: &mut World<Node<M>>, _: &Plan) {
@@ -323,14 +323,14 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     }
 
     fn severity(&self, plan: &Plan) -> Severity {
-        let usual = Severity::of(plan);
+        let defaults = Severity::of(plan);
         Severity {
             // Only faults that hit a store are interesting, and few of the agents are stores. Faults are
             // therefore frequent but short.
             per_step: Probability::percent(40),
-            longest: usual.longest.min(Duration::from_millis(400)),
+            longest: defaults.longest.min(Duration::from_millis(400)),
             disks: self.stores > 1,
-            ..usual
+            ..defaults
         }
     }
 

@@ -1,6 +1,6 @@
 //! The store's state machine. Its state depends only on the committed records.
 
-mod moving;
+mod migration;
 mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 pub(super) struct State {
     entries: BTreeMap<String, String>,
     /// The client sessions, keyed by the index of the record that opened them.
-    clients: BTreeMap<u64, Remembered>,
+    clients: BTreeMap<u64, SessionState>,
     /// The sessions in least-recently-used order, as pairs of last record index and session index.
     by_use: BTreeSet<(u64, u64)>,
     clients_max: usize,
@@ -28,7 +28,7 @@ pub(super) struct State {
     divided: Option<u32>,
     /// The highest session index that this shard has evicted. `None` on the first shard, where sessions are
     /// opened.
-    guests: Option<u64>,
+    evicted_max: Option<u64>,
     /// The rows changed since the last call of `take_rows`. Tracking starts with the first call, because a
     /// log that is always replayed in full never takes rows.
     changed: Option<Changed>,
@@ -36,7 +36,7 @@ pub(super) struct State {
 
 /// The state of one client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
+struct SessionState {
     nonce: u64,
     used: u64,
     /// The sequence number and response of the last write. Reads are not cached, because they are safe to
@@ -46,15 +46,15 @@ struct Remembered {
 
 /// The result of checking whether a request is a duplicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Known {
+pub(super) enum Lookup {
     /// The request is new and must go through the log.
     New,
     /// The request was already applied, with this response.
     Answered(Answer),
     /// The request is older than the client's last write, so it needs no response.
-    Past,
+    Superseded,
     /// The session is not known yet or was evicted. The request's position in the log decides.
-    Stranger,
+    UnknownSession,
 }
 
 impl State {
@@ -68,14 +68,14 @@ impl State {
             applied: Index(0),
             missing: Vec::new(),
             divided: None,
-            guests: None,
+            evicted_max: None,
             changed: None,
         }
     }
 
     /// Makes the store accept sessions that were opened at another shard.
-    pub(super) fn accept_guests(&mut self) {
-        self.guests.get_or_insert(0);
+    pub(super) fn accept_foreign_sessions(&mut self) {
+        self.evicted_max.get_or_insert(0);
     }
 
     pub(super) fn divided(&self) -> Option<u32> {
@@ -106,17 +106,17 @@ impl State {
     }
 
     /// Checks whether a request has already been applied.
-    pub(super) fn known(&self, ask: &Ask) -> Known {
+    pub(super) fn known(&self, ask: &Ask) -> Lookup {
         if ask.operation.only_reads() {
-            return Known::New;
+            return Lookup::New;
         }
-        let Some(client) = self.remembered(ask.session) else {
-            return Known::Stranger;
+        let Some(client) = self.session_state(ask.session) else {
+            return Lookup::UnknownSession;
         };
         match &client.last {
-            Some((number, answer)) if *number == ask.number => Known::Answered(answer.clone()),
-            Some((number, _)) if *number > ask.number => Known::Past,
-            _ => Known::New,
+            Some((number, answer)) if *number == ask.number => Lookup::Answered(answer.clone()),
+            Some((number, _)) if *number > ask.number => Lookup::Superseded,
+            _ => Lookup::New,
         }
     }
 
@@ -126,7 +126,7 @@ impl State {
         match record {
             KvsMessage::Open { nonce } => {
                 let session = ClientSession { index: index.0, nonce: *nonce };
-                self.remember(session, index);
+                self.add_session(session, index);
                 Some(KvsMessage::Opened { session })
             }
             KvsMessage::Ask(ask) => {
@@ -153,21 +153,21 @@ impl State {
 
     fn answer(&mut self, index: Index, ask: &Ask) -> Option<Answer> {
         let opened_at = ask.session.index;
-        let is_new = match self.guests {
-            Some(forgotten) => opened_at > forgotten,
+        let is_new = match self.evicted_max {
+            Some(evicted) => opened_at > evicted,
             // The record that opened the session was lost. The session's later requests were applied
             // originally, so replay must apply them too.
             None => self.missing.iter().any(|(first, last)| (*first..=*last).contains(&opened_at)),
         };
         if is_new && !self.clients.contains_key(&opened_at) {
-            self.remember(ask.session, index);
+            self.add_session(ask.session, index);
         }
         // Detect duplicates here as well as on arrival, because both copies may have been proposed.
         let answer = match self.known(ask) {
-            Known::New => self.perform(&ask.operation),
-            Known::Answered(answer) => return Some(answer),
-            Known::Past => return None,
-            Known::Stranger => return Some(Answer::Forgotten),
+            Lookup::New => self.perform(&ask.operation),
+            Lookup::Answered(answer) => return Some(answer),
+            Lookup::Superseded => return None,
+            Lookup::UnknownSession => return Some(Answer::Forgotten),
         };
         if let Some(client) = self.clients.get_mut(&ask.session.index) {
             self.by_use.remove(&(client.used, ask.session.index));
@@ -201,8 +201,8 @@ impl State {
         }
     }
 
-    fn remember(&mut self, session: ClientSession, used: Index) {
-        let client = Remembered { nonce: session.nonce, used: used.0, last: None };
+    fn add_session(&mut self, session: ClientSession, used: Index) {
+        let client = SessionState { nonce: session.nonce, used: used.0, last: None };
         if let Some(other) = self.clients.insert(session.index, client) {
             self.by_use.remove(&(other.used, session.index));
         }
@@ -211,7 +211,7 @@ impl State {
         self.evict_clients();
     }
 
-    fn remembered(&self, session: ClientSession) -> Option<&Remembered> {
+    fn session_state(&self, session: ClientSession) -> Option<&SessionState> {
         self.clients.get(&session.index).filter(|client| client.nonce == session.nonce)
     }
 
@@ -219,17 +219,17 @@ impl State {
     fn evict_clients(&mut self) {
         while self.clients.len() > self.clients_max {
             let Some((_, client)) = self.by_use.pop_first() else { return };
-            self.forget(client);
+            self.evict(client);
         }
     }
 
-    fn forget(&mut self, index: u64) {
+    fn evict(&mut self, index: u64) {
         if let Some(client) = self.clients.remove(&index) {
             self.by_use.remove(&(client.used, index));
         }
         self.client_changed(index);
-        if let Some(forgotten) = &mut self.guests {
-            *forgotten = index.max(*forgotten);
+        if let Some(evicted) = &mut self.evicted_max {
+            *evicted = index.max(*evicted);
             self.shards_changed();
         }
     }
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn a_later_shard_accepts_a_session_once_and_never_again_after_evicting_it() {
         let mut state = State::new(2);
-        state.accept_guests();
+        state.accept_foreign_sessions();
         let guest = |index| ClientSession { index, nonce: index };
         let done = |state: &mut State, at, of, number, value| {
             answer(state.apply(Index(at), &ask(guest(of), number, put(value))))
@@ -325,8 +325,8 @@ mod tests {
         assert_eq!(state.entries["k"], "second");
         // A third session evicts the session with the oldest write.
         assert_eq!(done(&mut state, 4, 40, 1, "third"), Some(Answer::Done));
-        for forgotten in [20, 15] {
-            assert_eq!(done(&mut state, 5, forgotten, 5, "first"), Some(Answer::Forgotten));
+        for evicted in [20, 15] {
+            assert_eq!(done(&mut state, 5, evicted, 5, "first"), Some(Answer::Forgotten));
         }
         assert_eq!(state.entries["k"], "third");
         assert_eq!(done(&mut state, 6, 21, 1, "fourth"), Some(Answer::Done));

@@ -70,8 +70,8 @@ pub fn differences(truth: &[Truth], known: &[Option<Known>]) -> Vec<String> {
                 compare_with_owner((daemon, &listed), (owner, &services_of(there, owner)), &mut differences);
             }
         }
-        let strangers = here.services.iter().filter(|service| member_of(&service.member).is_none());
-        differences.extend(strangers.map(|service| {
+        let orphans = here.services.iter().filter(|service| member_of(&service.member).is_none());
+        differences.extend(orphans.map(|service| {
             format!("{} knows a service of {:?}, which does not exist", name_of(daemon), service.member)
         }));
     }
@@ -90,7 +90,8 @@ fn compare_members(truth: &[Truth], daemon: usize, here: &Known, differences: &m
                 differences.push(format!("{by} lists {name} as {:?}", member.state));
             }
             Some(member) if member.address != truth.address => {
-                differences.push(format!("{name} is at {}, but {by} lists it at {}", truth.address, member.address));
+                differences
+                    .push(format!("{name} is at {}, but {by} lists it at {}", truth.address, member.address));
             }
             Some(_) => {}
         }
@@ -118,10 +119,13 @@ fn compare_with_offers(owner: usize, truth: &Truth, listed: &Services<'_>, diffe
         let expected: Vec<Option<(String, Status)>> = expected.collect();
         let found = listed.get(id).map(|(address, health)| ((*address).to_owned(), *health));
         if !expected.contains(&found) {
-            let expected: Vec<String> = expected.iter().map(|it| Shown(it.as_ref()).to_string()).collect();
-            let (owner, found) = (name_of(owner), Shown(found.as_ref()));
-            differences
-                .push(format!("{id} of {owner} is {found} according to {owner} instead of {}", expected.join(" or ")));
+            let expected: Vec<String> =
+                expected.iter().map(|it| ServiceText(it.as_ref()).to_string()).collect();
+            let (owner, found) = (name_of(owner), ServiceText(found.as_ref()));
+            differences.push(format!(
+                "{id} of {owner} is {found} according to {owner} instead of {}",
+                expected.join(" or ")
+            ));
         }
     }
 }
@@ -134,7 +138,7 @@ fn compare_with_owner(
     let ids: BTreeSet<&str> = here.keys().chain(there.keys()).copied().collect();
     for id in ids.into_iter().filter(|id| here.get(id) != there.get(id)) {
         let shown = |services: &Services<'_>| {
-            Shown(services.get(id).map(|(address, health)| ((*address).to_owned(), *health)).as_ref())
+            ServiceText(services.get(id).map(|(address, health)| ((*address).to_owned(), *health)).as_ref())
                 .to_string()
         };
         let (daemon, owner) = (name_of(daemon), name_of(owner));
@@ -147,9 +151,9 @@ fn compare_with_owner(
 }
 
 /// Formats a service's address and health.
-struct Shown<'s>(Option<&'s (String, Status)>);
+struct ServiceText<'s>(Option<&'s (String, Status)>);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for ServiceText<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some((address, health)) => write!(f, "at {address} and {health:?}"),
@@ -206,7 +210,8 @@ mod tests {
     fn missing_or_stale_services_are_reported() {
         let mut known = all_know(Some(WEB));
         known[1].as_mut().expect("there").services.clear();
-        let expected = "web of m01 is not registered according to m02, but at 10.0.0.0:80 and Passing according to m01";
+        let expected =
+            "web of m01 is not registered according to m02, but at 10.0.0.0:80 and Passing according to m01";
         assert_eq!(differences(&truth(&[Some(WEB)]), &known), [expected]);
         let lost = "web of m01 is not registered according to m01 instead of at 10.0.0.0:80 and Passing";
         assert_eq!(differences(&truth(&[Some(WEB)]), &all_know(None)), [lost]);

@@ -10,22 +10,22 @@ use ovid_testbed::chaos::members::faults::FIXED;
 use ovid_testbed::chaos::members::hosts::Hosts;
 use ovid_testbed::chaos::members::{Service, name_of};
 
-use super::programs::Ledger;
+use super::programs::WorkloadState;
 use crate::daemon::Key;
 
 /// The settings shared by all daemons.
 #[derive(Debug)]
 pub struct Daemons {
     key: String,
-    ledger: Arc<Ledger>,
+    workload: Arc<WorkloadState>,
 }
 
 impl Daemons {
-    pub fn new(seed: u64, ledger: &Arc<Ledger>) -> Self {
+    pub fn new(seed: u64, workload: &Arc<WorkloadState>) -> Self {
         let mut key = [0; 32];
         let mut rng = Rng::new(seed);
         key.fill_with(|| u8::try_from(rng.below(256)).expect("a byte"));
-        Self { key: Key::new(key).to_text(), ledger: Arc::clone(ledger) }
+        Self { key: Key::new(key).to_text(), workload: Arc::clone(workload) }
     }
 }
 
@@ -53,6 +53,6 @@ impl Service for Daemons {
     }
 
     fn wiped(&self, member: usize) {
-        self.ledger.wipe(member);
+        self.workload.wipe(member);
     }
 }

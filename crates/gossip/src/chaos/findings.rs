@@ -55,10 +55,10 @@ pub const NOTICE_MAX: Duration = Duration::from_secs(45);
 /// missed the gossip finds out from the next probes, which run every second.
 pub const DUE_AFTER: Duration = Duration::from_secs(5);
 /// A daemon treats the items that it receives in its first 10 s as history, and runs no handlers for them.
-const HISTORY: Duration = Duration::from_secs(11);
+const HISTORY_WINDOW: Duration = Duration::from_secs(11);
 /// A member that has been reachable for less than this may still be declared dead because of the preceding
 /// outage.
-const SETTLED: Duration = Duration::from_secs(10);
+const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
 impl Findings {
     /// Checks the records of a run with `members` members.
@@ -69,8 +69,8 @@ impl Findings {
         for by in 0..members {
             for member in (0..members).filter(|member| *member != by) {
                 let contacts = timeline.contacts(by, member);
-                findings.check_living(&timeline, (by, member), &contacts);
-                findings.check_dead(&timeline, (by, member), &contacts, &mut notice);
+                findings.check_accuracy(&timeline, (by, member), &contacts);
+                findings.check_completeness(&timeline, (by, member), &contacts, &mut notice);
             }
         }
         (findings.noticed, findings.notice) = (notice.len() as u64, spread(&notice));
@@ -79,7 +79,7 @@ impl Findings {
     }
 
     /// Checks that a live member is never missing for long.
-    fn check_living(&mut self, timeline: &Timeline, (by, member): (usize, usize), contacts: &[Contact]) {
+    fn check_accuracy(&mut self, timeline: &Timeline, (by, member): (usize, usize), contacts: &[Contact]) {
         for contact in contacts {
             for absence in timeline.absences(by, member) {
                 let (from, until) = (absence.from.max(contact.from), absence.until.min(contact.until));
@@ -87,7 +87,8 @@ impl Findings {
                 if lasts.is_zero() {
                     continue;
                 }
-                self.false_deaths += u64::from(absence.was_dropped && absence.from >= contact.from + SETTLED);
+                self.false_deaths +=
+                    u64::from(absence.was_dropped && absence.from >= contact.from + RECOVERY_GRACE);
                 if lasts > self.missing.lasts {
                     self.missing = Missing { by, member, from, lasts };
                 }
@@ -106,7 +107,7 @@ impl Findings {
     }
 
     /// Checks that daemons on the main side of the network detect a failed member.
-    fn check_dead(
+    fn check_completeness(
         &mut self,
         timeline: &Timeline,
         (by, member): (usize, usize),
@@ -116,9 +117,9 @@ impl Findings {
         let next = contacts.iter().skip(1).map(|contact| contact.from).chain([timeline.end]);
         for (contact, next) in contacts.iter().zip(next) {
             let lost = contact.until;
-            let goes_on =
+            let is_still_running =
                 |span: &&super::timeline::Span| span.from <= lost && span.until > lost && span.part == 0;
-            let Some(span) = timeline.working(by).iter().find(goes_on) else { continue };
+            let Some(span) = timeline.working(by).iter().find(is_still_running) else { continue };
             let until = next.min(span.until);
             let mut absences = timeline.absences(by, member).iter();
             if let Some(absence) = absences.find(|absence| absence.until > lost && absence.from < until) {
@@ -145,8 +146,9 @@ impl Findings {
         for Published { event, by, life, sent, acknowledged } in published {
             for to in 0..members {
                 let is_due = |contact: &&Contact| {
-                    let is_old =
-                        timeline.ready(to, contact.lives.0).is_none_or(|ready| *sent < ready + HISTORY);
+                    let is_old = timeline
+                        .ready(to, contact.lives.0)
+                        .is_none_or(|ready| *sent < ready + HISTORY_WINDOW);
                     let reached = contact.until.saturating_sub(contact.from.max(*acknowledged));
                     !is_old && contact.lives.1 == *life && reached >= DUE_AFTER
                 };

@@ -33,7 +33,7 @@ struct Log {
 }
 
 /// The polling interval.
-const STEP: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The prefix of event names.
 pub const EVENT: &str = "event-";
 
@@ -53,7 +53,7 @@ impl LogReader {
                 if is_last {
                     return;
                 }
-                thread::sleep(STEP);
+                thread::sleep(POLL_INTERVAL);
             }
         };
         let thread = thread::Builder::new().name("logs".into()).spawn(read_all);
@@ -80,7 +80,7 @@ impl Log {
         let end = self.rest.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         let lines: Vec<u8> = self.rest.drain(..end).collect();
         for line in String::from_utf8_lossy(&lines).lines() {
-            let Some(what) = self.meaning(line) else { continue };
+            let Some(what) = self.parse_line(line) else { continue };
             if !matches!(what, What::Delivered { .. }) {
                 let text = line.split_once("] ").map_or(line, |(_, text)| text);
                 journal.write(&format!("    {}: {text}", name_of(self.member)));
@@ -89,7 +89,7 @@ impl Log {
         }
     }
 
-    fn meaning(&mut self, line: &str) -> Option<What> {
+    fn parse_line(&mut self, line: &str) -> Option<What> {
         let member = self.member;
         if let Some(life) = line.strip_prefix(START) {
             self.life = life.parse().ok()?;

@@ -23,7 +23,7 @@ use crate::daemon::model::Status;
 
 /// Records what the client programs have done, for comparison with the daemons' views.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct WorkloadState {
     hosts: Vec<Mutex<Registered>>,
     events: Mutex<Vec<Published>>,
     next_event: AtomicU64,
@@ -59,22 +59,22 @@ struct Program {
     member: usize,
     hosts: Arc<Hosts>,
     journal: Arc<Journal>,
-    ledger: Arc<Ledger>,
+    workload: Arc<WorkloadState>,
     rng: Rng,
     /// The services that may still be modified. A service whose last change has an unknown outcome is left
     /// alone.
     ids: BTreeSet<String>,
-    ids_made: u64,
+    ids_created: u64,
 }
 
 /// A frozen daemon never responds, so requests need a timeout.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of modifiable services per program.
 const SERVICES_MAX: usize = 6;
 /// Every service has one of these names.
 const NAMES: [&str; 4] = ["web", "db", "cache", "mail"];
 
-impl Ledger {
+impl WorkloadState {
     pub fn new(members: usize) -> Self {
         Self { hosts: (0..members).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
@@ -140,7 +140,7 @@ impl Programs {
     pub fn start(
         hosts: &Arc<Hosts>,
         journal: &Arc<Journal>,
-        ledger: &Arc<Ledger>,
+        workload: &Arc<WorkloadState>,
         (mut rng, rate): (Rng, u32),
     ) -> anyhow::Result<Self> {
         let mut workers = Workers::default();
@@ -149,10 +149,10 @@ impl Programs {
                 member,
                 hosts: Arc::clone(hosts),
                 journal: Arc::clone(journal),
-                ledger: Arc::clone(ledger),
+                workload: Arc::clone(workload),
                 rng: rng.fork(),
                 ids: BTreeSet::new(),
-                ids_made: 0,
+                ids_created: 0,
             };
             workers
                 .spawn(&format!("program {}", name_of(member)), move |ending| program.run(rate, ending))?;
@@ -177,8 +177,8 @@ impl Program {
             };
             match result {
                 Ok(()) => {}
-                Err(HttpError::NoConnection(_)) => self.ledger.count().unsent += 1,
-                Err(HttpError::NoAnswer(_)) => self.ledger.count().unknown += 1,
+                Err(HttpError::NoConnection(_)) => self.workload.count().unsent += 1,
+                Err(HttpError::NoAnswer(_)) => self.workload.count().unknown += 1,
                 // Even under faults, a daemon must accept valid requests.
                 Err(HttpError::Refused { status, text }) => {
                     bail!("{} rejected a request with status {status}: {text}", name_of(self.member))
@@ -191,17 +191,17 @@ impl Program {
     }
 
     fn request(&self, method: &str, path: &str, body: impl Into<Bytes>) -> Result<Bytes, HttpError> {
-        request(self.hosts.http(self.member), method, path, body.into(), ANSWER_LIMIT)
+        request(self.hosts.http(self.member), method, path, body.into(), REQUEST_TIMEOUT)
     }
 
     fn publish(&self) -> Result<(), HttpError> {
-        let event = self.ledger.next_event.fetch_add(1, Ordering::Relaxed);
+        let event = self.workload.next_event.fetch_add(1, Ordering::Relaxed);
         let (sent, life) = (self.journal.now(), self.hosts.life(self.member));
         self.request("POST", &format!("/api/event/{EVENT}{event}"), format!("event {event}"))?;
         let published = Published { event, by: self.member, life, sent, acknowledged: self.journal.now() };
         // If the daemon restarted in the meantime, we cannot tell which life accepted the event.
         if self.hosts.life(self.member) == life {
-            self.ledger.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
+            self.workload.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
         }
         Ok(())
     }
@@ -210,8 +210,8 @@ impl Program {
     fn register(&mut self) -> Result<(), HttpError> {
         let mut ids: Vec<String> = self.ids.iter().cloned().collect();
         if ids.len() < SERVICES_MAX {
-            self.ids_made += 1;
-            ids.push(format!("service{}", self.ids_made));
+            self.ids_created += 1;
+            ids.push(format!("service{}", self.ids_created));
         }
         let id = self.rng.pick(&ids).cloned().expect("at least one");
         let (mut check, health) = self.check();
@@ -222,7 +222,7 @@ impl Program {
         let service = json!({ "ID": id, "Name": name, "Port": port, "Check": check });
         let path = "/v1/agent/service/register?replace-existing-checks=true";
         let request = || self.request("PUT", path, service.to_string());
-        let is_known = self.ledger.change(self.member, &id, Some(Offer { port, health }), request)?;
+        let is_known = self.workload.change(self.member, &id, Some(Offer { port, health }), request)?;
         self.note(id, is_known, |counts| &mut counts.registered);
         Ok(())
     }
@@ -231,13 +231,13 @@ impl Program {
         let ids: Vec<String> = self.ids.iter().cloned().collect();
         let Some(id) = self.rng.pick(&ids).cloned() else { return Ok(()) };
         let request = || self.request("PUT", &format!("/v1/agent/service/deregister/{id}"), "");
-        let is_known = self.ledger.change(self.member, &id, None, request)?;
+        let is_known = self.workload.change(self.member, &id, None, request)?;
         self.note(id, is_known, |counts| &mut counts.removed);
         Ok(())
     }
 
     fn note(&mut self, id: String, is_known: bool, count: fn(&mut Counts) -> &mut u64) {
-        let mut counts = self.ledger.count();
+        let mut counts = self.workload.count();
         if is_known {
             *count(&mut counts) += 1;
             self.ids.insert(id);
@@ -267,10 +267,10 @@ mod tests {
 
     #[test]
     fn a_change_without_an_answer_leaves_several_possibilities() {
-        let ledger = Ledger::new(1);
+        let workload = WorkloadState::new(1);
         let offer = |port| Some(Offer { port, health: Status::Passing });
-        let change = |new, result| ledger.change(0, "web", new, || result);
-        let offers = || ledger.offers(0)["web"].clone();
+        let change = |new, result| workload.change(0, "web", new, || result);
+        let offers = || workload.offers(0)["web"].clone();
         let no_answer = || Err(HttpError::NoAnswer(anyhow::anyhow!("none")));
         assert!(change(offer(1), Ok(())).expect("answered"));
         assert_eq!(offers(), [offer(1)]);
@@ -278,10 +278,10 @@ mod tests {
         assert_eq!(offers(), [offer(1), offer(2)]);
         assert!(change(None, Err(HttpError::NoConnection(std::io::Error::other("none")))).is_err());
         assert_eq!(offers(), [offer(1), offer(2)]);
-        ledger.wipe(0);
+        workload.wipe(0);
         assert_eq!(offers(), [None]);
-        let wiped = ledger.change(0, "web", offer(3), || {
-            ledger.wipe(0);
+        let wiped = workload.change(0, "web", offer(3), || {
+            workload.wipe(0);
             Ok(())
         });
         assert!(!wiped.expect("answered"));

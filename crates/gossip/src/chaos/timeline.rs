@@ -50,7 +50,7 @@ pub struct Timeline {
 
 /// The state of a member while the records are replayed.
 #[derive(Clone, Copy, Debug, Default)]
-struct Condition {
+struct ReplayState {
     /// The current life, if the daemon is up. `ended` is the last life that was terminated.
     life: Option<u32>,
     ended: u32,
@@ -68,7 +68,7 @@ impl Timeline {
             absences: BTreeMap::new(),
             deliveries: BTreeMap::new(),
         };
-        let mut conditions = vec![Condition::default(); members];
+        let mut conditions = vec![ReplayState::default(); members];
         let mut lives = vec![0; members];
         for Record { at, what } in records {
             let at = *at;
@@ -114,11 +114,11 @@ impl Timeline {
         &mut self,
         at: Duration,
         member: usize,
-        conditions: &mut [Condition],
-        act: impl FnOnce(&mut Condition),
+        conditions: &mut [ReplayState],
+        act: impl FnOnce(&mut ReplayState),
     ) {
         let condition = &mut conditions[member];
-        let works = |it: &Condition| it.life.filter(|_| !it.is_frozen).map(|life| (life, it.part));
+        let works = |it: &ReplayState| it.life.filter(|_| !it.is_frozen).map(|life| (life, it.part));
         let before = works(condition);
         act(condition);
         let after = works(condition);

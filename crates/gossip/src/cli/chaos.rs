@@ -85,11 +85,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             counts.unknown,
             counts.unsent
         ),
-        format!(
-            "failures were detected {} times, after {}",
-            findings.noticed,
-            spread(findings.notice)
-        ),
+        format!("failures were detected {} times, after {}", findings.noticed, spread(findings.notice)),
         format!(
             "{} event deliveries were required and took {}",
             findings.deliveries,

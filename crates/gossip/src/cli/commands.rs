@@ -248,13 +248,13 @@ fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
     let answer = args.daemon.send("POST", Target::new(&["api", "keys", "rotate"]), Bytes::new())?;
     let answer: Value = serde_json::from_slice(&answer)?;
     let new = text(&answer["new"]);
-    for _ in 0..ROTATION_CHECKS {
+    for _ in 0..ROTATION_POLLS_MAX {
         let keys: Vec<Value> = args.daemon.get(Target::new(&["api", "keys"]))?;
         if keys.iter().any(|key| key["fingerprint"] == *new && key["used"] == true) {
             list_keys(args)?;
             return print(&format!("new members need --key {}\n", text(&answer["key"])));
         }
-        wait(ROTATION_PAUSE);
+        wait(ROTATION_POLL_INTERVAL);
     }
     bail!(
         "not all members have the new key {new} yet; it becomes the primary key once they do; see `ovid gossip keys list`"
@@ -322,7 +322,7 @@ fn wait(time: Duration) {
     std::thread::sleep(time);
 }
 
-const ROTATION_CHECKS: u32 = 50;
-const ROTATION_PAUSE: Duration = Duration::from_millis(200);
+const ROTATION_POLLS_MAX: u32 = 50;
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Above the daemon's limit, so that the daemon reports an oversized payload.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 20;

@@ -279,9 +279,9 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
     }
     TcpListener::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
     UdpSocket::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
-    for (place, overlay) in overlays.iter().enumerate() {
+    for (index, overlay) in overlays.iter().enumerate() {
         let at = SocketAddr::new(args.bind, overlay.port);
-        let option = if place == 0 { "--port or --bind" } else { "port for this cluster, or another --bind" };
+        let option = if index == 0 { "--port or --bind" } else { "port for this cluster, or another --bind" };
         if overlay.wire == Wire::Ovid {
             TcpListener::bind(at).with_context(|| in_use(at, option))?;
         }
@@ -293,14 +293,18 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
 /// Prints the command for joining from another host, and the URL of the web page.
 ///
 /// Errors are ignored because standard output may be closed.
-fn print_next_steps(args: &ServeArgs, (overlays, keys): (&[OverlayOptions], &[FoundKey]), advertised: IpAddr) {
+fn print_next_steps(
+    args: &ServeArgs,
+    (overlays, keys): (&[OverlayOptions], &[FoundKey]),
+    advertised: IpAddr,
+) {
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
-    let options = overlays.iter().zip(keys).enumerate().map(|(place, (overlay, key))| {
+    let options = overlays.iter().zip(keys).enumerate().map(|(index, (overlay, key))| {
         // Keep an existing key out of a service manager's logs.
         let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
-        overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, place == 0)
+        overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, index == 0)
     });
     let options: Vec<String> = options.collect();
     let _ = writeln!(out, "on the next host: ovid gossip serve {}", options.join(" "));

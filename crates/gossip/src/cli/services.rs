@@ -12,15 +12,15 @@ use crate::daemon::model::Command;
 /// Returns the commands that register everything in `path`. On failure, the error lists every problem in
 /// every file, with its position.
 pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
-    let (mut files, mut mistakes) = (ServiceFiles::default(), Vec::new());
+    let (mut files, mut errors) = (ServiceFiles::default(), Vec::new());
     for file in files_in(path).with_context(|| format!("cannot read {}", path.display()))? {
         let name = file.display().to_string();
         if let Err(error) = read_as(&file, |text, format| files.add(&name, text, format)) {
-            mistakes.push(error.to_string());
+            errors.push(error.to_string());
         }
     }
-    if !mistakes.is_empty() {
-        bail!("{}", mistakes.join("\n"));
+    if !errors.is_empty() {
+        bail!("{}", errors.join("\n"));
     }
     files.into_commands().map_err(anyhow::Error::msg)
 }

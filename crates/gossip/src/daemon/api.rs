@@ -53,13 +53,13 @@ impl Gossip {
             ("POST", ["query", name]) => match scope_of(request) {
                 Err(why) => refused(400, why),
                 Ok(scope) => match overlay.ask(now, exchange, (name, request.body.clone()), scope, out) {
-                    Ok(()) => return overlay.settle(now, out),
+                    Ok(()) => return overlay.flush(now, out),
                     Err(why) => refused(400, why),
                 },
             },
             _ => refused(404, "there is nothing here"),
         };
-        overlay.settle(now, out);
+        overlay.flush(now, out);
         out.respond(exchange, response);
     }
 }
@@ -101,7 +101,8 @@ fn scope_of(request: &HttpRequest) -> Result<Scope, String> {
         match &*key {
             "node" => scope.names.push(value.into_owned()),
             "tag" => {
-                let (tag, pattern) = value.split_once('=').ok_or("expected a tag filter of the form NAME=PATTERN")?;
+                let (tag, pattern) =
+                    value.split_once('=').ok_or("expected a tag filter of the form NAME=PATTERN")?;
                 regex_lite::Regex::new(pattern).map_err(|error| format!("{pattern:?}: {error}"))?;
                 scope.tags.insert(tag.to_owned(), pattern.to_owned());
             }

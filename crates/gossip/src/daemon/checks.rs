@@ -24,7 +24,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Conn, NetworkRequest, Work};
 use thiserror::Error;
 
-use self::output::shown;
+use self::output::tail;
 use self::plan::Plan;
 use self::run::Run;
 use super::model::{Check, CheckDefinition, Command, Status};
@@ -95,7 +95,7 @@ struct Entry {
 /// The maximum number of checks per host.
 pub const CHECKS_MAX: usize = 4096;
 /// The minimum interval between announcements when only the output changes.
-const OUTPUT_PAUSE: Duration = Duration::from_secs(60);
+const OUTPUT_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// A critical service is kept at least this long, so that it survives a restart.
 const DEREGISTER_MIN: Duration = Duration::from_secs(60);
 
@@ -198,7 +198,7 @@ impl Checks {
         let entry = self.checks.get_mut(id).ok_or_else(|| CheckError::Unknown(id.to_owned()))?;
         let ttl = entry.plan.ttl().ok_or_else(|| CheckError::NotReported(id.to_owned()))?;
         entry.due = now + ttl;
-        self.set_result(now, id, status, shown(output.as_bytes(), output.len() as u64));
+        self.set_result(now, id, status, tail(output.as_bytes(), output.len() as u64));
         Ok(())
     }
 
@@ -261,7 +261,7 @@ impl Checks {
         let Some(entry) = self.checks.get_mut(id) else { return };
         let (known, _) = &entry.announced;
         if entry.check.status != known.status || entry.announce_at().is_some_and(|at| at <= now) {
-            entry.announced = (entry.check.clone(), now + OUTPUT_PAUSE);
+            entry.announced = (entry.check.clone(), now + OUTPUT_ANNOUNCE_INTERVAL);
             let check = Some(entry.check.clone());
             self.outputs.push_back(CheckOutput::Changed { id: id.to_owned(), check });
         }
@@ -312,6 +312,6 @@ impl Entry {
 }
 
 #[cfg(test)]
-mod simulated;
+mod simulation;
 #[cfg(test)]
 mod tests;

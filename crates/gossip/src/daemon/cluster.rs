@@ -26,23 +26,23 @@
 //! Membership Protocol", DSN 2002; for Lifeguard, see [`probes`]. We differ in how probe targets are chosen,
 //! and in comparing digests instead of periodically exchanging the full table.
 
+mod anti_entropy;
+mod bootstrap;
 mod contacts;
 mod cow_map;
 mod digest;
-mod introducing;
+mod inbound;
 pub mod keys;
-mod learning;
 mod members;
 mod packet;
 mod probes;
-mod receiving;
 mod rumours;
 mod suspicions;
-mod syncing;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod transport;
+mod updates;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -60,7 +60,7 @@ use self::contacts::Contacts;
 use self::keys::Keyring;
 use self::members::{Entry, Items, Members};
 pub use self::packet::Record;
-use self::packet::{About, Part, Statement};
+use self::packet::{MemberUpdate, Part, UpdateKind};
 use self::probes::Probes;
 use self::rumours::Rumours;
 use self::suspicions::Suspicions;
@@ -166,18 +166,18 @@ pub struct Cluster {
     names: Arc<BTreeMap<Arc<str>, MemberId>>,
     /// Candidates for random selection, split by rack. Dead members are removed lazily, when they are
     /// selected.
-    mates: Vec<MemberId>,
-    strangers: Vec<MemberId>,
+    same_rack: Vec<MemberId>,
+    other_racks: Vec<MemberId>,
     probes: Probes,
     suspicions: Suspicions,
     rumours: Rumours,
     contacts: Contacts,
     position: Position,
-    places: BTreeMap<MemberId, Coordinate>,
+    coordinates: BTreeMap<MemberId, Coordinate>,
     /// When a packet last arrived from any other member.
     heard_at: Time,
     /// Members that this member declared dead while it was hearing from nobody.
-    doubtful: Vec<MemberId>,
+    failed_while_isolated: Vec<MemberId>,
     /// Since when peers' digests have differed from ours. `synced_at` is when we last started anti-entropy.
     differs_since: Option<Time>,
     synced_at: Time,
@@ -185,7 +185,7 @@ pub struct Cluster {
     wanted: BTreeMap<MemberId, Time>,
     /// The latest report that this member has a different address: the address, the reporter and the time.
     seen_at: (Option<SocketAddr>, MemberId, Time),
-    next_upkeep: Time,
+    next_reap: Time,
     has_left: bool,
     /// False positives: how often each member has suspected a member that turned out to be alive.
     false_alarms: BTreeMap<MemberId, u64>,
@@ -227,21 +227,21 @@ impl Cluster {
             transport: Transport::new(own, settings.keys.clone()),
             members,
             names: Arc::new([(settings.record.name.clone(), own)].into()),
-            mates: Vec::new(),
-            strangers: Vec::new(),
+            same_rack: Vec::new(),
+            other_racks: Vec::new(),
             probes: Probes::new(now),
             suspicions: Suspicions::new(own),
             rumours: Rumours::default(),
             contacts: Contacts::new(now, &settings.contacts, settings.multicast),
             position: Position::default(),
-            places: BTreeMap::new(),
+            coordinates: BTreeMap::new(),
             heard_at: now,
-            doubtful: Vec::new(),
+            failed_while_isolated: Vec::new(),
             differs_since: None,
             synced_at: now,
             wanted: BTreeMap::new(),
             seen_at: (None, own, now),
-            next_upkeep: now + UPKEEP,
+            next_reap: now + REAP_INTERVAL,
             has_left: false,
             false_alarms: BTreeMap::new(),
             events: [ClusterEvent::Member(own)].into(),
@@ -281,7 +281,7 @@ impl Cluster {
     }
 
     fn view<'c>(&'c self, id: MemberId, entry: &'c Entry) -> MemberView<'c> {
-        let coordinate = if id == self.own { self.position.coordinate() } else { self.place_of(id) };
+        let coordinate = if id == self.own { self.position.coordinate() } else { self.coordinate_of(id) };
         let false_alarms = self.false_alarms.get(&id).copied().unwrap_or(0);
         MemberView {
             id,
@@ -319,8 +319,8 @@ impl Cluster {
         if bytes > ITEM_BYTES_MAX {
             return Err(ItemError::TooLong(bytes));
         }
-        let former = items.get(key).map_or(0, |former| key.len() + former.len());
-        if items.bytes() - former + bytes > ITEMS_BYTES_MAX {
+        let previous = items.get(key).map_or(0, |previous| key.len() + previous.len());
+        if items.bytes() - previous + bytes > ITEMS_BYTES_MAX {
             return Err(ItemError::TooMany);
         }
         self.change_item(now, key, Some(value));
@@ -369,7 +369,7 @@ impl Cluster {
         self.rumours.add_state(now, self.own);
         // Send several rounds now, because this member will not be there to retransmit.
         for _ in 0..3 {
-            self.send_wave(now);
+            self.gossip_round(now);
         }
         self.has_left = true;
     }
@@ -401,12 +401,12 @@ impl Cluster {
 
     /// Where to reach a member: the source address of its last datagram, or else its advertised address.
     fn address_of(&self, member: MemberId) -> Option<SocketAddr> {
-        let heard = self.transport.talk(member).and_then(|talk| talk.address);
+        let heard = self.transport.peer_state(member).and_then(|peer_state| peer_state.address);
         heard.or_else(|| self.members.get(member).map(|entry| entry.record.address))
     }
 
-    fn place_of(&self, member: MemberId) -> Coordinate {
-        self.places.get(&member).copied().unwrap_or_default()
+    fn coordinate_of(&self, member: MemberId) -> Coordinate {
+        self.coordinates.get(&member).copied().unwrap_or_default()
     }
 
     /// How long ago a member failed or left.
@@ -415,23 +415,23 @@ impl Cluster {
     }
 
     /// The update that describes this member.
-    fn own_statement(&self, now: Time) -> Part {
-        self.statement(now, self.own, true).expect("it is in its table")
+    fn own_update(&self, now: Time) -> Part {
+        self.member_update(now, self.own, true).expect("it is in its table")
     }
 
     /// The update that describes `member`. Set `with_record` if the receiver may not know the member yet.
-    fn statement(&self, now: Time, member: MemberId, with_record: bool) -> Option<Part> {
+    fn member_update(&self, now: Time, member: MemberId, with_record: bool) -> Option<Part> {
         let entry = self.members.get(member)?;
         let record = || with_record.then(|| Record::clone(&entry.record));
         let age_s = self.age_of(now, entry).as_secs();
-        let about = match entry.state {
-            MemberState::Alive => About::Alive(Record::clone(&entry.record)),
-            MemberState::Suspected if with_record => About::Alive(Record::clone(&entry.record)),
-            MemberState::Suspected => About::Suspected { by: self.suspicions.by(member) },
-            MemberState::Failed => About::Failed { age_s, by: self.own, record: record() },
-            MemberState::Left => About::Left { age_s, record: record() },
+        let kind = match entry.state {
+            MemberState::Alive => UpdateKind::Alive(Record::clone(&entry.record)),
+            MemberState::Suspected if with_record => UpdateKind::Alive(Record::clone(&entry.record)),
+            MemberState::Suspected => UpdateKind::Suspected { by: self.suspicions.by(member) },
+            MemberState::Failed => UpdateKind::Failed { age_s, by: self.own, record: record() },
+            MemberState::Left => UpdateKind::Left { age_s, record: record() },
         };
-        Some(Part::Member(Statement { member, incarnation: entry.incarnation, about }))
+        Some(Part::Member(MemberUpdate { member, incarnation: entry.incarnation, kind }))
     }
 }
 
@@ -462,7 +462,7 @@ impl<'c> MemberView<'c> {
 /// How long a pruned member stays in the table. By then all other members have marked it as left too.
 const PRUNED_AFTER: Duration = Duration::from_secs(60);
 /// How often expired members are reaped.
-const UPKEEP: Duration = Duration::from_secs(10);
+const REAP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The rack's bits of a member id. Members of a rack share them, and are therefore adjacent in the ring.
 fn rack_bits(rack: &str) -> u64 {

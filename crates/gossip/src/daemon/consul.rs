@@ -25,15 +25,15 @@
 //! responses are plain text.
 
 mod agent;
+mod blocking_queries;
 mod catalog;
 pub mod definition;
 mod events;
 pub mod fields;
 mod filter;
-mod shapes;
+mod responses;
 #[cfg(test)]
 mod tests;
-mod waiting;
 
 use std::fmt;
 use std::time::Duration;
@@ -43,8 +43,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse};
 use serde_json::Value;
 
-use self::waiting::Waiting;
-pub use self::waiting::{WAIT_MAX, WAITING_MAX};
+use self::blocking_queries::BlockingQueries;
+pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
 use super::directory::Directory;
 use super::model::Command;
 
@@ -55,7 +55,7 @@ pub struct Consul {
     settings: Settings,
     /// Generates event ids.
     rng: Rng,
-    waiting: Waiting,
+    waiting: BlockingQueries,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -79,7 +79,7 @@ pub enum Outcome {
 
 impl Consul {
     pub fn new(settings: Settings, rng: Rng) -> Self {
-        Self { settings, rng, waiting: Waiting::default() }
+        Self { settings, rng, waiting: BlockingQueries::default() }
     }
 
     /// Handles a request whose path starts with `/v1/`.
@@ -118,7 +118,7 @@ impl Consul {
     ) -> Result<Outcome, HttpResponse> {
         let segments = request.segments();
         let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
-        if let Some(why) = missing(path) {
+        if let Some(why) = unsupported(path) {
             return Err(refused(501, why));
         }
         match &*request.method {
@@ -204,16 +204,16 @@ fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, Htt
     let index: u64 =
         index.parse().map_err(|_| refused(400, format!("index must be a number, not {index:?}")))?;
     let wait = request.param("wait").filter(|wait| !wait.is_empty());
-    let wait = wait.map_or(Ok(waiting::WAIT), |wait| {
+    let wait = wait.map_or(Ok(blocking_queries::WAIT_DEFAULT), |wait| {
         fields::duration(&wait)
             .ok_or_else(|| refused(400, format!("wait must be a duration such as 10s, not {wait:?}")))
     })?;
-    let wait = if wait.is_zero() { waiting::WAIT } else { wait.min(WAIT_MAX) };
+    let wait = if wait.is_zero() { blocking_queries::WAIT_DEFAULT } else { wait.min(WAIT_MAX) };
     Ok((index == current).then_some(wait))
 }
 
 /// If `path` is an unsupported part of Consul's API, returns the explanation.
-fn missing(path: &[&str]) -> Option<&'static str> {
+fn unsupported(path: &[&str]) -> Option<&'static str> {
     const QUORUM: &str = "keys, sessions, locks and transactions need a quorum, which this daemon lacks; \
         ovid's replicated key-value store has one: `ovid grid init --example replicated`";
     const MESH: &str = "this daemon has no service mesh";
@@ -232,14 +232,14 @@ fn missing(path: &[&str]) -> Option<&'static str> {
         ["query", ..] => {
             "prepared queries are not supported; use `near` and `filter` with /v1/health/service"
         }
-        ["coordinate", ..] => "coordinates are not exposed; use `near` to sort members and services by distance",
+        ["coordinate", ..] => {
+            "coordinates are not exposed; use `near` to sort members and services by distance"
+        }
         ["catalog", "register" | "deregister"] => {
             "each member registers its own services: use /v1/agent/service/register on that member"
         }
         ["agent", "monitor"] => "log streaming is not supported; use `ovid gossip monitor`",
-        ["agent", "reload"] => {
-            "service files are read only at startup; use /v1/agent/service/register"
-        }
+        ["agent", "reload"] => "service files are read only at startup; use /v1/agent/service/register",
         ["agent", "host"] => "host information is not supported",
         _ => return None,
     })

@@ -20,7 +20,7 @@ use ovid_agent::rng::Rng;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Coordinate {
     /// The Euclidean position. Like `height`, it is in seconds.
-    place: [f32; DIMENSIONS],
+    position: [f32; DIMENSIONS],
     height: f32,
     /// The estimated relative error. 1 means that nothing is known.
     error: f32,
@@ -47,7 +47,7 @@ const SECONDS_MAX: f32 = 10.0;
 
 impl Default for Coordinate {
     fn default() -> Self {
-        Self { place: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: ERROR_MAX }
+        Self { position: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: ERROR_MAX }
     }
 }
 
@@ -63,16 +63,17 @@ impl Coordinate {
 
     /// The assumed coordinate of a member that has not published one. Members start at the origin and publish
     /// a coordinate once they move away from it.
-    pub const ORIGIN: Self = Self { place: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
+    pub const ORIGIN: Self = Self { position: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
 
     /// Whether this coordinate has a low error and is more than `seconds` away from `other`.
     pub fn has_left(&self, other: &Self, seconds: f32) -> bool {
-        let apart = length(&difference(&self.place, &other.place)) + (self.height - other.height).abs();
-        self.error < ERROR_MAX / 2.0 && apart > seconds
+        let offset =
+            length(&difference(&self.position, &other.position)) + (self.height - other.height).abs();
+        self.error < ERROR_MAX / 2.0 && offset > seconds
     }
 
     pub fn encode(&self, bytes: &mut Vec<u8>) {
-        for value in self.place.iter().chain([&self.height, &self.error]) {
+        for value in self.position.iter().chain([&self.height, &self.error]) {
             bytes.extend_from_slice(&value.to_be_bytes());
         }
     }
@@ -82,16 +83,16 @@ impl Coordinate {
         let mut values =
             bytes.chunks_exact(4).map(|part| f32::from_be_bytes(part.try_into().expect("four bytes")));
         let mut next = || values.next().filter(|value| value.abs() <= SECONDS_MAX);
-        let mut place = [0.0; DIMENSIONS];
-        for value in &mut place {
+        let mut position = [0.0; DIMENSIONS];
+        for value in &mut position {
             *value = next()?;
         }
         let (height, error) = (next()?, next()?);
-        (height >= 0.0 && error >= 0.0).then_some(Self { place, height, error })
+        (height >= 0.0 && error >= 0.0).then_some(Self { position, height, error })
     }
 
     fn seconds_to(&self, other: &Self) -> f32 {
-        length(&difference(&self.place, &other.place)) + self.height + other.height
+        length(&difference(&self.position, &other.position)) + self.height + other.height
     }
 }
 
@@ -121,18 +122,18 @@ impl Position {
         let own = &mut self.coordinate;
         let estimate = own.seconds_to(theirs);
         let weight = own.error / (own.error + theirs.error).max(f32::MIN_POSITIVE);
-        let wrong = (estimate - seconds).abs() / seconds;
-        own.error = (wrong * STEP * weight + own.error * (1.0 - STEP * weight)).min(ERROR_MAX);
+        let sample_error = (estimate - seconds).abs() / seconds;
+        own.error = (sample_error * STEP * weight + own.error * (1.0 - STEP * weight)).min(ERROR_MAX);
         let force = STEP * weight * (seconds - estimate);
-        let (direction, apart) = direction(&own.place, &theirs.place, rng);
-        for (value, part) in own.place.iter_mut().zip(direction) {
+        let (direction, offset) = direction(&own.position, &theirs.position, rng);
+        for (value, part) in own.position.iter_mut().zip(direction) {
             *value += part * force;
         }
-        if apart > HEIGHT_MIN {
-            own.height = ((own.height + theirs.height) * force / apart + own.height).max(HEIGHT_MIN);
+        if offset > HEIGHT_MIN {
+            own.height = ((own.height + theirs.height) * force / offset + own.height).max(HEIGHT_MIN);
         }
-        let is_possible = own.place.iter().chain([&own.height]).all(|value| value.abs() <= SECONDS_MAX);
-        if !is_possible {
+        let is_in_range = own.position.iter().chain([&own.height]).all(|value| value.abs() <= SECONDS_MAX);
+        if !is_in_range {
             *own = Coordinate::default();
         }
     }
@@ -141,10 +142,10 @@ impl Position {
 /// The unit vector from `other` to `own`, and their distance. If the positions coincide, the direction is
 /// random.
 fn direction(own: &[f32; DIMENSIONS], other: &[f32; DIMENSIONS], rng: &mut Rng) -> ([f32; DIMENSIONS], f32) {
-    let apart = difference(own, other);
-    let distance = length(&apart);
+    let offset = difference(own, other);
+    let distance = length(&offset);
     if distance > HEIGHT_MIN {
-        return (apart.map(|value| value / distance), distance);
+        return (offset.map(|value| value / distance), distance);
     }
     let random = [(); DIMENSIONS].map(|()| {
         let thousandths = u16::try_from(rng.between(1..=2000)).expect("small");
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn encoding_round_trips_and_rejects_invalid_values() {
-        let coordinate = Coordinate { place: [0.5, -0.25, 0.0, 1.0], height: 0.001, error: 0.1 };
+        let coordinate = Coordinate { position: [0.5, -0.25, 0.0, 1.0], height: 0.001, error: 0.1 };
         let mut bytes = Vec::new();
         coordinate.encode(&mut bytes);
         let mut bytes: [u8; Coordinate::BYTES] = bytes.try_into().expect("the stated length");
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn a_coordinate_is_published_only_when_accurate_and_far_from_the_last() {
-        let at = |seconds, error| Coordinate { place: [seconds, 0.0, 0.0, 0.0], height: HEIGHT_MIN, error };
+        let at =
+            |seconds, error| Coordinate { position: [seconds, 0.0, 0.0, 0.0], height: HEIGHT_MIN, error };
         assert!(at(0.02, 0.3).has_left(&Coordinate::ORIGIN, 0.01));
         assert!(!at(0.005, 0.3).has_left(&Coordinate::ORIGIN, 0.01));
         assert!(!at(0.02, 1.4).has_left(&Coordinate::ORIGIN, 0.01));

@@ -82,7 +82,7 @@ struct Entry {
 #[derive(Debug)]
 struct KnownEvent {
     event: Event,
-    concerns_own: bool,
+    matches_own: bool,
 }
 
 impl Directory {
@@ -213,16 +213,16 @@ impl Directory {
         if self.events.iter().any(|known| known.event.id == event.id) {
             return false;
         }
-        let concerns_own = self.concerns_own(&event);
+        let matches_own = self.matches_own(&event);
         self.index += 1;
-        if concerns_own {
+        if matches_own {
             self.changed.events = self.index;
         }
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
-        self.events.push_back(KnownEvent { event, concerns_own });
-        concerns_own
+        self.events.push_back(KnownEvent { event, matches_own });
+        matches_own
     }
 
     /// The index of the last change. Always greater than 0.
@@ -253,7 +253,7 @@ impl Directory {
     }
 
     /// Whether an event's filters match this member. An invalid regular expression matches nothing.
-    fn concerns_own(&self, event: &Event) -> bool {
+    fn matches_own(&self, event: &Event) -> bool {
         let matches = |filter: &str, text: &str| Regex::new(filter).is_ok_and(|filter| filter.is_match(text));
         if !event.node_filter.is_empty() && !matches(&event.node_filter, &self.own) {
             return false;

@@ -58,7 +58,7 @@ type Builder = StaticCompressor<BytesMut>;
 
 /// The result of a lookup.
 #[derive(Debug, Default)]
-struct Found {
+struct LookupResult {
     /// Whether the name exists, even if it has no records of the requested type.
     exists: bool,
     /// The answer section.
@@ -139,8 +139,8 @@ impl Dns {
         &mut self,
         directory: &Directory,
         message: &Message<&[u8]>,
-        room: usize,
-    ) -> Result<Found, Rcode> {
+        records_max: usize,
+    ) -> Result<LookupResult, Rcode> {
         if message.header().opcode() != Opcode::QUERY {
             return Err(Rcode::NOTIMP);
         }
@@ -151,7 +151,7 @@ impl Dns {
         }
         let labels = self.labels_of(question.qname());
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        Ok(self.find(directory, &labels, question.qtype(), room))
+        Ok(self.find(directory, &labels, question.qtype(), records_max))
     }
 
     /// The directory of the cluster that a query names, or of the first cluster by default.
@@ -178,7 +178,7 @@ impl Dns {
         directory: &Directory,
         mut answer: AnswerBuilder<Builder>,
         name: &Name<Bytes>,
-        found: &Found,
+        found: &LookupResult,
     ) -> AdditionalBuilder<Builder> {
         let has_answers = !found.answers.is_empty();
         let are_complete = found.answers.iter().all(|data| push(&mut answer, name, data));

@@ -28,16 +28,16 @@ pub(super) struct Events {
     /// The time and size of recently published events, for rate limiting.
     published: VecDeque<(Time, usize)>,
     /// The slot and size of each retained event, oldest first.
-    places: VecDeque<(u64, usize)>,
+    slots: VecDeque<(u64, usize)>,
     /// The total numbers of events and queries, which determine the next slot.
     events: u64,
     asked: u64,
-    questions: BTreeMap<u128, Question>,
+    open_queries: BTreeMap<u128, OpenQuery>,
 }
 
 /// A query from this member that is still accepting responses.
 #[derive(Debug)]
-struct Question {
+struct OpenQuery {
     deadline: Time,
     acknowledged: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
@@ -67,15 +67,15 @@ pub(super) enum Reply {
 pub(super) enum EventError {
     #[error("the event's name and payload have {0} bytes, but the limit is {EVENT_BYTES_MAX}")]
     TooLong(usize),
-    #[error("at most {PLACES} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
+    #[error("at most {SLOTS} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
     Busy,
     #[error("at most {QUERIES} queries can wait for answers")]
-    Asking,
+    TooManyQueries,
 }
 
 /// The wire form of an event or query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Published {
+struct WireEvent {
     id: (u64, u64),
     number: u64,
     name: String,
@@ -85,34 +85,34 @@ struct Published {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Asked {
-    published: Published,
+struct WireQuery {
+    published: WireEvent,
     names: Vec<String>,
     tags: BTreeMap<String, String>,
     time_max_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Answer {
+struct WireResponse {
     id: (u64, u64),
     payload: Option<Bytes>,
 }
 
-encoded! { struct Published { id, number, name, payload, filters, handle_each } }
-encoded! { struct Asked { published, names, tags, time_max_ms } }
-encoded! { struct Answer { id, payload } }
+encoded! { struct WireEvent { id, number, name, payload, filters, handle_each } }
+encoded! { struct WireQuery { published, names, tags, time_max_ms } }
+encoded! { struct WireResponse { id, payload } }
 
 /// The key prefixes of the items that hold events and queries.
 pub(super) const EVENT: &str = "event/";
 pub(super) const QUERY: &str = "query/";
 /// How many events each member retains for late joiners.
-const PLACES: usize = 256;
+const SLOTS: usize = 256;
 const EVENT_BYTES_MAX: usize = 64 << 10;
 /// An event is retained for at least this long, so that all members have time to receive it.
 const RECENT: Duration = Duration::from_secs(2);
 const RECENT_BYTES_MAX: usize = 768 << 10;
 /// The maximum total size of retained events: less than half of a member's item limit.
-const PLACES_BYTES_MAX: usize = 900 << 10;
+const SLOTS_BYTES_MAX: usize = 900 << 10;
 /// Queries are short-lived, so a few slots are enough.
 const QUERIES: usize = 16;
 
@@ -122,17 +122,17 @@ impl Events {
             rng,
             number: 0,
             published: VecDeque::new(),
-            places: VecDeque::new(),
+            slots: VecDeque::new(),
             events: 0,
             asked: 0,
-            questions: BTreeMap::new(),
+            open_queries: BTreeMap::new(),
         }
     }
 
-    fn published(&mut self, event: Event) -> Published {
+    fn published(&mut self, event: Event) -> WireEvent {
         self.number = self.number.saturating_add(1);
         let id = if event.id == 0 { (self.rng.number(), self.rng.number()) } else { halves(event.id) };
-        Published {
+        WireEvent {
             id,
             number: self.number,
             name: event.name,
@@ -157,27 +157,27 @@ impl Events {
             self.published.pop_front();
         }
         let recent: usize = self.published.iter().map(|(_, bytes)| bytes).sum();
-        if self.published.len() >= PLACES || recent + bytes > RECENT_BYTES_MAX {
+        if self.published.len() >= SLOTS || recent + bytes > RECENT_BYTES_MAX {
             return Err(EventError::Busy);
         }
         let value = self.published(event).encoded();
         self.published.push_back((now, value.len()));
-        let key = |place: u64| format!("{EVENT}{place}");
-        let place = self.events % PLACES as u64;
+        let key = |slot: u64| format!("{EVENT}{slot}");
+        let slot = self.events % SLOTS as u64;
         self.events += 1;
-        self.places.retain(|(other, _)| *other != place);
+        self.slots.retain(|(other, _)| *other != slot);
         // Evict old events so that space always remains for services and checks.
-        while self.places.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > PLACES_BYTES_MAX {
-            let Some((oldest, _)) = self.places.pop_front() else { break };
+        while self.slots.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > SLOTS_BYTES_MAX {
+            let Some((oldest, _)) = self.slots.pop_front() else { break };
             cluster.remove(now, &key(oldest));
         }
-        self.places.push_back((place, value.len()));
-        cluster.set(now, &key(place), value).map_err(|_| EventError::Busy)
+        self.slots.push_back((slot, value.len()));
+        cluster.set(now, &key(slot), value).map_err(|_| EventError::Busy)
     }
 
     /// Decodes a member's event and advances the Lamport clock.
     pub(super) fn read(&mut self, from: &str, value: &Bytes) -> Option<Event> {
-        let published: Published = Reader::new(value).read_all().ok()?;
+        let published: WireEvent = Reader::new(value).read_all().ok()?;
         self.number = self.number.max(published.number);
         Some(event_of(published, from))
     }
@@ -195,21 +195,21 @@ impl Events {
         if bytes > EVENT_BYTES_MAX {
             return Err(EventError::TooLong(bytes));
         }
-        if self.questions.len() >= QUERIES {
-            return Err(EventError::Asking);
+        if self.open_queries.len() >= QUERIES {
+            return Err(EventError::TooManyQueries);
         }
-        let time_max = scope.time_max.unwrap_or_else(|| usual_time(cluster.alive()));
+        let time_max = scope.time_max.unwrap_or_else(|| default_timeout(cluster.alive()));
         let event = Event { name: name.to_owned(), payload, ..Event::default() };
         let published = self.published(event);
         let id = whole(published.id);
         let time_max_ms = u64::try_from(time_max.as_millis()).unwrap_or(u64::MAX);
-        let asked = Asked { published, names: scope.names, tags: scope.tags, time_max_ms };
+        let asked = WireQuery { published, names: scope.names, tags: scope.tags, time_max_ms };
         self.asked += 1;
         let key = format!("{QUERY}{}", self.asked % QUERIES as u64);
         cluster.set(now, &key, asked.encoded()).map_err(|_| EventError::Busy)?;
-        let question =
-            Question { deadline: now + time_max, acknowledged: BTreeSet::new(), answered: BTreeSet::new() };
-        self.questions.insert(id, question);
+        let query =
+            OpenQuery { deadline: now + time_max, acknowledged: BTreeSet::new(), answered: BTreeSet::new() };
+        self.open_queries.insert(id, query);
         Ok(id)
     }
 
@@ -221,14 +221,14 @@ impl Events {
         value: &Bytes,
         own: &Member,
     ) -> Option<(Query, Time)> {
-        let Asked { published, names, tags, time_max_ms } = Reader::new(value).read_all().ok()?;
+        let WireQuery { published, names, tags, time_max_ms } = Reader::new(value).read_all().ok()?;
         self.number = self.number.max(published.number);
         let matches = |(tag, pattern): (&String, &String)| {
             Regex::new(&format!("^(?:{pattern})$"))
                 .is_ok_and(|pattern| own.tags.get(tag).is_some_and(|tag| pattern.is_match(tag)))
         };
-        let concerns = (names.is_empty() || names.contains(&own.name)) && tags.iter().all(matches);
-        if !concerns {
+        let is_targeted = (names.is_empty() || names.contains(&own.name)) && tags.iter().all(matches);
+        if !is_targeted {
             return None;
         }
         let Event { id, name, payload, from, number, .. } = event_of(published, from);
@@ -237,43 +237,43 @@ impl Events {
 
     /// Encodes a response to a query. Without a payload, it is an acknowledgement.
     pub(super) fn answer(query: u128, payload: Option<Bytes>) -> Bytes {
-        Answer { id: halves(query), payload }.encoded().into()
+        WireResponse { id: halves(query), payload }.encoded().into()
     }
 
     /// Handles a member's reply. Each member may acknowledge once and respond once.
     pub(super) fn answered(&mut self, now: Time, from: MemberId, message: &Bytes) -> Option<(u128, Reply)> {
-        let Answer { id, payload } = Reader::new(message).read_all().ok()?;
-        let question = self.questions.get_mut(&whole(id)).filter(|question| now <= question.deadline)?;
+        let WireResponse { id, payload } = Reader::new(message).read_all().ok()?;
+        let query = self.open_queries.get_mut(&whole(id)).filter(|query| now <= query.deadline)?;
         let is_first = match payload {
-            None => question.acknowledged.insert(from),
-            Some(_) => question.answered.insert(from),
+            None => query.acknowledged.insert(from),
+            Some(_) => query.answered.insert(from),
         };
         let reply = payload.map_or(Reply::Acknowledged, Reply::Answered);
         is_first.then(|| (whole(id), reply))
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.questions.values().map(|question| question.deadline).min()
+        self.open_queries.values().map(|query| query.deadline).min()
     }
 
     /// Removes the expired queries. Returns each id with its number of acknowledgements and responses.
-    pub(super) fn over(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
-        let over = self.questions.iter().filter(|(_, question)| question.deadline <= now);
-        let over =
-            over.map(|(id, question)| (*id, question.acknowledged.len(), question.answered.len())).collect();
-        self.questions.retain(|_, question| question.deadline > now);
-        over
+    pub(super) fn take_expired(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
+        let expired = self.open_queries.iter().filter(|(_, query)| query.deadline <= now);
+        let expired =
+            expired.map(|(id, query)| (*id, query.acknowledged.len(), query.answered.len())).collect();
+        self.open_queries.retain(|_, query| query.deadline > now);
+        expired
     }
 }
 
 /// The default query timeout, computed as in Serf.
-fn usual_time(members: usize) -> Duration {
+fn default_timeout(members: usize) -> Duration {
     let steps = members.max(1).ilog10() + 1;
     Duration::from_millis(200) * 16 * steps
 }
 
-fn event_of(published: Published, from: &str) -> Event {
-    let Published { id, number, name, payload, filters, handle_each, .. } = published;
+fn event_of(published: WireEvent, from: &str) -> Event {
+    let WireEvent { id, number, name, payload, filters, handle_each, .. } = published;
     let (node_filter, service_filter, tag_filter) = filters;
     Event {
         id: whole(id),

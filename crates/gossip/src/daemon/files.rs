@@ -64,7 +64,11 @@ impl ServiceFiles {
         }
         let id = read.service.id.clone();
         if let Some((other, _)) = self.services.get(&id) {
-            return Err(mistake(path, "ID", format!("{other} defines a service with the id {id:?} already")));
+            return Err(field_error(
+                path,
+                "ID",
+                format!("{other} defines a service with the id {id:?} already"),
+            ));
         }
         self.services.insert(id, (file.to_owned(), read));
         Ok(())
@@ -74,7 +78,7 @@ impl ServiceFiles {
         let check = definition::check(path, value)?;
         valid(path, &check)?;
         if let Some((other, _)) = self.checks.get(&check.id) {
-            return Err(mistake(
+            return Err(field_error(
                 path,
                 "ID",
                 format!("{other} defines a check with the id {:?} already", check.id),
@@ -221,7 +225,7 @@ fn valid(path: &str, check: &CheckDefinition) -> Result<(), FieldError> {
     })
 }
 
-fn mistake(path: &str, field: &str, why: String) -> FieldError {
+fn field_error(path: &str, field: &str, why: String) -> FieldError {
     FieldError { field: format!("{path}.{field}"), why }
 }
 
@@ -232,7 +236,7 @@ mod tests {
     use super::*;
     use crate::daemon::model::Probe;
 
-    fn mistakes(text: &str) -> Vec<String> {
+    fn errors(text: &str) -> Vec<String> {
         let findings = ServiceFiles::default().add("web.json", text, Format::Json).expect_err("mistakes");
         findings.iter().map(ToString::to_string).collect()
     }
@@ -273,7 +277,7 @@ mod tests {
   {"name": "b", "check": {"http": "http://10.0.0/", "interval": "1s"}},
   {"name": "web"}],
 "node": 1}"#;
-        let found = mistakes(text);
+        let found = errors(text);
         let expected = [
             "3:19: services[0].prot: unknown; do you mean `Port`?",
             "4:18: services[1].Port: expected a number from 0 to 65535",
@@ -295,7 +299,7 @@ mod tests {
         for (wrong, why) in
             [("[]", "expected an object"), ("{}", "there is no service"), ("{\"services\": {}}", "a list")]
         {
-            assert!(mistakes(wrong)[0].contains(why), "{wrong}");
+            assert!(errors(wrong)[0].contains(why), "{wrong}");
         }
     }
 

@@ -1,7 +1,7 @@
 //! Event handlers: commands that this host runs in response to cluster events. Scripts written for
 //! `serf agent -event-handler` run unchanged.
 //!
-//! **State.** Events are first coalesced ([`coalescing`]), then queued as invocations that run one at a time.
+//! **State.** Events are first coalesced ([`coalescer`]), then queued as invocations that run one at a time.
 //! A slow handler delays all later invocations.
 //!
 //! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment.
@@ -13,8 +13,8 @@
 //!
 //! Unlike in Serf, a member update is reported once, not again with every later change to any member.
 
+mod coalescer;
 mod filter;
-mod gathering;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write as _;
@@ -25,10 +25,10 @@ use log::{debug, warn};
 use ovid_agent::time::Time;
 use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, seldom};
 
+pub use self::coalescer::MemberChange;
+use self::coalescer::{EventCoalescer, MemberCoalescer};
 use self::filter::Subject;
 pub use self::filter::{Handler, HandlerError};
-pub use self::gathering::MemberChange;
-use self::gathering::{EventGathering, MemberGathering};
 use super::model::{Event, Member, Query};
 
 /// One cluster's event handlers and their queued invocations.
@@ -41,9 +41,9 @@ pub struct Handlers {
     token: u64,
     /// The environment variables that describe this member.
     own: BTreeMap<String, String>,
-    members: MemberGathering,
-    events: EventGathering,
-    calls: VecDeque<Call>,
+    members: MemberCoalescer,
+    events: EventCoalescer,
+    calls: VecDeque<Invocation>,
     running: Option<Running>,
     /// The last query that a handler responded to.
     answered: Option<u128>,
@@ -61,7 +61,7 @@ pub enum HandlerOutput {
 }
 
 #[derive(Debug)]
-struct Call {
+struct Invocation {
     command: HostCommand,
     /// The id and deadline of the query that this invocation may respond to.
     query: Option<(u128, Time)>,
@@ -78,9 +78,9 @@ struct Running {
 /// The maximum size of a query response.
 pub const ANSWER_BYTES_MAX: usize = 1024;
 /// The maximum number of queued invocations.
-const CALLS_MAX: usize = 4096;
+const INVOCATIONS_MAX: usize = 4096;
 /// A handler that runs longer than this is logged, because it delays all later invocations.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl Handlers {
     /// Handlers run one at a time, so a single work `token` is enough.
@@ -89,8 +89,8 @@ impl Handlers {
             handlers,
             token,
             own: BTreeMap::new(),
-            members: MemberGathering::default(),
-            events: EventGathering::default(),
+            members: MemberCoalescer::default(),
+            events: EventCoalescer::default(),
             calls: VecDeque::new(),
             running: None,
             answered: None,
@@ -208,7 +208,7 @@ impl Handlers {
         query: Option<(u128, Time)>,
     ) {
         for handler in self.handlers.iter().filter(|handler| handler.is_for(subject)) {
-            if self.calls.len() >= CALLS_MAX {
+            if self.calls.len() >= INVOCATIONS_MAX {
                 if seldom::should_log(&mut self.dropped) {
                     warn!("handlers: the queue is full, dropped an invocation so_far={}", self.dropped);
                 }
@@ -222,7 +222,7 @@ impl Handlers {
             command.input = input.clone();
             // As in Serf, a handler may take as long as it needs.
             (command.time_max, command.output_bytes_max) = (None, ANSWER_BYTES_MAX);
-            self.calls.push_back(Call { command, query });
+            self.calls.push_back(Invocation { command, query });
         }
     }
 
@@ -230,9 +230,9 @@ impl Handlers {
         if self.running.is_some() {
             return;
         }
-        let Some(Call { command, query }) = self.calls.pop_front() else { return };
+        let Some(Invocation { command, query }) = self.calls.pop_front() else { return };
         let line = command.words.last().cloned().unwrap_or_default();
-        self.running = Some(Running { line, query, slow_at: Some(now + SLOW) });
+        self.running = Some(Running { line, query, slow_at: Some(now + SLOW_THRESHOLD) });
         self.outputs.push_back(HandlerOutput::Work { token: self.token, work: Work::Run(command) });
     }
 
@@ -242,9 +242,7 @@ impl Handlers {
             Done::Ran(result) if result.exit == CommandExit::Status(0) => result,
             Done::Ran(CommandResult { exit, output, .. }) => {
                 let output = String::from_utf8_lossy(&output);
-                return warn!(
-                    "handlers: a handler failed why=\"{exit}\" handler={line:?} output={output:?}"
-                );
+                return warn!("handlers: a handler failed why=\"{exit}\" handler={line:?} output={output:?}");
             }
             Done::Failed(why) => return warn!("handlers: cannot run a handler why={why:?} handler={line:?}"),
             _ => return,
@@ -267,9 +265,12 @@ impl Handlers {
 
 /// The environment variable for a tag. Characters other than letters, digits and `_` become `_`.
 fn variable_of(tag: &str) -> String {
-    let fits = |letter: &char| letter.is_ascii_uppercase() || letter.is_ascii_digit();
-    let name =
-        tag.to_uppercase().chars().map(|letter| if fits(&letter) { letter } else { '_' }).collect::<String>();
+    let fits = |character: &char| character.is_ascii_uppercase() || character.is_ascii_digit();
+    let name = tag
+        .to_uppercase()
+        .chars()
+        .map(|character| if fits(&character) { character } else { '_' })
+        .collect::<String>();
     format!("SERF_TAG_{name}")
 }
 

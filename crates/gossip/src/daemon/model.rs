@@ -266,7 +266,7 @@ impl MemberState {
 
 /// A change in a native cluster, to be forwarded to its local gossiperl clients.
 #[derive(Clone, Debug)]
-pub(super) enum ForClients {
+pub(super) enum ClientNotification {
     Event(Event),
     Member(Member),
     /// The member with this name has been reaped.

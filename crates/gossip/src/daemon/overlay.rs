@@ -19,7 +19,7 @@ use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Carries, Done, Exchange, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, PortId};
 use serde_json::{Value, json};
 
-use self::keys::KeyChange;
+use self::keys::KeyGeneration;
 pub(super) use self::keys::key_of;
 use super::checks::{CheckOutput, Checks};
 use super::cluster::keys::Key;
@@ -30,7 +30,7 @@ use super::directory::{Directory, Instance};
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::model::{Check, Command, ForClients, Member, Service};
+use super::model::{Check, ClientNotification, Command, Member, Service};
 use super::page::Page;
 use super::settings::{OverlaySettings, Settings};
 use super::streams::Streams;
@@ -49,20 +49,20 @@ pub(super) struct Overlay {
     streams: Streams,
     tags: BTreeMap<String, String>,
     /// The network coordinate that this member last published.
-    told_place: Coordinate,
-    told_place_at: Option<Time>,
+    published_coordinate: Coordinate,
+    coordinate_published_at: Option<Time>,
     /// This member's open queries, with the HTTP request that receives each query's responses.
-    asking: BTreeMap<u128, Exchange>,
+    own_queries: BTreeMap<u128, Exchange>,
     /// The originator and deadline of each query that this member may respond to.
-    askers: BTreeMap<u128, (MemberId, Time)>,
-    keys: KeyChange,
+    query_origins: BTreeMap<u128, (MemberId, Time)>,
+    keys: KeyGeneration,
     /// Loopback datagrams that could not be opened. They may come from gossiperl clients.
-    pub(super) not_understood: Vec<(SocketAddr, Bytes)>,
-    pub(super) for_clients: Vec<ForClients>,
+    pub(super) unopened: Vec<(SocketAddr, Bytes)>,
+    pub(super) client_notifications: Vec<ClientNotification>,
     /// Changes for the daemon to persist.
-    pub(super) to_keep: Vec<(String, Option<Bytes>)>,
+    pub(super) to_persist: Vec<(String, Option<Bytes>)>,
     /// Commands that this cluster executed without a client request. Their effects must be persisted too.
-    pub(super) carried_out: Vec<Command>,
+    pub(super) executed: Vec<Command>,
     /// The address of a member that has taken this member's name.
     pub(super) name_taken: Option<SocketAddr>,
 }
@@ -75,12 +75,12 @@ pub(super) struct Ports(u32);
 const SERVICE: &str = "service/";
 const CHECK: &str = "check/";
 const TAGS: &str = "tags";
-const PLACE: &str = "place";
+const COORDINATE: &str = "place";
 const KEYS: &str = "keys";
 /// A member republishes its coordinate only after moving this far. Each update costs every member a few
 /// packets, and smaller distances, within a site, do not matter for finding the nearest instance.
 const MOVED_SECONDS: f32 = 0.01;
-const PLACE_PERIOD: Duration = Duration::from_secs(600);
+const COORDINATE_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The first port id of any cluster. Lower ids belong to the daemon.
 pub(super) const FIRST_PORT: u32 = Ports::PER_OVERLAY;
@@ -110,24 +110,30 @@ impl Ports {
 }
 
 /// The dependencies that the daemon passes to a new cluster.
-pub(super) struct Surroundings<'d> {
+pub(super) struct OverlayContext<'d> {
     pub(super) settings: &'d Settings,
     pub(super) calendar: Calendar,
     pub(super) rng: &'d mut Rng,
-    /// The keys in use before a restart, as serialised by [`KeyChange`].
+    /// The keys in use before a restart, as serialised by [`KeyGeneration`].
     pub(super) keys: Option<Bytes>,
     /// The addresses of members known before a restart.
     pub(super) contacts: Vec<SocketAddr>,
 }
 
 impl Overlay {
-    pub(super) fn new(now: Time, settings: OverlaySettings, ports: Ports, around: Surroundings<'_>) -> Self {
-        let Surroundings { settings: daemon, calendar, rng, keys, contacts } = around;
+    pub(super) fn new(
+        now: Time,
+        settings: OverlaySettings,
+        ports: Ports,
+        context: OverlayContext<'_>,
+    ) -> Self {
+        let OverlayContext { settings: daemon, calendar, rng, keys, contacts } = context;
         let address = settings.advertise.unwrap_or(settings.at);
         let record = Record { name: daemon.name.as_str().into(), rack: daemon.rack.as_str().into(), address };
         let configured = Key::read(&settings.key).expect("it was checked");
-        let keys =
-            keys.and_then(|kept| KeyChange::read(&kept)).unwrap_or_else(|| KeyChange::first(configured));
+        let keys = keys
+            .and_then(|kept| KeyGeneration::read(&kept))
+            .unwrap_or_else(|| KeyGeneration::first(configured));
         let mut cluster = ClusterSettings::new(record, keys.keyring(configured));
         cluster.contacts =
             settings.join.iter().filter_map(|contact| settings.contact(contact)).chain(contacts).collect();
@@ -147,15 +153,15 @@ impl Overlay {
             handlers: Handlers::new(daemon.handlers.clone(), first + CHECK_TOKENS),
             streams: Streams::new(first + CHECK_TOKENS + 1),
             tags: daemon.tags.clone(),
-            told_place: Coordinate::ORIGIN,
-            told_place_at: None,
-            asking: BTreeMap::new(),
-            askers: BTreeMap::new(),
+            published_coordinate: Coordinate::ORIGIN,
+            coordinate_published_at: None,
+            own_queries: BTreeMap::new(),
+            query_origins: BTreeMap::new(),
             keys,
-            not_understood: Vec::new(),
-            for_clients: Vec::new(),
-            to_keep: Vec::new(),
-            carried_out: Vec::new(),
+            unopened: Vec::new(),
+            client_notifications: Vec::new(),
+            to_persist: Vec::new(),
+            executed: Vec::new(),
             name_taken: None,
             cluster,
             settings,
@@ -189,13 +195,13 @@ impl Overlay {
         self.handlers.set_own(self.directory.own(), &self.tags);
         self.handlers.set_overlay(&settings.name);
         let tags = serde_json::to_vec(&self.tags).expect("a map of texts");
-        report(self.tell(now, TAGS, Some(tags)));
-        self.tell_keys(now);
-        self.settle(now, out);
+        report(self.publish_item(now, TAGS, Some(tags)));
+        self.publish_keys(now);
+        self.flush(now, out);
     }
 
     /// Publishes one of this member's items, or removes it if `value` is `None`.
-    fn tell(&mut self, now: Time, key: &str, value: Option<Vec<u8>>) -> Result<(), String> {
+    fn publish_item(&mut self, now: Time, key: &str, value: Option<Vec<u8>>) -> Result<(), String> {
         match value {
             None => self.cluster.remove(now, key),
             Some(value) => self.cluster.set(now, key, value).map_err(|error| error.to_string())?,
@@ -207,7 +213,7 @@ impl Overlay {
 /// The interface for the daemon and its clients.
 impl Overlay {
     /// The addresses of the other live members.
-    pub(super) fn living_members(&self) -> Vec<SocketAddr> {
+    pub(super) fn live_members(&self) -> Vec<SocketAddr> {
         let own = self.cluster.own();
         let others = self.cluster.members().filter(|view| view.id != own && view.state.is_alive());
         others.map(|view| view.record.address).collect()
@@ -253,7 +259,7 @@ impl Overlay {
 
     /// The settings with which gossiperl clients use this cluster. By default, their symmetric key is the
     /// text of the configured key.
-    pub(super) fn for_original_clients(&self) -> gossiperl::Settings {
+    pub(super) fn gossiperl_client_settings(&self) -> gossiperl::Settings {
         let rack = self.cluster.record().rack.to_string();
         gossiperl::Settings {
             member_name: self.directory.own().to_owned(),
@@ -268,21 +274,21 @@ impl Overlay {
     /// Leaves the cluster because the daemon is shutting down.
     pub(super) fn leave(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         self.cluster.leave(now);
-        self.settle(now, out);
+        self.flush(now, out);
     }
 }
 
 /// Network and timer events.
 impl Overlay {
     /// Publishes this member's network coordinate if it has moved far enough.
-    fn tell_place(&mut self, now: Time) {
-        let place = self.cluster.member(self.cluster.own()).map(|own| own.coordinate).unwrap_or_default();
-        let is_due = self.told_place_at.is_none_or(|at| now.since(at) >= PLACE_PERIOD);
-        if is_due && place.has_left(&self.told_place, MOVED_SECONDS) {
-            (self.told_place, self.told_place_at) = (place, Some(now));
+    fn publish_coordinate(&mut self, now: Time) {
+        let position = self.cluster.member(self.cluster.own()).map(|own| own.coordinate).unwrap_or_default();
+        let is_due = self.coordinate_published_at.is_none_or(|at| now.since(at) >= COORDINATE_INTERVAL);
+        if is_due && position.has_left(&self.published_coordinate, MOVED_SECONDS) {
+            (self.published_coordinate, self.coordinate_published_at) = (position, Some(now));
             let mut bytes = Vec::new();
-            place.encode(&mut bytes);
-            report(self.tell(now, PLACE, Some(bytes)));
+            position.encode(&mut bytes);
+            report(self.publish_item(now, COORDINATE, Some(bytes)));
         }
     }
 
@@ -298,7 +304,7 @@ impl Overlay {
             NetworkEvent::Datagram { port, from, bytes } if is_own(port) => {
                 let is_local = from.ip().to_canonical().is_loopback();
                 if !self.cluster.received(now, from, &mut bytes.to_vec()) && is_local {
-                    self.not_understood.push((from, Bytes::copy_from_slice(bytes)));
+                    self.unopened.push((from, Bytes::copy_from_slice(bytes)));
                 }
             }
             NetworkEvent::Listening { port, .. } if is_own(port) => {}
@@ -331,7 +337,7 @@ impl Overlay {
                 }
             }
         }
-        self.settle(now, out);
+        self.flush(now, out);
         true
     }
 
@@ -346,7 +352,7 @@ impl Overlay {
         let is_own =
             self.handlers.computed(now, token, done.clone()) || self.checks.computed(now, token, done);
         if is_own {
-            self.settle(now, out);
+            self.flush(now, out);
         }
         is_own
     }
@@ -369,21 +375,21 @@ impl Overlay {
         self.checks.timeout(now);
         self.handlers.timeout(now);
         self.streams.timeout(now);
-        self.tell_place(now);
+        self.publish_coordinate(now);
         for request in self.page.timeout(now) {
             out.outside(request);
         }
-        for (query, acknowledged, answered) in self.events.over(now) {
-            if let Some(to) = self.asking.remove(&query) {
+        for (query, acknowledged, answered) in self.events.take_expired(now) {
+            if let Some(to) = self.own_queries.remove(&query) {
                 let end = json!({ "acknowledged": acknowledged, "answered": answered });
                 out.outside(NetworkRequest::HttpBody { to, bytes: line(&end), last: true });
             }
         }
-        self.settle(now, out);
+        self.flush(now, out);
     }
 
     /// Routes the components' outputs until none are left, then sends the queued packets and responses.
-    pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         loop {
             let mut is_quiet = true;
             while let Some(event) = self.cluster.next_event() {
@@ -434,7 +440,7 @@ impl Overlay {
                 }
                 self.directory.forget(&name);
                 self.page.member_forgotten(now, &name);
-                self.for_clients.push(ForClients::Forgotten(name.to_string()));
+                self.client_notifications.push(ClientNotification::Forgotten(name.to_string()));
             }
             ClusterEvent::Item { member, key, value, is_old } => {
                 self.item_changed(now, member, (&key, is_old), value);
@@ -448,8 +454,9 @@ impl Overlay {
     fn member(&self, id: MemberId) -> Option<Member> {
         let view = self.cluster.member(id)?;
         let tags = view.item(TAGS).and_then(|tags| serde_json::from_slice(tags).ok()).unwrap_or_default();
-        let place = view.item(PLACE).and_then(|place| Coordinate::decode(place[..].try_into().ok()?));
-        let coordinate = if id == self.cluster.own() { Some(view.coordinate) } else { place };
+        let position =
+            view.item(COORDINATE).and_then(|position| Coordinate::decode(position[..].try_into().ok()?));
+        let coordinate = if id == self.cluster.own() { Some(view.coordinate) } else { position };
         Some(Member {
             name: view.record.name.to_string(),
             id: id.0,
@@ -468,7 +475,7 @@ impl Overlay {
         }
         self.page.member_changed(now, &member);
         if id != self.cluster.own() {
-            self.for_clients.push(ForClients::Member(member.clone()));
+            self.client_notifications.push(ClientNotification::Member(member.clone()));
         }
         self.directory.set_member(member);
         self.continue_rotation(now);
@@ -491,7 +498,7 @@ impl Overlay {
                     info!("gossip: event name={} from={name}", event.name);
                     self.handlers.event(now, &event);
                     self.page.event(now, &event);
-                    self.for_clients.push(ForClients::Event(event));
+                    self.client_notifications.push(ClientNotification::Event(event));
                 }
             }
         } else if key.starts_with(events::QUERY) {
@@ -499,8 +506,8 @@ impl Overlay {
                 self.on_query(now, id, &name, value);
             }
         } else if key == KEYS {
-            self.learn_keys(now, value);
-        } else if key == TAGS || key == PLACE {
+            self.on_keys(now, value);
+        } else if key == TAGS || key == COORDINATE {
             self.member_changed(now, id);
         }
     }
@@ -512,17 +519,17 @@ impl Overlay {
             CheckOutput::Changed { id, check } => {
                 let key = format!("{CHECK}{id}");
                 let json = |check: &Check| serde_json::to_vec(check).expect("texts");
-                if self.tell(now, &key, check.as_ref().map(json)).is_err() {
+                if self.publish_item(now, &key, check.as_ref().map(json)).is_err() {
                     // The status matters most, so retry without the output. Removing the previous item always
                     // makes enough room.
                     let check = check.map(|check| Check { output: String::new(), ..check });
                     self.cluster.remove(now, &key);
-                    report(self.tell(now, &key, check.as_ref().map(json)));
+                    report(self.publish_item(now, &key, check.as_ref().map(json)));
                 }
             }
             CheckOutput::Command(command) => {
                 report(self.command(now, command.clone()));
-                self.carried_out.push(command);
+                self.executed.push(command);
             }
         }
     }

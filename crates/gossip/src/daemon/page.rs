@@ -32,8 +32,8 @@ use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse, NetworkRequest, web};
 use serde::Serialize;
 
-use self::log::{Entry, Log, What};
-use self::members::{Change, Known, MemberView, NoChange};
+use self::log::{Activity, Entry, Log};
+use self::members::{Change, MemberRecord, MemberView, NoChange};
 use super::directory::Directory;
 use super::model::{Check, Event, Member, MemberState, Service, Status};
 
@@ -47,7 +47,7 @@ pub struct Page {
     own: String,
     /// Identifies this run of the daemon, because change numbers restart from 0.
     run: String,
-    members: BTreeMap<String, Known>,
+    members: BTreeMap<String, MemberRecord>,
     log: Log,
     /// The number of changes so far.
     number: u64,
@@ -59,7 +59,7 @@ pub struct Page {
     unsent: Unsent,
     sent_at: Time,
     /// The minimum delay before the next `changes` event.
-    pause: Duration,
+    send_delay: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -102,7 +102,7 @@ const CHANGES_PERIOD: Duration = Duration::from_millis(250);
 const BEAT_PERIOD: Duration = Duration::from_secs(1);
 /// Large changes are sent less often, which limits a stream to about a megabyte per second. The delay is
 /// capped because the page treats 3.5 s of silence as a lost connection.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const SEND_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often the displayed distances are updated. Coordinates change constantly.
 const DISTANCES_PERIOD: Duration = Duration::from_secs(10);
 
@@ -124,7 +124,7 @@ impl Page {
             streams: BTreeSet::new(),
             unsent: Unsent::default(),
             sent_at: Time::ZERO,
-            pause: CHANGES_PERIOD,
+            send_delay: CHANGES_PERIOD,
         }
     }
 
@@ -145,7 +145,7 @@ impl Page {
     /// Records that a member has been reaped.
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some_and(|known| known.is_member()) {
-            self.show(now, name, Ok(Some(What::Forgotten)));
+            self.show(now, name, Ok(Some(Activity::Forgotten)));
         }
     }
 
@@ -162,7 +162,7 @@ impl Page {
     /// Records a user event.
     pub fn event(&mut self, now: Time, event: &Event) {
         self.number += 1;
-        self.write(now, &event.from, What::event(event));
+        self.write(now, &event.from, Activity::event(event));
     }
 
     fn item_changed(
@@ -170,7 +170,7 @@ impl Page {
         now: Time,
         member: &str,
         exists: bool,
-        set: impl FnOnce(&mut Known) -> Change,
+        set: impl FnOnce(&mut MemberRecord) -> Change,
     ) {
         let known = if exists { self.known(now, member) } else { self.members.get_mut(member) };
         let Some(known) = known else { return };
@@ -184,13 +184,13 @@ impl Page {
 
     /// A member's entry, created on demand because its services can arrive first. Returns `None` if the table
     /// is full.
-    fn known(&mut self, now: Time, name: &str) -> Option<&mut Known> {
+    fn known(&mut self, now: Time, name: &str) -> Option<&mut MemberRecord> {
         if !self.members.contains_key(name) {
             if self.members.len() >= MEMBERS_MAX {
                 self.incomplete = true;
                 return None;
             }
-            self.members.insert(name.to_owned(), Known::new(now));
+            self.members.insert(name.to_owned(), MemberRecord::new(now));
         }
         self.members.get_mut(name)
     }
@@ -217,7 +217,7 @@ impl Page {
     }
 
     /// Appends an entry to the log and to the member's history. The caller has already counted the change.
-    fn write(&mut self, now: Time, member: &str, what: What) {
+    fn write(&mut self, now: Time, member: &str, what: Activity) {
         let entry = Arc::new(Entry { number: self.number, at_ms: ms(now), member: member.to_owned(), what });
         if let Some(known) = self.members.get_mut(member) {
             known.history.push(Arc::clone(&entry));
@@ -260,8 +260,8 @@ impl Page {
     /// When to call [`Page::timeout`] next. `None` while no stream is open.
     pub fn deadline(&self) -> Option<Time> {
         let has_changes = self.number > self.unsent.after;
-        let pause = if has_changes { self.pause } else { BEAT_PERIOD };
-        (!self.streams.is_empty()).then(|| self.sent_at + pause)
+        let send_delay = if has_changes { self.send_delay } else { BEAT_PERIOD };
+        (!self.streams.is_empty()).then(|| self.sent_at + send_delay)
     }
 
     /// Returns the event to send to each open stream, if one is due.
@@ -276,7 +276,7 @@ impl Page {
             event_of("beat", &serde_json::json!({ "now_ms": ms(now) }))
         };
         self.sent_at = now;
-        self.pause = Duration::from_micros(event.len() as u64).clamp(CHANGES_PERIOD, PAUSE_MAX);
+        self.send_delay = Duration::from_micros(event.len() as u64).clamp(CHANGES_PERIOD, SEND_DELAY_MAX);
         let part = |to: &Exchange| NetworkRequest::HttpBody { to: *to, bytes: event.clone(), last: false };
         self.streams.iter().map(part).collect()
     }
@@ -285,7 +285,7 @@ impl Page {
     fn changes(&mut self, now: Time) -> Bytes {
         let Unsent { after, members } = std::mem::take(&mut self.unsent);
         self.unsent.after = self.number;
-        let view = |name: &String| self.members.get(name).and_then(Known::view);
+        let view = |name: &String| self.members.get(name).and_then(MemberRecord::view);
         let changes = Changes {
             after,
             number: self.number,
@@ -308,7 +308,7 @@ impl Page {
             number: self.number,
             now_ms: ms(now),
             incomplete: self.incomplete,
-            members: self.members.values().filter_map(Known::view).collect(),
+            members: self.members.values().filter_map(MemberRecord::view).collect(),
             log: self.log.after(0),
         };
         HttpResponse::json(&state).with_header("cache-control", "no-store")
@@ -346,7 +346,7 @@ impl Page {
             return;
         }
         self.distances_at = now + DISTANCES_PERIOD;
-        let Some(own) = self.members.get(&self.own).and_then(Known::coordinate) else { return };
+        let Some(own) = self.members.get(&self.own).and_then(MemberRecord::coordinate) else { return };
         let others = self.members.iter_mut().filter(|(name, _)| **name != self.own);
         let moved = others.filter_map(|(name, known)| known.update_distance(&own).then(|| name.clone()));
         for name in moved.collect::<Vec<_>>() {

@@ -120,12 +120,12 @@ fn add_label(json: &mut Vec<u8>, (prefix, name): (&str, &str), value: &str) {
 
 /// Appends labels for user-defined keys, replacing invalid characters with `_`.
 fn add_metadata<'a>(json: &mut Vec<u8>, prefix: &str, pairs: impl Iterator<Item = (&'a str, &'a str)>) {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+    let is_allowed = |character: char| character.is_ascii_alphanumeric() || character == '_';
     let label = |key: &'a str| {
         if key.chars().all(is_allowed) {
             return Cow::from(key);
         }
-        key.chars().map(|letter| if is_allowed(letter) { letter } else { '_' }).collect()
+        key.chars().map(|character| if is_allowed(character) { character } else { '_' }).collect()
     };
     // Two keys can map to the same label, which must appear only once.
     let labels: BTreeMap<Cow<'_, str>, &str> = pairs.map(|(key, value)| (label(key), value)).collect();

@@ -10,21 +10,21 @@ use ovid_agent::{
     PortId, is_same_secret,
 };
 
+use super::bridge::GossiperlBridge;
 use super::consul::{self, Outcome};
 use super::directory::Directory;
 use super::dns::{self, Questions, Transport};
 use super::model::Command;
-use super::originals::Originals;
 use super::overlay::Overlay;
 use super::settings::Settings;
 use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, refused};
 
 /// The cluster that a request addresses.
-enum Named {
+enum Addressee {
     /// The index of a cluster that uses the native protocol.
     Own(usize),
     /// The name of an overlay that uses gossiperl's protocol.
-    Original(String),
+    Gossiperl(String),
 }
 
 impl Gossip {
@@ -34,10 +34,10 @@ impl Gossip {
                 self.http(now, port, exchange, request, out);
             }
             NetworkEvent::HttpClosed { exchange } => {
-                let is_of_originals =
-                    self.originals.as_mut().is_some_and(|originals| originals.client_gone(exchange));
-                if !is_of_originals {
-                    let _ = self.overlays.iter_mut().any(|overlay| overlay.client_gone(exchange));
+                let is_handled =
+                    self.bridge.as_mut().is_some_and(|bridge| bridge.client_disconnected(exchange));
+                if !is_handled {
+                    let _ = self.overlays.iter_mut().any(|overlay| overlay.client_disconnected(exchange));
                 }
             }
             NetworkEvent::Datagram { port: DNS_DATAGRAMS, from, bytes } => {
@@ -50,12 +50,12 @@ impl Gossip {
                 }
             }
             NetworkEvent::Opened { conn, by: Opening::Accepted(DNS_STREAMS), .. } => {
-                self.resolvers.insert(conn, Questions::default());
+                self.dns_connections.insert(conn, Questions::default());
             }
-            NetworkEvent::Bytes { conn, bytes } if self.resolvers.contains_key(&conn) => {
+            NetworkEvent::Bytes { conn, bytes } if self.dns_connections.contains_key(&conn) => {
                 self.answer_stream(conn, bytes, out);
             }
-            NetworkEvent::Closed { conn, .. } if self.resolvers.remove(&conn).is_some() => {}
+            NetworkEvent::Closed { conn, .. } if self.dns_connections.remove(&conn).is_some() => {}
             NetworkEvent::Listening { port, at } if port.0 < overlay::FIRST_PORT => {
                 info!("gossip: {} at={at}", if port.0 >= HTTP.0 { "http" } else { "dns" });
             }
@@ -63,7 +63,7 @@ impl Gossip {
                 error!("gossip: port not open why=\"{why}\"");
             }
             event => {
-                if self.originals.as_mut().is_some_and(|originals| originals.network(now, &event)) {
+                if self.bridge.as_mut().is_some_and(|bridge| bridge.network(now, &event)) {
                     return;
                 }
                 for overlay in &mut self.overlays {
@@ -77,16 +77,16 @@ impl Gossip {
 
     fn answer_dns(&mut self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
         // Use the free function: the method would borrow all of `self`, but `dns` must be borrowed mutably.
-        let directories = directories(&self.settings, &self.overlays, self.originals.as_ref());
+        let directories = directories(&self.settings, &self.overlays, self.bridge.as_ref());
         self.dns.as_mut()?.answer(&directories, question, transport)
     }
 
     fn directories(&self) -> Vec<&Directory> {
-        directories(&self.settings, &self.overlays, self.originals.as_ref())
+        directories(&self.settings, &self.overlays, self.bridge.as_ref())
     }
 
     fn answer_stream(&mut self, conn: Conn, bytes: &[u8], out: &mut Outbox<NoMessage>) {
-        let Some(questions) = self.resolvers.get_mut(&conn) else { return };
+        let Some(questions) = self.dns_connections.get_mut(&conn) else { return };
         for question in questions.read(bytes) {
             if let Some(answer) = self.answer_dns(&question, Transport::Tcp) {
                 out.outside(NetworkRequest::Frames { conn, bytes: dns::framed(&answer).into() });
@@ -102,10 +102,10 @@ impl Gossip {
         request: &HttpRequest,
         out: &mut Outbox<NoMessage>,
     ) {
-        if Originals::is_route(request) {
+        if GossiperlBridge::is_route(request) {
             // gossiperl's REST API has its own users and tokens.
-            if let Some(originals) = &mut self.originals {
-                out.respond(exchange, originals.rest(now, request));
+            if let Some(bridge) = &mut self.bridge {
+                out.respond(exchange, bridge.rest(now, request));
             }
             return;
         }
@@ -115,12 +115,14 @@ impl Gossip {
                 refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
             );
         }
-        if let Some(response) = self.answer_for_all(request) {
+        if let Some(response) = self.daemon_wide_response(request) {
             return out.respond(exchange, response);
         }
         let index = match self.overlay_of(request) {
-            Ok(Named::Own(index)) => index,
-            Ok(Named::Original(name)) => return self.ask_original(now, &name, exchange, request, out),
+            Ok(Addressee::Own(index)) => index,
+            Ok(Addressee::Gossiperl(name)) => {
+                return self.gossiperl_request(now, &name, exchange, request, out);
+            }
             Err(response) => return out.respond(exchange, response),
         };
         let overlay = &mut self.overlays[index];
@@ -142,7 +144,7 @@ impl Gossip {
     }
 
     /// Handles the requests that cover all clusters.
-    fn answer_for_all(&self, request: &HttpRequest) -> Option<HttpResponse> {
+    fn daemon_wide_response(&self, request: &HttpRequest) -> Option<HttpResponse> {
         if request.method != "GET" {
             return None;
         }
@@ -158,7 +160,7 @@ impl Gossip {
     }
 
     /// Forwards a request to an overlay that uses gossiperl's protocol.
-    fn ask_original(
+    fn gossiperl_request(
         &mut self,
         now: Time,
         overlay: &str,
@@ -166,13 +168,13 @@ impl Gossip {
         request: &HttpRequest,
         out: &mut Outbox<NoMessage>,
     ) {
-        let Some(originals) = &mut self.originals else { return };
-        match originals.request(now, overlay, exchange, request) {
+        let Some(bridge) = &mut self.bridge else { return };
+        match bridge.request(now, overlay, exchange, request) {
             Outcome::Respond(response) => out.respond(exchange, response),
             Outcome::Wait => {}
             Outcome::Carry { command, response } => {
                 let leaves = *command == Command::Leave;
-                let result = originals.command(now, overlay, *command);
+                let result = bridge.command(now, overlay, *command);
                 out.respond(exchange, result.map(|()| response).map_err(|why| consul::refusal(&why)));
                 if leaves {
                     self.leave(now, out);
@@ -199,7 +201,7 @@ impl Gossip {
 
     /// The cluster that a request names with `overlay` or with Consul's `dc` parameter. The default is the
     /// first cluster.
-    fn overlay_of(&self, request: &HttpRequest) -> Result<Named, HttpResponse> {
+    fn overlay_of(&self, request: &HttpRequest) -> Result<Addressee, HttpResponse> {
         let known: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
         let wanted = request.param("overlay").or_else(|| request.param("dc")).filter(|name| !name.is_empty());
         let found = match &wanted {
@@ -220,7 +222,7 @@ impl Gossip {
             ));
         };
         let own = self.overlays.iter().position(|overlay| overlay.name() == *name);
-        Ok(own.map_or_else(|| Named::Original((*name).to_owned()), Named::Own))
+        Ok(own.map_or_else(|| Addressee::Gossiperl((*name).to_owned()), Addressee::Own))
     }
 }
 
@@ -229,13 +231,13 @@ impl Gossip {
 fn directories<'d>(
     settings: &Settings,
     overlays: &'d [Overlay],
-    originals: Option<&'d Originals>,
+    bridge: Option<&'d GossiperlBridge>,
 ) -> Vec<&'d Directory> {
     let own = overlays.iter().map(|overlay| &overlay.directory);
     let mut all: Vec<&Directory> =
-        own.chain(originals.into_iter().flat_map(Originals::directories)).collect();
-    let place =
+        own.chain(bridge.into_iter().flat_map(GossiperlBridge::directories)).collect();
+    let index =
         |known: &&Directory| settings.overlays.iter().position(|overlay| overlay.name == known.overlay());
-    all.sort_by_key(|known| place(known).unwrap_or(usize::MAX));
+    all.sort_by_key(|known| index(known).unwrap_or(usize::MAX));
     all
 }

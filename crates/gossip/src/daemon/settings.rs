@@ -166,9 +166,7 @@ impl Settings {
                 return Err(Mistake::in_attr("http", what));
             }
             if self.token.is_none() {
-                let what = format!(
-                    "{at} is open to other hosts: it needs a \"token\" to authorise changes"
-                );
+                let what = format!("{at} is open to other hosts: it needs a \"token\" to authorise changes");
                 return Err(Mistake::in_attr("http", what));
             }
         }
@@ -200,7 +198,7 @@ impl OverlaySettings {
     fn check(&self) -> Result<(), String> {
         check_overlay_name(&self.name)?;
         if self.wire == Protocol::Gossiperl {
-            return self.check_original();
+            return self.check_gossiperl();
         }
         if self.secret.is_some() {
             return Err("a secret is only valid with gossiperl's protocol".to_owned());
@@ -216,7 +214,7 @@ impl OverlaySettings {
         Ok(())
     }
 
-    fn check_original(&self) -> Result<(), String> {
+    fn check_gossiperl(&self) -> Result<(), String> {
         let is_text = |text: &String| (1..=TEXT_BYTES_MAX).contains(&text.len());
         if !is_text(&self.key) || !self.secret.iter().all(is_text) {
             return Err(format!("a gossiperl key or secret must have 1 to {TEXT_BYTES_MAX} bytes"));
@@ -228,7 +226,7 @@ impl OverlaySettings {
     }
 
     /// Converts to gossiperl's settings. `seeds` are additional members to join through.
-    pub(super) fn to_original(&self, daemon: &Settings, seeds: &[SocketAddr]) -> gossiperl::Settings {
+    pub(super) fn to_gossiperl(&self, daemon: &Settings, seeds: &[SocketAddr]) -> gossiperl::Settings {
         let defaults = gossiperl::Settings::default();
         let rack = if daemon.rack.is_empty() { defaults.rack_name } else { daemon.rack.clone() };
         let configured = self.join.iter().filter_map(|contact| seed(contact, self.at.port()).ok());

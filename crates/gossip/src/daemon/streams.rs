@@ -17,7 +17,7 @@ pub(super) struct Streams {
     /// The token of the first outgoing connection. Later connections count up from it.
     first_token: u64,
     dials: u64,
-    lines: BTreeMap<SocketAddr, Line>,
+    connections: BTreeMap<SocketAddr, Connection>,
     conns: BTreeMap<Conn, SocketAddr>,
     tokens: BTreeMap<u64, SocketAddr>,
     requests: Vec<NetworkRequest>,
@@ -25,7 +25,7 @@ pub(super) struct Streams {
 }
 
 #[derive(Debug)]
-struct Line {
+struct Connection {
     conn: Option<Conn>,
     /// Frames queued until the connection opens.
     waiting: Vec<Bytes>,
@@ -37,7 +37,7 @@ pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// Members need only a few connections at a time, so an excess must come from non-members.
 const CONNECTIONS_MAX: usize = 1024;
-const IDLE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Streams {
     /// Outgoing connections use tokens from `first_token` upwards.
@@ -45,7 +45,7 @@ impl Streams {
         Self {
             first_token,
             dials: 0,
-            lines: BTreeMap::new(),
+            connections: BTreeMap::new(),
             conns: BTreeMap::new(),
             tokens: BTreeMap::new(),
             requests: Vec::new(),
@@ -60,20 +60,20 @@ impl Streams {
     /// Sends a packet. It is lost if no connection can be opened.
     pub(super) fn send(&mut self, now: Time, to: SocketAddr, packet: &Bytes) {
         let frame = length_frame(|bytes| bytes.extend_from_slice(packet));
-        self.check_at.get_or_insert(now + IDLE);
+        self.check_at.get_or_insert(now + IDLE_TIMEOUT);
         let (requests, tokens) = (&mut self.requests, &mut self.tokens);
-        let line = self.lines.entry(to).or_insert_with(|| {
+        let connection = self.connections.entry(to).or_insert_with(|| {
             let token = self.first_token + self.dials;
             self.dials += 1;
             tokens.insert(token, to);
             requests.push(NetworkRequest::Connect { token, to, stream: Self::stream() });
-            Line { conn: None, waiting: Vec::new(), used_at: now }
+            Connection { conn: None, waiting: Vec::new(), used_at: now }
         });
-        line.used_at = now;
-        match line.conn {
+        connection.used_at = now;
+        match connection.conn {
             Some(conn) => requests.push(NetworkRequest::Frames { conn, bytes: frame }),
-            None if line.waiting.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX => {
-                line.waiting.push(frame);
+            None if connection.waiting.iter().map(Bytes::len).sum::<usize>() < WAITING_BYTES_MAX => {
+                connection.waiting.push(frame);
             }
             None => {}
         }
@@ -88,19 +88,19 @@ impl Streams {
         if self.conns.len() >= CONNECTIONS_MAX {
             return self.hang_up(conn);
         }
-        self.check_at.get_or_insert(now + IDLE);
+        self.check_at.get_or_insert(now + IDLE_TIMEOUT);
         self.conns.insert(conn, peer);
         // Replies to this peer use the same connection.
-        self.lines.insert(peer, Line { conn: Some(conn), waiting: Vec::new(), used_at: now });
+        self.connections.insert(peer, Connection { conn: Some(conn), waiting: Vec::new(), used_at: now });
     }
 
     /// Handles a successful connection attempt. Returns `false` if the token is not ours.
     pub(super) fn opened(&mut self, token: u64, conn: Conn) -> bool {
         let Some(to) = self.tokens.remove(&token) else { return false };
         self.conns.insert(conn, to);
-        if let Some(line) = self.lines.get_mut(&to) {
-            line.conn = Some(conn);
-            let frames = std::mem::take(&mut line.waiting);
+        if let Some(connection) = self.connections.get_mut(&to) {
+            connection.conn = Some(conn);
+            let frames = std::mem::take(&mut connection.waiting);
             self.requests.extend(frames.into_iter().map(|bytes| NetworkRequest::Frames { conn, bytes }));
         }
         true
@@ -109,22 +109,22 @@ impl Streams {
     /// Handles a failed connection attempt. Returns `false` if the token is not ours.
     pub(super) fn unreachable(&mut self, token: u64) -> bool {
         let to = self.tokens.remove(&token);
-        to.is_some_and(|to| self.lines.remove(&to).is_some())
+        to.is_some_and(|to| self.connections.remove(&to).is_some())
     }
 
     /// Marks a connection as used and returns its peer, or `None` if the connection is not ours.
     pub(super) fn peer(&mut self, now: Time, conn: Conn) -> Option<SocketAddr> {
         let peer = *self.conns.get(&conn)?;
-        if let Some(line) = self.lines.get_mut(&peer) {
-            line.used_at = now;
+        if let Some(connection) = self.connections.get_mut(&peer) {
+            connection.used_at = now;
         }
         Some(peer)
     }
 
     pub(super) fn closed(&mut self, conn: Conn) -> bool {
         let Some(peer) = self.conns.remove(&conn) else { return false };
-        if self.lines.get(&peer).is_some_and(|line| line.conn == Some(conn)) {
-            self.lines.remove(&peer);
+        if self.connections.get(&peer).is_some_and(|connection| connection.conn == Some(conn)) {
+            self.connections.remove(&peer);
         }
         true
     }
@@ -142,10 +142,12 @@ impl Streams {
         if self.check_at.is_none_or(|at| now < at) {
             return;
         }
-        for line in self.lines.values().filter(|line| now.since(line.used_at) >= IDLE) {
-            self.requests.extend(line.conn.map(|conn| NetworkRequest::HangUp { conn }));
+        for connection in
+            self.connections.values().filter(|connection| now.since(connection.used_at) >= IDLE_TIMEOUT)
+        {
+            self.requests.extend(connection.conn.map(|conn| NetworkRequest::HangUp { conn }));
         }
-        self.check_at = (!self.lines.is_empty()).then(|| now + IDLE);
+        self.check_at = (!self.connections.is_empty()).then(|| now + IDLE_TIMEOUT);
     }
 }
 
@@ -163,7 +165,7 @@ mod tests {
         assert!(streams.opened(100, Conn(7)) && !streams.opened(101, Conn(8)));
         let frame = |text: &'static str| NetworkRequest::Frames { conn: Conn(7), bytes: text.into() };
         assert_eq!(streams.take_requests(), [frame("\0\0\0\u{3}one"), frame("\0\0\0\u{3}two")]);
-        streams.timeout(now + IDLE);
+        streams.timeout(now + IDLE_TIMEOUT);
         assert_eq!(streams.take_requests(), [NetworkRequest::HangUp { conn: Conn(7) }]);
         assert!(streams.closed(Conn(7)));
         let peer = "10.0.0.2:50000".parse().expect("valid");

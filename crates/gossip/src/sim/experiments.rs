@@ -62,7 +62,7 @@ pub(crate) const ALL: [Experiment; 7] = [
                 samples.push(detection(network));
                 network.run(Duration::from_secs(5));
             }
-            samples.push(called_dead(network));
+            samples.push(false_positives(network));
             samples
         },
     },
@@ -74,7 +74,7 @@ pub(crate) const ALL: [Experiment; 7] = [
         run: |network, _| {
             let mut samples = Vec::new();
             for number in 0..3 {
-                let member = network.any_living();
+                let member = network.any_live();
                 network.publish(member, vec![number; 100]);
                 let time = network.run_until(MINUTE, Network::all_informed);
                 samples.push(measured("s until all members have it", seconds(time)));
@@ -162,14 +162,14 @@ impl Experiment {
 }
 
 fn detection(network: &mut Network) -> Sample {
-    let member = network.any_living();
+    let member = network.any_live();
     network.kill(member);
     let time = network.run_until(MINUTE, |network| network.beliefs.all_know(member));
     measured("s until all know that a killed member is dead", seconds(time))
 }
 
-fn called_dead(network: &Network) -> Sample {
-    measured("living members that were called dead", float(network.beliefs.called_dead(|_| true) as u64))
+fn false_positives(network: &Network) -> Sample {
+    measured("living members that were called dead", float(network.beliefs.false_positives(|_| true) as u64))
 }
 
 /// Measures one minute under the current faults, then a failure detection.
@@ -177,7 +177,7 @@ fn faulty_minute(network: &mut Network) -> Vec<Sample> {
     let start = (network.traffic, network.now());
     network.run(MINUTE);
     let mut samples = traffic_since(network, start);
-    samples.push(called_dead(network));
+    samples.push(false_positives(network));
     samples.push(measured(
         "s that one was called dead at most",
         network.beliefs.longest(network.now()).as_secs_f64(),
@@ -188,18 +188,18 @@ fn faulty_minute(network: &mut Network) -> Vec<Sample> {
 
 /// Pauses one in every `one_of` members for `time`.
 fn paused(network: &mut Network, time: Duration, one_of: usize) -> Vec<Sample> {
-    let mut members = network.living();
+    let mut members = network.live();
     network.rng.shuffle(&mut members);
     members.truncate(members.len().div_ceil(one_of));
     for member in &members {
         network.pause(*member, time);
     }
     network.run(time);
-    let back = network.run_until(MINUTE, |network| network.beliefs.are_right());
+    let back = network.run_until(MINUTE, |network| network.beliefs.are_accurate());
     // Wait for late suspicions.
     network.run(Duration::from_secs(20));
     let count =
-        |is_paused| network.beliefs.called_dead(|member| members.contains(&member) == is_paused) as u64;
+        |is_paused| network.beliefs.false_positives(|member| members.contains(&member) == is_paused) as u64;
     vec![
         measured(
             "% of the paused members called dead",
@@ -211,19 +211,19 @@ fn paused(network: &mut Network, time: Duration, one_of: usize) -> Vec<Sample> {
 }
 
 fn partitioned(network: &mut Network, percent: u64) -> Vec<Sample> {
-    let members = network.living().len();
+    let members = network.live().len();
     let cut_off = members * usize::try_from(percent).expect("a percentage") / 100;
     let mut sides: Vec<bool> = (0..members).map(|member| member < cut_off.max(1)).collect();
     network.rng.shuffle(&mut sides);
     network.faults.sides = sides;
     network.run(MINUTE);
     network.faults = Faults::default();
-    let healed = network.run_until(MINUTE * 2, |network| network.beliefs.are_right());
+    let healed = network.run_until(MINUTE * 2, |network| network.beliefs.are_accurate());
     vec![measured("s until all know that all are alive", seconds(healed))]
 }
 
 fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sample> {
-    let share = float(network.beliefs.living() as u64) * network.now().since(start).as_secs_f64();
+    let share = float(network.beliefs.live() as u64) * network.now().since(start).as_secs_f64();
     vec![
         measured(
             "IP bytes that a member sends in a second",

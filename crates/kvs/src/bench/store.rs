@@ -18,7 +18,7 @@ use ovid_testbed::sim::layout::Layout;
 use serde_json::json;
 
 use super::Options;
-use crate::reloading::{self, retry};
+use crate::reload::{self, retry};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
@@ -65,14 +65,14 @@ impl Store {
             Group::start(command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()))
         };
         let processes = boxes.iter().map(start).collect::<anyhow::Result<_>>()?;
-        let configuration = reloading::configuration(&file)?;
-        reloading::settle(&configuration, LIMIT)?;
+        let configuration = reload::configuration(&file)?;
+        reload::settle(&configuration, TIMEOUT)?;
         // Transfer leadership to the preferred leaders now, so that it does not move during the measurement.
         for (id, entry) in &configuration.agents {
             if entry.is_replicated() && entry.part().map_or(id.as_str() == "store-1", |part| part.leads) {
                 let control = configuration.settings_of(entry.on).control.context("a control port")?;
                 let mut session = Session::attach(control, id.as_str())?;
-                retry(Instant::now() + LIMIT, || session.ask(&format!("log transfer {id}"), "ok"))?;
+                retry(Instant::now() + TIMEOUT, || session.ask(&format!("log transfer {id}"), "ok"))?;
             }
         }
         let attach = |client| Session::attach(controls[CLIENTS], &format!("client-{client}"));
@@ -117,7 +117,7 @@ impl Store {
         let layout =
             Layout { boxes: self.boxes[..CLIENTS].to_vec(), drain: vec![self.boxes[0]], replicas: 3, shards };
         self.file.set("store", layout.entry(&json!({})));
-        reloading::configuration(&self.file)
+        reload::configuration(&self.file)
     }
 }
 
@@ -173,7 +173,7 @@ impl Session {
     fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(control)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(LIMIT))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         let mut session = Self(BufReader::new(stream));
         session.ask(&format!("attach {agent}"), &format!("attached {agent}"))?;
         Ok(session)
@@ -194,4 +194,4 @@ impl Session {
 
 /// The index of the clients' box.
 const CLIENTS: usize = 4;
-const LIMIT: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);

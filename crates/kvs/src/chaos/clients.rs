@@ -35,7 +35,7 @@ impl Clients {
                 all: options.clients,
                 session,
                 rng: seeds.fork(),
-                pause: Duration::from_secs(1) / options.rate.max(1),
+                interval: Duration::from_secs(1) / options.rate.max(1),
                 begun: Instant::now(),
                 written: 0,
                 events: events.clone(),
@@ -57,7 +57,7 @@ struct Client {
     session: Master,
     rng: Rng,
     /// The minimum time between two commands.
-    pause: Duration,
+    interval: Duration,
     begun: Instant,
     /// The number of values written, which makes each value unique.
     written: u64,
@@ -67,17 +67,17 @@ struct Client {
 impl Client {
     fn work(mut self, ending: &AtomicBool) -> anyhow::Result<()> {
         while !ending.load(Ordering::Relaxed) {
-            let next = Instant::now() + self.pause;
-            let (key, input) = self.draw();
+            let next = Instant::now() + self.interval;
+            let (key, input) = self.next_command();
             self.ask(key, input)?;
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
         // Each key is read by exactly one client. All servers are healthy now, so a read that never succeeds
         // is a bug in the store.
-        for age in 0..=self.age() {
+        for generation in 0..=self.generation() {
             for number in 0..KEYS {
-                if (age * KEYS + number) % (self.all as u64) == self.number as u64 {
-                    self.final_read(&key_of(age, number))?;
+                if (generation * KEYS + number) % (self.all as u64) == self.number as u64 {
+                    self.final_read(&key_of(generation, number))?;
                 }
             }
         }
@@ -86,10 +86,10 @@ impl Client {
 
     /// Picks a random command. Each key is hot for a while and then rarely used, so that its history stays
     /// short enough to check.
-    fn draw(&mut self) -> (String, RegisterInput) {
-        let now = self.age();
-        let age = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
-        let key = key_of(age, self.rng.below(KEYS));
+    fn next_command(&mut self) -> (String, RegisterInput) {
+        let now = self.generation();
+        let generation = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
+        let key = key_of(generation, self.rng.below(KEYS));
         let input = match self.rng.below(20) {
             0..9 => {
                 self.written += 1;
@@ -101,17 +101,17 @@ impl Client {
         (key, input)
     }
 
-    fn age(&self) -> u64 {
-        self.begun.elapsed().as_secs() / AGE_SECONDS
+    fn generation(&self) -> u64 {
+        self.begun.elapsed().as_secs() / GENERATION_SECONDS
     }
 
     fn final_read(&mut self, key: &str) -> anyhow::Result<()> {
-        let limit = Instant::now() + READ_LIMIT;
+        let limit = Instant::now() + READ_TIMEOUT;
         while self.ask(key.to_owned(), RegisterInput::Get)?.is_none() {
             ensure!(
                 Instant::now() < limit,
                 "all servers are running and connected, but {key} could not be read within {} s",
-                READ_LIMIT.as_secs()
+                READ_TIMEOUT.as_secs()
             );
         }
         Ok(())
@@ -141,14 +141,14 @@ impl Client {
 
 /// Connects to the clients' box, retrying until it listens, and attaches the connection to `agent`.
 fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
-    let limit = Instant::now() + CONNECT_LIMIT;
+    let limit = Instant::now() + CONNECT_TIMEOUT;
     let mut session = loop {
         match Master::connect_to(control) {
             Ok(session) => break session,
             Err(error) if Instant::now() > limit => {
                 return Err(error).with_context(|| format!("the clients' box at {control}"));
             }
-            Err(_) => thread::sleep(POLL_PAUSE),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     };
     let answer = session.ask(&format!("attach {agent}"))?;
@@ -157,17 +157,17 @@ fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
     Ok(session)
 }
 
-fn key_of(age: u64, number: u64) -> String {
-    format!("k{age}-{number}")
+fn key_of(generation: u64, number: u64) -> String {
+    format!("k{generation}-{number}")
 }
 
 /// The number of keys that are hot at the same time.
 const KEYS: u64 = 4;
 /// How long one set of keys stays hot.
-const AGE_SECONDS: u64 = 2;
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const GENERATION_SECONDS: u64 = 2;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for reading a key once all servers are healthy.
-const READ_LIMIT: Duration = Duration::from_secs(60);
-const POLL_PAUSE: Duration = Duration::from_millis(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Mixed into the seed so that the clients and the faults use different random streams.
 const CLIENTS_SEED: u64 = 0x00c1_1e17;

@@ -15,7 +15,7 @@ use ovid_testbed::chaos::Options;
 use ovid_testbed::sim::layout::Layout;
 use serde_json::json;
 
-use crate::reloading;
+use crate::reload;
 
 #[derive(Debug)]
 pub(crate) struct Growth {
@@ -55,12 +55,12 @@ impl Growth {
             for on in configuration.boxes() {
                 // Ignore errors: a box that is down reads the file when it starts, and a partitioned box is
                 // retried in the next round.
-                let _ = reloading::reload(&configuration, on);
+                let _ = reload::reload(&configuration, on);
             }
             thread::sleep(Duration::from_millis(500));
         }
         self.layout.shards = self.shards;
-        reloading::settle(&self.write()?, SETTLE_LIMIT)
+        reload::settle(&self.write()?, SETTLE_TIMEOUT)
             .context("all servers are running, but the store did not reach its configured layout")
     }
 
@@ -70,10 +70,10 @@ impl Growth {
         let next = self.path.with_extension("next");
         self.file.clone().write(&next)?;
         fs::rename(&next, &self.path).with_context(|| format!("cannot write {}", self.path.display()))?;
-        reloading::configuration(&self.file)
+        reload::configuration(&self.file)
     }
 }
 
 /// With fewer replicas, a wiped disk would make a shard unavailable.
 const REPLICAS: usize = 3;
-const SETTLE_LIMIT: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use ovid_agent::{Attrs, Commands, Dest, Output, Session, Taken};
 use super::*;
 
 /// A client whose outputs are collected.
-struct Desk {
+struct Harness {
     client: Client,
     now: Time,
     sent: Vec<(Dest, ClientMessage)>,
@@ -14,15 +14,15 @@ struct Desk {
 
 const STORE_PEER: Peer = Peer(9);
 
-impl Desk {
+impl Harness {
     fn new(routes: &[&str]) -> Self {
-        let patience = Patience {
+        let retry_policy = RetryPolicy {
             first: Duration::from_millis(100),
             longest: Duration::from_millis(400),
             give_up: Duration::from_secs(5),
         };
         let routes: Vec<String> = routes.iter().map(ToString::to_string).collect();
-        let client = Client::new(Rng::new(1), patience, &routes);
+        let client = Client::new(Rng::new(1), retry_policy, &routes);
         Self { client, now: Time::ZERO, sent: Vec::new(), answers: Vec::new() }
     }
 
@@ -87,36 +87,36 @@ impl Desk {
 
 #[test]
 fn a_session_is_opened_once_and_commands_follow_one_at_a_time() {
-    let mut desk = Desk::new(&["kvs"]);
-    desk.command("put k v");
-    desk.command("get k");
-    desk.command("nonsense");
-    desk.open();
-    let put = desk.last_request();
+    let mut harness = Harness::new(&["kvs"]);
+    harness.command("put k v");
+    harness.command("get k");
+    harness.command("nonsense");
+    harness.open();
+    let put = harness.last_request();
     assert_eq!((put.number, put.operation.to_string()), (1, "put k v".to_owned()));
-    desk.answer(&put, Answer::Done);
-    let get = desk.last_request();
-    assert_eq!((get.number, desk.answers.as_slice()), (2, &["ok".to_owned()][..]));
-    desk.answer(&get, Answer::Value("v".into()));
-    assert_eq!(desk.answers[1], "value v");
-    assert!(desk.answers[2].starts_with("error unknown command"));
-    assert_eq!(desk.client.deadline(), None);
+    harness.answer(&put, Answer::Done);
+    let get = harness.last_request();
+    assert_eq!((get.number, harness.answers.as_slice()), (2, &["ok".to_owned()][..]));
+    harness.answer(&get, Answer::Value("v".into()));
+    assert_eq!(harness.answers[1], "value v");
+    assert!(harness.answers[2].starts_with("error unknown command"));
+    assert_eq!(harness.client.deadline(), None);
 }
 
 #[test]
 fn a_request_is_repeated_unchanged_at_growing_intervals_to_each_store_in_turn() {
-    let mut desk = Desk::new(&["kvs-1", "kvs-2"]);
-    desk.command("put k v");
-    desk.open();
-    let (mut before, mut pauses) = (desk.now, Vec::new());
+    let mut harness = Harness::new(&["kvs-1", "kvs-2"]);
+    harness.command("put k v");
+    harness.open();
+    let (mut before, mut pauses) = (harness.now, Vec::new());
     for _ in 0..6 {
-        desk.timeout();
-        pauses.push(desk.now.since(before));
-        before = desk.now;
+        harness.timeout();
+        pauses.push(harness.now.since(before));
+        before = harness.now;
     }
     assert_eq!(pauses[0], Duration::from_millis(100));
     assert!(pauses.is_sorted() && pauses[5] > Duration::from_millis(200), "{pauses:?}");
-    let (stores, asks): (Vec<Dest>, Vec<ClientMessage>) = desk.sent.drain(..).unzip();
+    let (stores, asks): (Vec<Dest>, Vec<ClientMessage>) = harness.sent.drain(..).unzip();
     assert!(asks.windows(2).all(|two| two[0] == two[1]));
     let named = |store: &Dest| matches!(store, Dest::Route(name) if name == "kvs-2");
     assert_eq!(stores.iter().map(named).collect::<Vec<_>>(), [false, true, false, true, false, true, false]);
@@ -124,58 +124,58 @@ fn a_request_is_repeated_unchanged_at_growing_intervals_to_each_store_in_turn() 
 
 #[test]
 fn after_a_refusal_the_next_store_gets_the_same_request() {
-    let mut desk = Desk::new(&["kvs-1", "kvs-2"]);
-    desk.command("put k v");
-    desk.open();
-    let put = desk.last_request();
-    desk.answer(&put, Answer::Unknown("no space".into()));
+    let mut harness = Harness::new(&["kvs-1", "kvs-2"]);
+    harness.command("put k v");
+    harness.open();
+    let put = harness.last_request();
+    harness.answer(&put, Answer::Unknown("no space".into()));
     let next = Dest::from("kvs-2");
-    assert_eq!(desk.sent, [(next.clone(), ClientMessage::Kvs(KvsMessage::Ask(put.clone())))]);
-    desk.answer(&put, Answer::Done);
-    assert_eq!(desk.answers, ["ok"]);
-    desk.sent.clear();
-    desk.command("get k");
-    assert_eq!(desk.sent[0].0, next, "the client stays with the store that responded");
-    let get = desk.last_request();
-    desk.answer(&get, Answer::Refused("no space".into()));
-    assert_eq!(desk.sent.pop().map(|(to, _)| to), Some(Dest::from("kvs-1")));
-    desk.answer(&get, Answer::Refused("no space either".into()));
-    assert_eq!(desk.answers[1], "error no space either", "all stores were tried");
+    assert_eq!(harness.sent, [(next.clone(), ClientMessage::Kvs(KvsMessage::Ask(put.clone())))]);
+    harness.answer(&put, Answer::Done);
+    assert_eq!(harness.answers, ["ok"]);
+    harness.sent.clear();
+    harness.command("get k");
+    assert_eq!(harness.sent[0].0, next, "the client stays with the store that responded");
+    let get = harness.last_request();
+    harness.answer(&get, Answer::Refused("no space".into()));
+    assert_eq!(harness.sent.pop().map(|(to, _)| to), Some(Dest::from("kvs-1")));
+    harness.answer(&get, Answer::Refused("no space either".into()));
+    assert_eq!(harness.answers[1], "error no space either", "all stores were tried");
 }
 
 #[test]
 fn an_unknown_result_takes_precedence_over_a_refusal() {
-    let mut desk = Desk::new(&["kvs-1", "kvs-2"]);
-    desk.command("put k v");
-    desk.open();
-    let put = desk.last_request();
-    desk.answer(&put, Answer::Unknown("no space".into()));
-    desk.answer(&put, Answer::Refused("no log".into()));
-    assert_eq!(desk.answers, ["unknown no space; it may have happened or not"]);
+    let mut harness = Harness::new(&["kvs-1", "kvs-2"]);
+    harness.command("put k v");
+    harness.open();
+    let put = harness.last_request();
+    harness.answer(&put, Answer::Unknown("no space".into()));
+    harness.answer(&put, Answer::Refused("no log".into()));
+    assert_eq!(harness.answers, ["unknown no space; it may have happened or not"]);
 }
 
 #[test]
 fn an_early_timeout_is_harmless() {
-    let mut desk = Desk::new(&["kvs"]);
-    desk.input(Input::Timeout);
-    desk.command("get k");
-    desk.sent.clear();
-    desk.input(Input::Timeout);
-    assert_eq!(desk.sent, []);
+    let mut harness = Harness::new(&["kvs"]);
+    harness.input(Input::Timeout);
+    harness.command("get k");
+    harness.sent.clear();
+    harness.input(Input::Timeout);
+    assert_eq!(harness.sent, []);
 }
 
 #[test]
 fn after_a_timeout_the_answer_says_whether_the_request_may_have_been_applied() {
-    let mut desk = Desk::new(&["kvs"]);
-    desk.command("put k v");
-    desk.until_given_up();
-    desk.command("put k v");
-    desk.open();
-    desk.until_given_up();
-    desk.command("get k");
-    desk.until_given_up();
+    let mut harness = Harness::new(&["kvs"]);
+    harness.command("put k v");
+    harness.until_given_up();
+    harness.command("put k v");
+    harness.open();
+    harness.until_given_up();
+    harness.command("get k");
+    harness.until_given_up();
     assert_eq!(
-        desk.answers,
+        harness.answers,
         [
             "error no answer within 5000 ms; nothing was changed",
             "unknown no answer within 5000 ms; it may have happened or not",
@@ -186,44 +186,44 @@ fn after_a_timeout_the_answer_says_whether_the_request_may_have_been_applied() {
 
 #[test]
 fn answers_to_earlier_requests_are_ignored() {
-    let mut desk = Desk::new(&["kvs"]);
-    desk.command("put k v");
-    desk.open();
-    let put = desk.last_request();
-    desk.until_given_up();
-    desk.command("get k");
-    desk.answer(&put, Answer::Done);
-    desk.receive(KvsMessage::Opened { session: put.session });
-    assert_eq!(desk.answers.len(), 1);
-    let get = desk.last_request();
-    desk.answer(&get, Answer::Nothing);
-    assert_eq!(desk.answers[1], "nothing");
+    let mut harness = Harness::new(&["kvs"]);
+    harness.command("put k v");
+    harness.open();
+    let put = harness.last_request();
+    harness.until_given_up();
+    harness.command("get k");
+    harness.answer(&put, Answer::Done);
+    harness.receive(KvsMessage::Opened { session: put.session });
+    assert_eq!(harness.answers.len(), 1);
+    let get = harness.last_request();
+    harness.answer(&get, Answer::Nothing);
+    assert_eq!(harness.answers[1], "nothing");
 }
 
 #[test]
 fn an_evicted_client_reports_it_and_opens_a_new_session() {
-    let mut desk = Desk::new(&["kvs"]);
-    desk.command("put k v");
-    desk.open();
-    let put = desk.last_request();
-    desk.answer(&put, Answer::Forgotten);
+    let mut harness = Harness::new(&["kvs"]);
+    harness.command("put k v");
+    harness.open();
+    let put = harness.last_request();
+    harness.answer(&put, Answer::Forgotten);
     assert_eq!(
-        desk.answers,
+        harness.answers,
         ["unknown the store does not remember this client; it may have happened or not"]
     );
-    desk.command("put k w");
-    desk.open();
-    assert_eq!(desk.last_request().number, 1);
+    harness.command("put k w");
+    harness.open();
+    assert_eq!(harness.last_request().number, 1);
 }
 
 #[test]
 fn terminals_are_answered_by_their_route_or_directly() {
     for (routes, to) in [(&["kvs", "tty"][..], Dest::from(TTY)), (&["kvs"], Dest::from(Peer(3)))] {
-        let mut desk = Desk::new(routes);
+        let mut harness = Harness::new(routes);
         let message = ClientMessage::Text(Text("help".into()));
-        desk.input(Input::Message { from: Peer(3), port: Port(1), message });
+        harness.input(Input::Message { from: Peer(3), port: Port(1), message });
         let help = ClientMessage::Text(Text(crate::command::HELP.into()));
-        assert_eq!(desk.sent, [(to, help)]);
+        assert_eq!(harness.sent, [(to, help)]);
     }
 }
 

@@ -62,8 +62,8 @@ impl Scenario for BoxesScenario {
     }
 
     fn default_plan(&self) -> Plan {
-        let usual = chatroom::Chatroom.default_plan();
-        Plan { servers: 6, faults: self.faults(usual.carrier), ..usual }
+        let defaults = chatroom::Chatroom.default_plan();
+        Plan { servers: 6, faults: self.faults(defaults.carrier), ..defaults }
     }
 
     fn carriers(&self) -> &'static [Carrier] {
@@ -296,8 +296,8 @@ fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Val
             entries.insert(name, json!({"type": kind, "box": address(id), "attrs": attrs, "routes": routes}));
         };
         // Make clients give up occasionally, so that some commands have an unknown outcome.
-        let patience = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
-        add(client_name(id), "client", patience, routes);
+        let retry_policy = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
+        add(client_name(id), "client", retry_policy, routes);
         add(
             format!("gate-{id}"),
             "gate",

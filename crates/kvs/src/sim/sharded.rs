@@ -24,7 +24,7 @@ use ovid_trace::Event;
 use super::checkers::{Answered, Linearizable};
 use super::node::{Node, Store};
 use super::{KEYS, KvsScenario, REQUESTS, USER, Users, options};
-use crate::{Client, Kvs, KvsMessage, Patience};
+use crate::{Client, Kvs, KvsMessage, RetryPolicy};
 
 /// The scenario `kvs-sharded`.
 #[derive(Clone, Copy, Debug, Default)]
@@ -40,8 +40,8 @@ impl Scenario for ShardedKvsScenario {
     }
 
     fn default_plan(&self) -> Plan {
-        let usual = KvsScenario.default_plan();
-        Plan { servers: FIRST_CLIENT + 4, faults: self.faults(usual.carrier), ..usual }
+        let defaults = KvsScenario.default_plan();
+        Plan { servers: FIRST_CLIENT + 4, faults: self.faults(defaults.carrier), ..defaults }
     }
 
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
@@ -154,14 +154,14 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
             0..FIRST_FRONT => Node::Store(self.store(peer, seed)),
             FIRST_FRONT..FIRST_CLIENT => Node::Front(Box::new(self.front(peer, seed))),
             _ => {
-                let patience = Patience {
+                let retry_policy = RetryPolicy {
                     first: Duration::from_millis(40),
                     longest: Duration::from_millis(300),
                     // A read may have to wait for elections in two shards, and for a batch of keys to migrate
                     // between them.
                     give_up: Duration::from_secs(5),
                 };
-                Node::Client(Box::new(Client::new(Rng::new(seed), patience, &["kvs".to_owned()])))
+                Node::Client(Box::new(Client::new(Rng::new(seed), retry_policy, &["kvs".to_owned()])))
             }
         }
     }
@@ -232,9 +232,9 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     }
 
     fn severity(&self, plan: &Plan) -> Severity {
-        let usual = Severity::of(plan);
-        let longest = usual.longest.min(Duration::from_millis(400));
-        Severity { per_step: Probability::percent(40), longest, disks: true, ..usual }
+        let defaults = Severity::of(plan);
+        let longest = defaults.longest.min(Duration::from_millis(400));
+        Severity { per_step: Probability::percent(40), longest, disks: true, ..defaults }
     }
 
     /// Allows only one damaged disk per shard at a time.

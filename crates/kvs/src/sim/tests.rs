@@ -18,19 +18,19 @@ use super::{Cluster, KvsScenario, STORE, USER, run_service};
 use crate::{Answer, Kvs, KvsMessage, Operation};
 
 /// Injected bug: responds before the record is committed.
-struct Hasty {
+struct AnswersEarly {
     kvs: Kvs,
     next: u64,
     started: bool,
 }
 
-impl Hasty {
+impl AnswersEarly {
     fn store(clients: u32) -> Store {
         Box::new(Self { kvs: Kvs::new(clients), next: 1, started: false })
     }
 }
 
-impl Agent for Hasty {
+impl Agent for AnswersEarly {
     type Msg = KvsMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
@@ -54,20 +54,20 @@ impl Agent for Hasty {
 }
 
 /// Injected bug: renumbers every request, which defeats duplicate detection.
-struct Forgetful {
+struct NoDeduplication {
     kvs: Kvs,
     number: u64,
     /// The clients' original sequence numbers for the requests in progress.
     theirs: BTreeMap<u64, u64>,
 }
 
-impl Forgetful {
+impl NoDeduplication {
     fn store(clients: u32) -> Store {
         Box::new(Self { kvs: Kvs::new(clients), number: 0, theirs: BTreeMap::new() })
     }
 }
 
-impl Agent for Forgetful {
+impl Agent for NoDeduplication {
     type Msg = KvsMessage;
 
     fn handle(&mut self, now: Time, mut input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
@@ -205,12 +205,12 @@ fn the_correct_store_keeps_its_guarantees() {
 
 #[test]
 fn a_store_that_answers_before_the_record_is_committed_is_caught() {
-    assert_eq!(caught(Hasty::store, false), ["linearizable"]);
+    assert_eq!(caught(AnswersEarly::store, false), ["linearizable"]);
 }
 
 #[test]
 fn a_store_that_applies_duplicates_is_caught() {
-    assert_eq!(caught(Forgetful::store, false), ["linearizable"]);
+    assert_eq!(caught(NoDeduplication::store, false), ["linearizable"]);
 }
 
 #[test]
@@ -333,9 +333,9 @@ fn a_damaged_record_is_never_replayed_and_the_others_are() {
         let mut log = bench.log.clone();
         log[at] ^= 1 << (at % 8);
         let values = bench.values(&log);
-        for (place, value) in values.iter().enumerate() {
-            hits[place] += usize::from(value == "nothing");
-            assert!(value == "nothing" || value == VALUES[place], "byte {at}: {value}");
+        for (position, value) in values.iter().enumerate() {
+            hits[position] += usize::from(value == "nothing");
+            assert!(value == "nothing" || value == VALUES[position], "byte {at}: {value}");
         }
         let missing = values.iter().filter(|value| *value == "nothing").count();
         assert!(missing <= 1, "byte {at}: {values:?}");

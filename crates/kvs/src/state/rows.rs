@@ -27,20 +27,20 @@ impl State {
             keys: self.entries.keys().cloned().collect(),
             clients: self.clients.keys().copied().collect(),
             missing: !self.missing.is_empty(),
-            shards: self.divided.is_some() || self.guests.is_some_and(|forgotten| forgotten > 0),
+            shards: self.divided.is_some() || self.evicted_max.is_some_and(|evicted| evicted > 0),
         });
         let keys = changed.keys.iter().map(|key| self.row_of_key(key));
         let clients = changed.clients.iter().map(|index| self.row_of_client(*index));
         let missing = changed.missing.then(|| Row { key: MISSING.into(), value: Some(json(&self.missing)) });
-        let shards = (self.divided, self.guests.unwrap_or_default());
+        let shards = (self.divided, self.evicted_max.unwrap_or_default());
         let shards = changed.shards.then(|| Row { key: SHARDS.into(), value: Some(json(&shards)) });
         keys.chain(clients).chain(missing).chain(shards).collect()
     }
 
     /// Clears the state before it is restored from rows.
     pub(crate) fn begin_restoring(&mut self) {
-        let guests = self.guests.map(|_| 0);
-        *self = Self { guests, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
+        let evicted_max = self.evicted_max.map(|_| 0);
+        *self = Self { evicted_max, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
     }
 
     /// Restores a row. Returns whether it is valid.
@@ -52,9 +52,9 @@ impl State {
             _ if row.key == MISSING => {
                 serde_json::from_slice(value).ok().map(|missing| self.missing = missing)
             }
-            _ if row.key == SHARDS => serde_json::from_slice(value).ok().map(|(divided, forgotten)| {
+            _ if row.key == SHARDS => serde_json::from_slice(value).ok().map(|(divided, evicted)| {
                 self.divided = divided;
-                self.guests = self.guests.map(|_| forgotten);
+                self.evicted_max = self.evicted_max.map(|_| evicted);
             }),
             _ => None,
         };
@@ -112,7 +112,7 @@ impl State {
 
     fn restore_client(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let index = u64::from_be_bytes(name.try_into().ok()?);
-        let client: super::Remembered = serde_json::from_slice(value).ok()?;
+        let client: super::SessionState = serde_json::from_slice(value).ok()?;
         self.by_use.insert((client.used, index));
         self.clients.insert(index, client);
         Some(())
@@ -197,19 +197,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, guests: bool) {
+        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, evicted_max: bool) {
             let new = || {
                 let mut state = State::new(3);
-                if guests {
-                    state.accept_guests();
+                if evicted_max {
+                    state.accept_foreign_sessions();
                 }
                 state
             };
             let mut state = new();
             let mut kept = StoredRows::default();
             let (mut index, mut sessions) = (0, Vec::new());
-            for (place, step) in steps.iter().enumerate() {
-                if place == from {
+            for (position, step) in steps.iter().enumerate() {
+                if position == from {
                     // Replace the store with a new store restored from the rows.
                     kept.take(state.take_rows());
                     let applied = state.applied();

@@ -84,8 +84,11 @@ impl FromStr for OverlayOptions {
                 "the cluster {name} needs a port of its own, the same on all hosts, such as {name},port=7956"
             )
         })?;
-        let port =
-            port.parse().ok().filter(|port| *port > 0).ok_or_else(|| format!("{port:?} is not a valid port"))?;
+        let port = port
+            .parse()
+            .ok()
+            .filter(|port| *port > 0)
+            .ok_or_else(|| format!("{port:?} is not a valid port"))?;
         let wire = given.get("wire").map_or(Ok(Wire::Ovid), |wire| Wire::from_str(wire, false));
         let wire = wire.map_err(|_| "wire must be ovid or gossiperl".to_owned())?;
         let text = |setting: &str| given.get(setting).map(|text| (*text).to_owned());
@@ -187,11 +190,11 @@ impl OverlayOptions {
 
 /// Rejects clusters whose names or ports conflict.
 pub(super) fn check(overlays: &[OverlayOptions]) -> anyhow::Result<()> {
-    for (place, one) in overlays.iter().enumerate() {
+    for (index, one) in overlays.iter().enumerate() {
         if overlays.iter().any(|other| other.lan) && one.port == DISCOVERY.port() {
             bail!("the cluster {} needs another port: {} is used by --lan", one.name, one.port);
         }
-        for other in &overlays[..place] {
+        for other in &overlays[..index] {
             if one.name.eq_ignore_ascii_case(&other.name) {
                 bail!("there are two clusters with the name {}", one.name);
             }
@@ -206,8 +209,8 @@ pub(super) fn check(overlays: &[OverlayOptions]) -> anyhow::Result<()> {
 /// The keys of all clusters, in the same order.
 pub(super) fn find_keys(overlays: &[OverlayOptions], folder: &Path) -> anyhow::Result<Vec<FoundKey>> {
     let mut keys: Vec<FoundKey> = Vec::new();
-    for (place, overlay) in overlays.iter().enumerate() {
-        let key = overlay.find_key(folder, place == 0, overlays.len() == 1)?;
+    for (index, overlay) in overlays.iter().enumerate() {
+        let key = overlay.find_key(folder, index == 0, overlays.len() == 1)?;
         if let Some(same) = keys.iter().position(|known| known.text == key.text) {
             // With a shared key, one mistyped port would merge the two clusters.
             bail!(

@@ -8,7 +8,7 @@ use ovid_agent::grid::hosts;
 use ovid_agent::{Fetch, HttpResponse};
 use prost::{Enumeration, Message};
 
-use super::output::{Finding, beginning};
+use super::output::{RunResult, truncated};
 use crate::daemon::model::Status;
 
 #[derive(Clone, PartialEq, Message)]
@@ -33,7 +33,7 @@ enum State {
 }
 
 /// The length of a message's prefix.
-const HEADING_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 const NOT_FOUND: &str = "5";
 const UNIMPLEMENTED: &str = "12";
 
@@ -54,7 +54,7 @@ pub(super) fn request(target: &str, encrypted: bool) -> Result<Fetch, String> {
 }
 
 fn framed(message: &impl Message) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HEADING_BYTES + message.encoded_len());
+    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(message.encoded_len()).expect("the name of a service is short"));
     message.encode(&mut bytes).expect("there is room");
@@ -62,10 +62,10 @@ fn framed(message: &impl Message) -> Bytes {
 }
 
 /// Maps `SERVING` to passing and every other response to critical.
-pub(super) fn finding(response: &HttpResponse) -> Finding {
+pub(super) fn result_of(response: &HttpResponse) -> RunResult {
     let why = match response.header("grpc-status") {
         Some("0") => {
-            let answer = response.body.get(HEADING_BYTES..).map(HealthCheckResponse::decode);
+            let answer = response.body.get(PREFIX_BYTES..).map(HealthCheckResponse::decode);
             match answer.and_then(Result::ok).map(|answer| answer.status()) {
                 Some(State::Up) => return (Status::Passing, "serving".to_owned()),
                 Some(State::Down) => "not serving".to_owned(),
@@ -81,7 +81,7 @@ pub(super) fn finding(response: &HttpResponse) -> Finding {
         }
         None => format!("not a gRPC server: it responded with HTTP status {}", response.status),
     };
-    (Status::Critical, beginning(why))
+    (Status::Critical, truncated(why))
 }
 
 #[cfg(test)]
@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn only_a_service_that_serves_is_passing() {
         let answer = |status: &str, body: &'static [u8]| {
-            finding(&HttpResponse::new("application/grpc", body).with_header("grpc-status", status))
+            result_of(&HttpResponse::new("application/grpc", body).with_header("grpc-status", status))
         };
         assert_eq!(answer("0", b"\0\0\0\0\x02\x08\x01"), (Status::Passing, "serving".to_owned()));
         assert_eq!(answer("0", b"\0\0\0\0\x02\x08\x02"), (Status::Critical, "not serving".to_owned()));
@@ -116,7 +116,7 @@ mod tests {
         ] {
             assert_eq!(answer(status, body).0, Status::Critical, "{status} {body:?}");
         }
-        let web = finding(&HttpResponse::text("hello"));
+        let web = result_of(&HttpResponse::text("hello"));
         assert_eq!(
             web,
             (Status::Critical, "not a gRPC server: it responded with HTTP status 200".to_owned())

@@ -10,7 +10,7 @@ use ovid_agent::grid::hosts;
 use ovid_agent::{Fetch, HttpResponse};
 use percent_encoding::percent_decode_str;
 
-use super::output::{Finding, OUTPUT_BYTES_MAX, beginning};
+use super::output::{OUTPUT_BYTES_MAX, RunResult, truncated};
 use crate::daemon::model::Status;
 
 /// The maximum number of redirects that a check follows.
@@ -61,8 +61,8 @@ impl Target {
         let Self { scheme, host, .. } = self;
         let path = self.path.split('?').next().unwrap_or_default();
         let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
-        let is_whole = location.split(['/', '?']).next().is_some_and(|start| start.ends_with(':'));
-        Self::parse(&if is_whole {
+        let is_absolute = location.split(['/', '?']).next().is_some_and(|start| start.ends_with(':'));
+        Self::parse(&if is_absolute {
             location.to_owned()
         } else if location.starts_with("//") {
             format!("{scheme}:{location}")
@@ -84,7 +84,8 @@ pub(super) fn request(
 ) -> Result<Fetch, (&'static str, String)> {
     let target = Target::parse(url).map_err(|why| ("HTTP", why))?;
     let method = if method.is_empty() { "GET" } else { method };
-    Method::from_bytes(method.as_bytes()).map_err(|_| ("Method", format!("{method:?} is not an HTTP method")))?;
+    Method::from_bytes(method.as_bytes())
+        .map_err(|_| ("Method", format!("{method:?} is not an HTTP method")))?;
     let mut fetch = Fetch::new(method, target.url());
     for (name, values) in headers {
         HeaderName::from_bytes(name.as_bytes())
@@ -97,12 +98,12 @@ pub(super) fn request(
             fetch.headers.push((name.clone(), value.clone()));
         }
     }
-    let usual = [
+    let defaults = [
         ("User-Agent", Some("ovid".to_owned())),
         ("Accept", Some("text/plain, text/*, */*".to_owned())),
         ("Authorization", target.user.map(|user| format!("Basic {}", BASE64_STANDARD.encode(user)))),
     ];
-    for (name, value) in usual {
+    for (name, value) in defaults {
         let is_given = headers.keys().any(|given| given.eq_ignore_ascii_case(name));
         fetch.headers.extend(value.filter(|_| !is_given).map(|value| (name.to_owned(), value)));
     }
@@ -114,11 +115,11 @@ pub(super) fn request(
 pub(super) fn redirected(
     request: &Fetch,
     response: &HttpResponse,
-    so_far: u8,
+    redirects: u8,
 ) -> Option<Result<Fetch, String>> {
     let location =
         response.header("location").filter(|_| matches!(response.status, 301..=303 | 307 | 308))?;
-    if so_far >= REDIRECTS_MAX {
+    if redirects >= REDIRECTS_MAX {
         return Some(Err(format!("more than {REDIRECTS_MAX} redirects")));
     }
     let former = Target::parse(&request.url).expect("it was sent");
@@ -137,7 +138,7 @@ pub(super) fn redirected(
 }
 
 /// Maps status 2xx to passing, 429 to warning, and everything else to critical.
-pub(super) fn finding(request: &Fetch, response: &HttpResponse) -> Finding {
+pub(super) fn result_of(request: &Fetch, response: &HttpResponse) -> RunResult {
     let status = match response.status {
         200..=299 => Status::Passing,
         429 => Status::Warning,
@@ -145,7 +146,7 @@ pub(super) fn finding(request: &Fetch, response: &HttpResponse) -> Finding {
     };
     let code = StatusCode::from_u16(response.status).map_or_else(|_| String::new(), |code| code.to_string());
     let body = String::from_utf8_lossy(&response.body);
-    (status, beginning(format!("{}: {code}\n{body}", shown(request)).trim_end().to_owned()))
+    (status, truncated(format!("{}: {code}\n{body}", shown(request)).trim_end().to_owned()))
 }
 
 /// Formats the request as `METHOD URL`.

@@ -3,14 +3,14 @@
 use crate::daemon::model::Status;
 
 /// The status and output of one run.
-pub(super) type Finding = (Status, String);
+pub(super) type RunResult = (Status, String);
 
 /// The maximum output size that is gossiped, in bytes. Every member stores the output of every check.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1024;
 
 /// Returns the tail of an output that was `written` bytes long, with a note if it is truncated. `bytes` may
 /// already be truncated.
-pub(super) fn shown(bytes: &[u8], written: u64) -> String {
+pub(super) fn tail(bytes: &[u8], written: u64) -> String {
     let text = String::from_utf8_lossy(bytes);
     let text = text.trim_end();
     if text.len() <= OUTPUT_BYTES_MAX && bytes.len() as u64 >= written {
@@ -25,7 +25,7 @@ pub(super) fn shown(bytes: &[u8], written: u64) -> String {
 }
 
 /// Truncates text, such as a response body, to the output limit.
-pub(super) fn beginning(mut text: String) -> String {
+pub(super) fn truncated(mut text: String) -> String {
     let mut until = text.len().min(OUTPUT_BYTES_MAX);
     while !text.is_char_boundary(until) {
         until -= 1;

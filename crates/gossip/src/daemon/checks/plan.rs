@@ -13,7 +13,7 @@ use crate::daemon::model::{Probe, Tls};
 #[derive(Clone, Debug)]
 pub(super) enum Plan {
     Ttl(Duration),
-    Run { pace: Pace, task: Task },
+    Run { schedule: Schedule, task: Task },
 }
 
 /// What one run does.
@@ -26,7 +26,7 @@ pub(super) enum Task {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
+pub(super) struct Schedule {
     /// The time from the end of one run to the start of the next.
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
@@ -44,36 +44,36 @@ impl Plan {
     /// Validates a probe definition. The error names the invalid field.
     pub(super) fn of(probe: &Probe) -> Result<Self, CheckError> {
         Ok(match probe {
-            Probe::Ttl { ttl } if ttl.is_zero() => return Err(wrong("TTL", "must be greater than 0")),
+            Probe::Ttl { ttl } if ttl.is_zero() => return Err(invalid("TTL", "must be greater than 0")),
             Probe::Ttl { ttl } => Self::Ttl((*ttl).min(TIME_MAX)),
             Probe::Script { command, interval, timeout } => {
                 if command.first().is_none_or(String::is_empty) {
-                    return Err(wrong("Args", "must not be empty"));
+                    return Err(invalid("Args", "must not be empty"));
                 }
-                let pace = Pace::of(*interval, *timeout, COMMAND_TIMEOUT)?;
+                let schedule = Schedule::of(*interval, *timeout, COMMAND_TIMEOUT)?;
                 let mut command = HostCommand::new(command);
-                (command.time_max, command.output_bytes_max) = (Some(pace.timeout), OUTPUT_BYTES_MAX);
-                Self::Run { pace, task: Task::Command(command) }
+                (command.time_max, command.output_bytes_max) = (Some(schedule.timeout), OUTPUT_BYTES_MAX);
+                Self::Run { schedule, task: Task::Command(command) }
             }
             Probe::Http { url, method, headers, body, interval, timeout, tls, no_redirects } => {
                 let request =
-                    http::request(url, method, headers).map_err(|(field, why)| wrong(field, why))?;
+                    http::request(url, method, headers).map_err(|(field, why)| invalid(field, why))?;
                 let request = Fetch { body: body.clone().into(), ..request };
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
-                let request = Box::new(sent(request, pace, tls));
-                Self::Run { pace, task: Task::Http { request, no_redirects: *no_redirects } }
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let request = Box::new(with_limits(request, schedule, tls));
+                Self::Run { schedule, task: Task::Http { request, no_redirects: *no_redirects } }
             }
             Probe::Grpc { target, interval, timeout, tls } => {
-                let request = grpc::request(target, tls.is_some()).map_err(|why| wrong("GRPC", why))?;
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let request = grpc::request(target, tls.is_some()).map_err(|why| invalid("GRPC", why))?;
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
                 let tls = tls.clone().unwrap_or_default();
-                Self::Run { pace, task: Task::Grpc(Box::new(sent(request, pace, &tls))) }
+                Self::Run { schedule, task: Task::Grpc(Box::new(with_limits(request, schedule, &tls))) }
             }
             Probe::Tcp { address, interval, timeout } => {
                 let to = hosts::socket_of(address).filter(|to| to.port() > 0);
-                let to = to.ok_or_else(|| wrong("TCP", format!("expected host:port, not {address:?}")))?;
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
-                Self::Run { pace, task: Task::Connect(to) }
+                let to = to.ok_or_else(|| invalid("TCP", format!("expected host:port, not {address:?}")))?;
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                Self::Run { schedule, task: Task::Connect(to) }
             }
         })
     }
@@ -89,15 +89,15 @@ impl Plan {
     pub(super) fn interval(&self) -> Duration {
         match self {
             Self::Ttl(ttl) => *ttl,
-            Self::Run { pace, .. } => pace.interval,
+            Self::Run { schedule, .. } => schedule.interval,
         }
     }
 }
 
-impl Pace {
+impl Schedule {
     fn of(interval: Duration, timeout: Duration, default_timeout: Duration) -> Result<Self, CheckError> {
         if interval.is_zero() {
-            return Err(wrong("Interval", "must be greater than 0"));
+            return Err(invalid("Interval", "must be greater than 0"));
         }
         let timeout = if timeout.is_zero() { default_timeout } else { timeout };
         Ok(Self { interval: interval.clamp(INTERVAL_MIN, TIME_MAX), timeout: timeout.min(TIME_MAX) })
@@ -105,15 +105,15 @@ impl Pace {
 }
 
 /// Applies the timeout and the TLS verification settings to a request.
-fn sent(request: Fetch, pace: Pace, tls: &Tls) -> Fetch {
+fn with_limits(request: Fetch, schedule: Schedule, tls: &Tls) -> Fetch {
     let certificate = match tls {
         Tls { any_certificate: true, .. } => ServerCertificate::Any,
         Tls { server_name, .. } if server_name.is_empty() => ServerCertificate::OfHost,
         Tls { server_name, .. } => ServerCertificate::OfName(server_name.clone()),
     };
-    Fetch { certificate, time_max: pace.timeout, ..request }
+    Fetch { certificate, time_max: schedule.timeout, ..request }
 }
 
-fn wrong(field: &'static str, why: impl Into<String>) -> CheckError {
+fn invalid(field: &'static str, why: impl Into<String>) -> CheckError {
     CheckError::Field { field, why: why.into() }
 }

@@ -9,8 +9,8 @@ use ovid_agent::{
     Opening, Stream, Work,
 };
 
-use super::output::{Finding, beginning, shown};
-use super::plan::{Pace, Plan, Task};
+use super::output::{RunResult, tail, truncated};
+use super::plan::{Plan, Schedule, Task};
 use super::{CheckOutput, Checks, grpc, http};
 use crate::daemon::model::Status;
 
@@ -39,7 +39,7 @@ impl Checks {
     pub fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         if let Some(id) = self.running.get(&token).cloned() {
             match done {
-                Done::Ran(result) => self.finish(now, &id, finding_of(result)),
+                Done::Ran(result) => self.finish(now, &id, command_result(result)),
                 Done::Fetched(response) => self.answered(now, &id, response),
                 Done::Failed(why) => self.failed(now, &id, why),
                 _ => self.failed(now, &id, "the host did not run the check"),
@@ -80,7 +80,7 @@ impl Checks {
     pub(super) fn start(&mut self, now: Time, id: &str) {
         let token = self.new_token();
         let Some(entry) = self.checks.get_mut(id) else { return };
-        let Plan::Run { pace: Pace { timeout, .. }, task } = &entry.plan else { return };
+        let Plan::Run { schedule: Schedule { timeout, .. }, task } = &entry.plan else { return };
         let mut run = Run { token, limit: now + *timeout + GRACE, conn: None, attempts: 1, request: None };
         let output = match task {
             Task::Command(command) => CheckOutput::Work { token, work: Work::Run(command.clone()) },
@@ -101,11 +101,11 @@ impl Checks {
     /// Abandons a run that has timed out.
     pub(super) fn run_timed_out(&mut self, now: Time, id: &str) {
         let Some(entry) = self.checks.get(id) else { return };
-        let Plan::Run { pace, task } = &entry.plan else { return };
+        let Plan::Run { schedule, task } = &entry.plan else { return };
         let why = match task {
             Task::Command(_) => "the host did not run the command in time".to_owned(),
             Task::Http { .. } | Task::Grpc(_) => "the host did not send the request in time".to_owned(),
-            Task::Connect(_) => format!("no connection within {:?}", pace.timeout),
+            Task::Connect(_) => format!("no connection within {:?}", schedule.timeout),
         };
         self.finish(now, id, (Status::Critical, why));
     }
@@ -117,7 +117,7 @@ impl Checks {
         self.outputs.extend(run.conn.filter(|conn| self.conns.contains_key(conn)).map(hang_up));
     }
 
-    fn finish(&mut self, now: Time, id: &str, (status, output): Finding) {
+    fn finish(&mut self, now: Time, id: &str, (status, output): RunResult) {
         self.end_run(id);
         if let Some(entry) = self.checks.get_mut(id) {
             entry.due = now + entry.plan.interval();
@@ -145,7 +145,7 @@ impl Checks {
             Some((request, ..)) => format!("{}: {why}", http::shown(request)),
             None => why.to_owned(),
         };
-        self.finish(now, id, (Status::Critical, beginning(output)));
+        self.finish(now, id, (Status::Critical, truncated(output)));
     }
 
     fn answered(&mut self, now: Time, id: &str, response: &HttpResponse) {
@@ -162,11 +162,11 @@ impl Checks {
                 self.follow(id, request);
             }
             None => {
-                let finding = match task {
-                    Task::Grpc(_) => grpc::finding(response),
-                    _ => http::finding(request, response),
+                let result_of = match task {
+                    Task::Grpc(_) => grpc::result_of(response),
+                    _ => http::result_of(request, response),
                 };
-                self.finish(now, id, finding);
+                self.finish(now, id, result_of);
             }
         }
     }
@@ -207,13 +207,13 @@ fn hang_up(conn: Conn) -> CheckOutput {
     CheckOutput::Network(NetworkRequest::HangUp { conn })
 }
 
-fn finding_of(result: &CommandResult) -> Finding {
-    let output = shown(&result.output, result.output_bytes);
+fn command_result(result: &CommandResult) -> RunResult {
+    let output = tail(&result.output, result.output_bytes);
     match result.exit {
         CommandExit::Status(0) => (Status::Passing, output),
         CommandExit::Status(1) => (Status::Warning, output),
         exit if output.is_empty() => (Status::Critical, exit.to_string()),
         CommandExit::Status(_) => (Status::Critical, output),
-        exit => (Status::Critical, beginning(format!("{exit}\n{output}"))),
+        exit => (Status::Critical, truncated(format!("{exit}\n{output}"))),
     }
 }

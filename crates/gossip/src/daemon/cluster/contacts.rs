@@ -18,7 +18,7 @@ pub(super) struct Contacts {
     multicast: bool,
     next_at: Time,
     /// The current backoff between rounds of `Hello` messages.
-    pause: Duration,
+    backoff: Duration,
 }
 
 #[derive(Debug)]
@@ -37,16 +37,16 @@ pub(super) struct Greeting {
     pub(super) number: u32,
 }
 
-const PAUSE_MIN: Duration = Duration::from_millis(500);
-const PAUSE_MAX: Duration = Duration::from_secs(15);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// The greeting number of a `Hello` that is not for a seed member.
-pub(super) const OTHER: u32 = u32::MAX;
+pub(super) const NOT_A_SEED: u32 = u32::MAX;
 /// The greeting number of a multicast `Hello`.
-pub(super) const EVERYBODY: u32 = u32::MAX - 1;
+pub(super) const MULTICAST: u32 = u32::MAX - 1;
 
 impl Contacts {
     pub(super) fn new(now: Time, addresses: &[SocketAddr], multicast: bool) -> Self {
-        let mut contacts = Self { contacts: Vec::new(), multicast, next_at: now, pause: PAUSE_MIN };
+        let mut contacts = Self { contacts: Vec::new(), multicast, next_at: now, backoff: BACKOFF_MIN };
         for address in addresses {
             contacts.add(now, *address);
         }
@@ -57,7 +57,7 @@ impl Contacts {
         if !self.contacts.iter().any(|contact| contact.address == address) {
             self.contacts.push(Contact { address, member: None, attempts: 0 });
         }
-        (self.next_at, self.pause) = (now, PAUSE_MIN);
+        (self.next_at, self.backoff) = (now, BACKOFF_MIN);
     }
 
     /// Records that `member` responded to the `Hello` with this number.
@@ -94,10 +94,10 @@ impl Contacts {
             greetings.push(Greeting { to: Some(contact.address), way, number });
         }
         if self.multicast && is_alone {
-            greetings.push(Greeting { to: None, way: Way::Datagram, number: EVERYBODY });
+            greetings.push(Greeting { to: None, way: Way::Datagram, number: MULTICAST });
         }
-        self.pause = if greetings.is_empty() { PAUSE_MAX } else { (self.pause * 2).min(PAUSE_MAX) };
-        self.next_at = now + rng.duration(self.pause * 3 / 4, self.pause);
+        self.backoff = if greetings.is_empty() { BACKOFF_MAX } else { (self.backoff * 2).min(BACKOFF_MAX) };
+        self.next_at = now + rng.duration(self.backoff * 3 / 4, self.backoff);
         greetings
     }
 

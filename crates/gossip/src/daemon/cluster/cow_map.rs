@@ -36,23 +36,23 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 
     pub(super) fn get(&self, key: K) -> Option<&V> {
-        let (leaf, place) = self.find(key).ok()?;
-        Some(&self.leaves[leaf].entries[place].1)
+        let (leaf, index) = self.find(key).ok()?;
+        Some(&self.leaves[leaf].entries[index].1)
     }
 
     pub(super) fn get_mut(&mut self, key: K) -> Option<&mut V> {
-        let (leaf, place) = self.find(key).ok()?;
-        Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[place].1)
+        let (leaf, index) = self.find(key).ok()?;
+        Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[index].1)
     }
 
     /// Returns the previous value.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (at, place) = match self.find(key) {
-            Ok((leaf, place)) => {
-                let former = &mut Arc::make_mut(&mut self.leaves[leaf].entries)[place].1;
-                return Some(std::mem::replace(former, value));
+        let (at, index) = match self.find(key) {
+            Ok((leaf, index)) => {
+                let previous = &mut Arc::make_mut(&mut self.leaves[leaf].entries)[index].1;
+                return Some(std::mem::replace(previous, value));
             }
-            Err(place) => place,
+            Err(index) => index,
         };
         self.len += 1;
         if self.leaves.is_empty() {
@@ -61,7 +61,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         let Leaf { floor, entries } = &mut self.leaves[at];
         *floor = key.min(*floor);
         let leaf = Arc::make_mut(entries);
-        leaf.insert(place, (key, value));
+        leaf.insert(index, (key, value));
         if leaf.len() > LEAF_MAX {
             let upper = leaf.split_off(LEAF_MAX / 2);
             self.leaves.insert(at + 1, Leaf { floor: upper[0].0, entries: Arc::new(upper) });
@@ -70,10 +70,10 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 
     pub(super) fn remove(&mut self, key: K) -> Option<V> {
-        let (at, place) = self.find(key).ok()?;
+        let (at, index) = self.find(key).ok()?;
         self.len -= 1;
         let leaf = Arc::make_mut(&mut self.leaves[at].entries);
-        let (_, value) = leaf.remove(place);
+        let (_, value) = leaf.remove(index);
         let len = leaf.len();
         if len == 0 {
             self.leaves.remove(at);
@@ -90,18 +90,18 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
 
     /// Iterates in ring order: the entries after `key`, then the entries before it.
     pub(super) fn ring_after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
-        let (leaf, place) = match self.find(key) {
-            Ok((leaf, place)) => (leaf, place + 1),
-            Err(place) => place,
+        let (leaf, index) = match self.find(key) {
+            Ok((leaf, index)) => (leaf, index + 1),
+            Err(index) => index,
         };
-        let first = self.leaves.get(leaf).map_or(&[][..], |leaf| &leaf.entries[place..]);
-        let behind = self.leaves.iter().skip(leaf + 1).flat_map(|leaf| leaf.entries.iter());
+        let first = self.leaves.get(leaf).map_or(&[][..], |leaf| &leaf.entries[index..]);
+        let successors = self.leaves.iter().skip(leaf + 1).flat_map(|leaf| leaf.entries.iter());
         let before = self
             .leaves
             .iter()
             .flat_map(|leaf| leaf.entries.iter())
             .take_while(move |(other, _)| *other < key);
-        first.iter().chain(behind).chain(before).map(|(key, value)| (*key, value))
+        first.iter().chain(successors).chain(before).map(|(key, value)| (*key, value))
     }
 
     /// Returns the leaf and index of `key`, or of its insertion point.
@@ -109,8 +109,8 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         let leaf = self.leaves.partition_point(|leaf| leaf.floor <= key).saturating_sub(1);
         let Some(found) = self.leaves.get(leaf) else { return Err((0, 0)) };
         match found.entries.binary_search_by_key(&key, |(key, _)| *key) {
-            Ok(place) => Ok((leaf, place)),
-            Err(place) => Err((leaf, place)),
+            Ok(index) => Ok((leaf, index)),
+            Err(index) => Err((leaf, index)),
         }
     }
 }
@@ -132,12 +132,12 @@ mod tests {
             let (mut map, mut model) = (CowMap::default(), BTreeMap::new());
             let mut clones = Vec::new();
             for (step, (key, value)) in changes.into_iter().enumerate() {
-                let former = if let Some(value) = value {
+                let previous = if let Some(value) = value {
                     (map.insert(key, value), model.insert(key, value))
                 } else {
                     (map.remove(key), model.remove(&key))
                 };
-                prop_assert_eq!(former.0, former.1);
+                prop_assert_eq!(previous.0, previous.1);
                 if let Some(value) = map.get_mut(at) {
                     *value ^= 1;
                     model.entry(at).and_modify(|value| *value ^= 1);

@@ -6,7 +6,7 @@
 use ovid_agent::hash::{GOLDEN_RATIO, scramble};
 
 use super::MemberId;
-use super::packet::{BUCKETS, Line};
+use super::packet::{BUCKETS, SummaryEntry};
 
 #[derive(Clone, Debug)]
 pub(super) struct Digests(Box<[u32; BUCKETS]>);
@@ -19,7 +19,7 @@ impl Default for Digests {
 
 impl Digests {
     /// Adds a member's hash to its bucket, or removes the hash if it is already included.
-    pub(super) fn toggle(&mut self, Line { member, incarnation, state, version }: Line) {
+    pub(super) fn toggle(&mut self, SummaryEntry { member, incarnation, state, version }: SummaryEntry) {
         let mut hash = member.0;
         for value in [incarnation, u64::from(state), version] {
             hash = scramble((hash ^ value).wrapping_add(GOLDEN_RATIO));

@@ -81,7 +81,7 @@ pub(super) struct Opened<'p> {
 
 /// A sliding window of the sequence numbers received from one sender.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Window {
+pub(super) struct ReplayWindow {
     newest: u64,
     /// Bit `n` stands for `newest - n`.
     seen: u128,
@@ -285,7 +285,7 @@ fn aad_of(header: &[u8; HEADER_BYTES], receiver: Receiver) -> [u8; AAD_BYTES] {
     aad
 }
 
-impl Window {
+impl ReplayWindow {
     /// Records a sequence number and returns whether it is new. Numbers older than the window count as
     /// replays.
     pub(super) fn accept(&mut self, number: u64) -> bool {
@@ -383,7 +383,7 @@ mod tests {
 
         #[test]
         fn every_number_is_accepted_once(numbers in prop::collection::vec(1u64..200, 0..300)) {
-            let mut window = Window::default();
+            let mut window = ReplayWindow::default();
             let mut accepted = std::collections::BTreeSet::new();
             for number in numbers {
                 let newest = accepted.last().copied().unwrap_or(0);

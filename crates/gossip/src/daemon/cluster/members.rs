@@ -9,7 +9,7 @@ use ovid_agent::time::Time;
 use super::MemberId;
 use super::cow_map::CowMap;
 use super::digest::Digests;
-use super::packet::{Item, Line, Record};
+use super::packet::{Item, Record, SummaryEntry};
 use crate::daemon::model::MemberState;
 
 /// The local view of one member.
@@ -47,16 +47,16 @@ pub(super) struct Members {
 }
 
 /// The maximum number of tombstones per member. They let replicas catch up with a delta.
-const REMOVED_MAX: usize = 256;
+const TOMBSTONES_MAX: usize = 256;
 
 impl Entry {
-    pub(super) fn line(&self, member: MemberId) -> Line {
+    pub(super) fn summary_entry(&self, member: MemberId) -> SummaryEntry {
         let state = match self.state {
             MemberState::Alive | MemberState::Suspected => 0,
             MemberState::Failed => 1,
             MemberState::Left => 2,
         };
-        Line { member, incarnation: self.incarnation, state, version: self.items.version }
+        SummaryEntry { member, incarnation: self.incarnation, state, version: self.items.version }
     }
 }
 
@@ -142,9 +142,9 @@ impl Items {
 
     fn put(&mut self, key: Arc<str>, item: Item) {
         self.removed += usize::from(item.value.is_none());
-        let former = self.items.insert(key, item);
-        self.removed -= usize::from(former.is_some_and(|former| former.value.is_none()));
-        if self.removed > REMOVED_MAX {
+        let previous = self.items.insert(key, item);
+        self.removed -= usize::from(previous.is_some_and(|previous| previous.value.is_none()));
+        if self.removed > TOMBSTONES_MAX {
             let removed = self.items.iter().filter(|(_, item)| item.value.is_none());
             let oldest =
                 removed.min_by_key(|(_, item)| item.version).map(|(key, item)| (key.clone(), item.version));
@@ -177,14 +177,14 @@ impl Members {
 
     pub(super) fn insert(&mut self, id: MemberId, entry: Entry) {
         self.remove(id);
-        self.digests.toggle(entry.line(id));
+        self.digests.toggle(entry.summary_entry(id));
         self.alive += usize::from(entry.state.is_alive());
         self.entries.insert(id, entry);
     }
 
     pub(super) fn remove(&mut self, id: MemberId) -> Option<Entry> {
         let entry = self.entries.remove(id)?;
-        self.digests.toggle(entry.line(id));
+        self.digests.toggle(entry.summary_entry(id));
         self.alive -= usize::from(entry.state.is_alive());
         Some(entry)
     }
@@ -192,11 +192,11 @@ impl Members {
     /// Modifies a member's entry and keeps the digests up to date.
     pub(super) fn change<T>(&mut self, id: MemberId, act: impl FnOnce(&mut Entry) -> T) -> Option<T> {
         let entry = self.entries.get_mut(id)?;
-        self.digests.toggle(entry.line(id));
+        self.digests.toggle(entry.summary_entry(id));
         self.alive -= usize::from(entry.state.is_alive());
         let result = act(entry);
         self.alive += usize::from(entry.state.is_alive());
-        self.digests.toggle(entry.line(id));
+        self.digests.toggle(entry.summary_entry(id));
         Some(result)
     }
 

@@ -44,18 +44,18 @@ pub(super) enum Part {
         coordinate: Option<Coordinate>,
     },
     /// Asks the receiver to probe `member` on the sender's behalf, and to reply with `IndirectAck` or `Nack`.
-    Reach {
+    PingReq {
         member: MemberId,
         address: SocketAddr,
     },
-    Reached {
+    IndirectAck {
         member: MemberId,
     },
-    NotReached {
+    Nack {
         member: MemberId,
     },
     /// The sender's view of a member's state.
-    Member(Statement),
+    Member(MemberUpdate),
     /// The changes to a member's items after version `from`, up to version `to`. If `from` is zero, this is a
     /// full copy.
     Items {
@@ -76,7 +76,7 @@ pub(super) enum Part {
     /// The reply to `Buckets`: every member that the sender has in the differing buckets.
     Summary {
         buckets: u64,
-        members: Vec<Line>,
+        members: Vec<SummaryEntry>,
     },
     /// An application message for the receiver only.
     Direct {
@@ -86,14 +86,14 @@ pub(super) enum Part {
 
 /// A member's state. Of two updates, the higher incarnation number wins, and on a tie the worse state wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Statement {
+pub(super) struct MemberUpdate {
     pub(super) member: MemberId,
     pub(super) incarnation: u64,
-    pub(super) about: About,
+    pub(super) kind: UpdateKind,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum About {
+pub(super) enum UpdateKind {
     /// The member is alive and advertises this record.
     Alive(Record),
     /// The member did not respond to probes from the members in `by`.
@@ -123,7 +123,7 @@ pub(super) struct Item {
 
 /// One member's entry in a `Summary`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Line {
+pub(super) struct SummaryEntry {
     pub(super) member: MemberId,
     pub(super) incarnation: u64,
     /// 0 alive or suspected, 1 failed, 2 left.
@@ -132,12 +132,12 @@ pub(super) struct Line {
 }
 
 encoded! { struct MemberId(number as Fixed) }
-encoded! { struct Statement { member, incarnation, about } }
+encoded! { struct MemberUpdate { member, incarnation, kind } }
 encoded! { struct Record { name, rack, address } }
 encoded! { struct Item { version, value } }
-encoded! { struct Line { member, incarnation, state, version } }
+encoded! { struct SummaryEntry { member, incarnation, state, version } }
 encoded! {
-    enum About {
+    enum UpdateKind {
         1 => Alive(record),
         2 => Suspected { by },
         3 => Failed { age_s, by, record },
@@ -153,10 +153,10 @@ encoded! {
         5 => NameTaken { uptime_ms },
         6 => Ping { digest },
         7 => Ack { ping, digest, coordinate },
-        8 => Reach { member, address },
-        9 => Reached { member },
-        10 => NotReached { member },
-        11 => Member(statement),
+        8 => PingReq { member, address },
+        9 => IndirectAck { member },
+        10 => Nack { member },
+        11 => Member(member_update),
         12 => Items { member, from, to, items },
         13 => Newer { member, version },
         14 => Want(members),
@@ -198,13 +198,13 @@ mod tests {
         let (anna, address) = (MemberId(u64::MAX), "10.0.0.1:7946".parse().expect("valid"));
         let record = Record { name: "anna".into(), rack: "".into(), address };
         let abouts = [
-            About::Alive(record.clone()),
-            About::Suspected { by: vec![anna] },
-            About::Failed { age_s: 3, by: anna, record: None },
-            About::Left { age_s: 300, record: Some(record.clone()) },
+            UpdateKind::Alive(record.clone()),
+            UpdateKind::Suspected { by: vec![anna] },
+            UpdateKind::Failed { age_s: 3, by: anna, record: None },
+            UpdateKind::Left { age_s: 300, record: Some(record.clone()) },
         ];
         let mut parts: Vec<Part> =
-            abouts.map(|about| Part::Member(Statement { member: anna, incarnation: 1 << 41, about })).into();
+            abouts.map(|kind| Part::Member(MemberUpdate { member: anna, incarnation: 1 << 41, kind })).into();
         let item = Item { version: 7, value: Some(Bytes::from_static(b"x")) };
         let coordinate = Some(Coordinate::default());
         parts.extend([
@@ -216,7 +216,7 @@ mod tests {
             Part::Buckets(Box::new([9; BUCKETS])),
             Part::Summary {
                 buckets: 3,
-                members: vec![Line { member: anna, incarnation: 1, state: 2, version: 3 }],
+                members: vec![SummaryEntry { member: anna, incarnation: 1, state: 2, version: 3 }],
             },
         ]);
         let mut bytes = Vec::new();

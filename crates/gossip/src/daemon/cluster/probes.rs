@@ -7,8 +7,8 @@
 //! ([`Attempt`]).
 //!
 //! Lifeguard (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
-//! Detection", DSN-W 2018): a member that is slow itself waits longer before it suspects others. [`Health`]
-//! is its local health score.
+//! Detection", DSN-W 2018): a member that is slow itself waits longer before it suspects others.
+//! [`LocalHealth`] is its local health score.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use super::MemberId;
 pub(super) struct Probes {
     probes: BTreeMap<MemberId, Probe>,
     /// The deadlines of indirect probes run for other members, by target and requester.
-    errands: BTreeMap<(MemberId, MemberId), Time>,
+    ping_reqs: BTreeMap<(MemberId, MemberId), Time>,
     pub(super) next_at: Time,
     pub(super) turn: u32,
     /// How many ring successors are watched. The number grows while successive probes fail.
-    pub(super) reach: usize,
-    pub(super) health: Health,
+    pub(super) watch_count: usize,
+    pub(super) health: LocalHealth,
     /// The smoothed round-trip time.
-    pub(super) usual: Duration,
+    pub(super) smoothed_rtt: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -37,11 +37,11 @@ struct Probe {
     number: u64,
     sent_at: Time,
     /// The previous ping, whose ack may still arrive.
-    former: Option<(u64, Time)>,
+    previous: Option<(u64, Time)>,
     deadline: Time,
     attempt: Attempt,
     /// How many helpers were sent a `PingReq` and have not replied at all.
-    silent: u8,
+    missing_nacks: u8,
 }
 
 /// Probes are retried because packets get lost. Suspicions are gossiped to every member, so they should
@@ -58,33 +58,33 @@ pub(super) enum Attempt {
 
 /// Lifeguard's local health score: how slow this member or its network is. 0 is healthy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Health(u8);
+pub(super) struct LocalHealth(u8);
 
 /// The action to take when a probe times out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Overdue {
+pub(super) enum ProbeTimeout {
     Again(MemberId, Attempt),
     /// Both direct and indirect probes have failed.
     Suspect(MemberId),
     /// Tell the requester of an indirect probe that the target did not respond.
-    NotReached {
+    Nack {
         member: MemberId,
-        asker: MemberId,
+        requester: MemberId,
     },
 }
 
 /// How many ring successors are normally watched.
 pub(super) const WATCHED: usize = 2;
 /// The maximum number of successors watched after repeated failures.
-const REACH_MAX: usize = 64;
+const WATCHED_MAX: usize = 64;
 /// The bounds of the ack timeout, before the local health multiplier is applied.
-const ANSWER_MIN: Duration = Duration::from_millis(200);
-const ANSWER_MAX: Duration = Duration::from_millis(800);
+const ACK_TIMEOUT_MIN: Duration = Duration::from_millis(200);
+const ACK_TIMEOUT_MAX: Duration = Duration::from_millis(800);
 const HEALTH_MAX: u8 = 7;
 /// The maximum number of concurrent indirect probes for other members.
-const ERRANDS_MAX: usize = 256;
+const PING_REQS_MAX: usize = 256;
 
-impl Health {
+impl LocalHealth {
     pub(super) fn worse(&mut self) {
         self.0 = (self.0 + 1).min(HEALTH_MAX);
     }
@@ -103,18 +103,18 @@ impl Probes {
     pub(super) fn new(now: Time) -> Self {
         Self {
             probes: BTreeMap::new(),
-            errands: BTreeMap::new(),
+            ping_reqs: BTreeMap::new(),
             next_at: now,
             turn: 0,
-            reach: WATCHED,
-            health: Health::default(),
-            usual: ANSWER_MIN / 4,
+            watch_count: WATCHED,
+            health: LocalHealth::default(),
+            smoothed_rtt: ACK_TIMEOUT_MIN / 4,
         }
     }
 
     /// How long to wait for an ack.
-    fn patience(&self) -> Duration {
-        (self.usual * 4).clamp(ANSWER_MIN, ANSWER_MAX) * self.health.factor()
+    fn ack_timeout(&self) -> Duration {
+        (self.smoothed_rtt * 4).clamp(ACK_TIMEOUT_MIN, ACK_TIMEOUT_MAX) * self.health.factor()
     }
 
     /// Whether the member is being probed.
@@ -125,14 +125,15 @@ impl Probes {
     /// Records that ping `number` was sent to `member`, and that `others` helpers were asked to probe it.
     pub(super) fn sent(&mut self, now: Time, member: MemberId, number: u64, attempt: Attempt, others: u8) {
         let time = match attempt {
-            Attempt::First | Attempt::Second => self.patience() / 2,
-            Attempt::Third | Attempt::Fourth => self.patience() * 3 / 4,
+            Attempt::First | Attempt::Second => self.ack_timeout() / 2,
+            Attempt::Third | Attempt::Fourth => self.ack_timeout() * 3 / 4,
         };
         // The last attempt's helpers have no time to send a nack, so keep the previous count.
-        let former = self.probes.get(&member).copied();
-        let silent = if attempt == Attempt::Fourth { former.map_or(0, |probe| probe.silent) } else { others };
-        let former = former.map(|probe| (probe.number, probe.sent_at));
-        let probe = Probe { number, sent_at: now, former, deadline: now + time, attempt, silent };
+        let previous = self.probes.get(&member).copied();
+        let missing_nacks =
+            if attempt == Attempt::Fourth { previous.map_or(0, |probe| probe.missing_nacks) } else { others };
+        let previous = previous.map(|probe| (probe.number, probe.sent_at));
+        let probe = Probe { number, sent_at: now, previous, deadline: now + time, attempt, missing_nacks };
         self.probes.insert(member, probe);
     }
 
@@ -142,45 +143,45 @@ impl Probes {
             self.health.better();
         }
         if self.probes.is_empty() {
-            self.reach = WATCHED;
+            self.watch_count = WATCHED;
         }
     }
 
     /// Measures the round-trip time, if `number` is one of the probe's last two pings.
-    pub(super) fn time_of(&mut self, now: Time, member: MemberId, number: u64) -> Option<Duration> {
+    pub(super) fn measure_rtt(&mut self, now: Time, member: MemberId, number: u64) -> Option<Duration> {
         let probe = self.probes.get(&member)?;
-        let packets = [Some((probe.number, probe.sent_at)), probe.former];
+        let packets = [Some((probe.number, probe.sent_at)), probe.previous];
         let (_, sent_at) = packets.into_iter().flatten().find(|(sent, _)| *sent == number)?;
         let time = now.since(sent_at);
-        self.usual = (self.usual * 7 + time) / 8;
+        self.smoothed_rtt = (self.smoothed_rtt * 7 + time) / 8;
         Some(time)
     }
 
     /// Records a helper's nack for `member`.
-    pub(super) fn not_reached(&mut self, member: MemberId) {
+    pub(super) fn nack_received(&mut self, member: MemberId) {
         if let Some(probe) = self.probes.get_mut(&member) {
-            probe.silent = probe.silent.saturating_sub(1);
+            probe.missing_nacks = probe.missing_nacks.saturating_sub(1);
         }
     }
 
     /// Accepts a request to probe `member` indirectly. Returns `false` if too many are in progress.
-    pub(super) fn accept_errand(&mut self, now: Time, member: MemberId, asker: MemberId) -> bool {
-        let has_room = self.errands.len() < ERRANDS_MAX;
+    pub(super) fn accept_ping_req(&mut self, now: Time, member: MemberId, requester: MemberId) -> bool {
+        let has_room = self.ping_reqs.len() < PING_REQS_MAX;
         if has_room {
             // A repeated request does not extend the deadline.
-            self.errands.entry((member, asker)).or_insert(now + ANSWER_MIN);
+            self.ping_reqs.entry((member, requester)).or_insert(now + ACK_TIMEOUT_MIN);
         }
         has_room
     }
 
     /// Removes and returns the requesters of indirect probes of `member`, which has just been heard from.
-    pub(super) fn take_askers(&mut self, member: MemberId) -> Vec<MemberId> {
-        let of_member = self.errands.range((member, MemberId::default())..=(member, MemberId(u64::MAX)));
-        let askers: Vec<MemberId> = of_member.map(|((_, asker), _)| *asker).collect();
-        for asker in &askers {
-            self.errands.remove(&(member, *asker));
+    pub(super) fn take_requesters(&mut self, member: MemberId) -> Vec<MemberId> {
+        let of_member = self.ping_reqs.range((member, MemberId::default())..=(member, MemberId(u64::MAX)));
+        let requesters: Vec<MemberId> = of_member.map(|((_, requester), _)| *requester).collect();
+        for requester in &requesters {
+            self.ping_reqs.remove(&(member, *requester));
         }
-        askers
+        requesters
     }
 
     pub(super) fn forget(&mut self, member: MemberId) {
@@ -188,7 +189,7 @@ impl Probes {
     }
 
     /// Collects the probes and indirect probes that have timed out.
-    pub(super) fn overdue(&mut self, now: Time) -> Vec<Overdue> {
+    pub(super) fn overdue(&mut self, now: Time) -> Vec<ProbeTimeout> {
         let due = self.probes.iter().filter(|(_, probe)| probe.deadline <= now);
         let due: Vec<(MemberId, Probe)> = due.map(|(member, probe)| (*member, *probe)).collect();
         let mut overdue = Vec::new();
@@ -200,22 +201,22 @@ impl Probes {
                 Attempt::Fourth => None,
             };
             if let Some(next) = next {
-                overdue.push(Overdue::Again(member, next));
+                overdue.push(ProbeTimeout::Again(member, next));
             } else {
                 self.probes.remove(&member);
-                self.reach = (self.reach * 2).min(REACH_MAX);
+                self.watch_count = (self.watch_count * 2).min(WATCHED_MAX);
                 // Missing nacks suggest that the local member is the one that is isolated.
-                if probe.silent > 0 {
+                if probe.missing_nacks > 0 {
                     self.health.worse();
                 }
-                overdue.push(Overdue::Suspect(member));
+                overdue.push(ProbeTimeout::Suspect(member));
             }
         }
-        let late = self.errands.iter().filter(|(_, at)| **at <= now);
-        let late: Vec<(MemberId, MemberId)> = late.map(|(errand, _)| *errand).collect();
-        for (member, asker) in late {
-            self.errands.remove(&(member, asker));
-            overdue.push(Overdue::NotReached { member, asker });
+        let late = self.ping_reqs.iter().filter(|(_, at)| **at <= now);
+        let late: Vec<(MemberId, MemberId)> = late.map(|(ping_req, _)| *ping_req).collect();
+        for (member, requester) in late {
+            self.ping_reqs.remove(&(member, requester));
+            overdue.push(ProbeTimeout::Nack { member, requester });
         }
         overdue
     }
@@ -227,6 +228,6 @@ impl Probes {
 
     pub(super) fn deadline(&self) -> Time {
         let probes = self.probes.values().map(|probe| probe.deadline);
-        probes.chain(self.errands.values().copied()).chain([self.next_at]).min().expect("at least one")
+        probes.chain(self.ping_reqs.values().copied()).chain([self.next_at]).min().expect("at least one")
     }
 }

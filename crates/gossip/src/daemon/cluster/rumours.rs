@@ -17,11 +17,11 @@ pub(super) struct Rumours {
     /// Where the next packet starts in the queue, so that rumours are sent round-robin.
     cursor: MemberId,
     /// When the next gossip round is due. A round sends packets that carry only rumours.
-    pub(super) wave_at: Option<Time>,
+    pub(super) round_at: Option<Time>,
     /// The number of gossip rounds so far.
-    pub(super) waves: usize,
+    pub(super) rounds: usize,
     /// The earliest time for the next round.
-    rests_until: Time,
+    next_round_min: Time,
     /// Whether the last packet had no room for all rumours.
     was_full: bool,
 }
@@ -38,13 +38,13 @@ pub(super) struct Rumour {
 
 /// How many times each member transmits a rumour: to its two ring successors and to four random members. This
 /// reaches almost every member.
-const TIMES: u8 = 6;
+const TRANSMISSIONS: u8 = 6;
 /// A short delay that batches rumours arriving at about the same time.
-const GATHER: Duration = Duration::from_millis(4);
+const BATCH_DELAY: Duration = Duration::from_millis(4);
 /// The interval between gossip rounds that retransmit the same rumours.
-const WAVE: Duration = Duration::from_millis(100);
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum interval between rounds. Under load, this gives fewer and fuller packets.
-const REST: Duration = Duration::from_millis(20);
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 impl Rumours {
     pub(super) fn is_empty(&self) -> bool {
@@ -53,39 +53,39 @@ impl Rumours {
 
     /// Spreads the state of a member.
     pub(super) fn add_state(&mut self, now: Time, member: MemberId) {
-        self.rumours.entry(member).or_default().state = TIMES;
-        self.hurry(now);
+        self.rumours.entry(member).or_default().state = TRANSMISSIONS;
+        self.schedule_soon(now);
     }
 
     /// Spreads a member's items that are newer than `from`.
     pub(super) fn add_items(&mut self, now: Time, member: MemberId, from: u64) {
         let rumour = self.rumours.entry(member).or_default();
         rumour.items_from = if rumour.items == 0 { from } else { rumour.items_from.min(from) };
-        rumour.items = TIMES;
-        self.hurry(now);
+        rumour.items = TRANSMISSIONS;
+        self.schedule_soon(now);
     }
 
     pub(super) fn forget(&mut self, member: MemberId) {
         self.rumours.remove(&member);
     }
 
-    fn hurry(&mut self, now: Time) {
-        let soon = (now + GATHER).max(self.rests_until);
-        self.wave_at = Some(self.wave_at.map_or(soon, |at| at.min(soon)));
+    fn schedule_soon(&mut self, now: Time) {
+        let soon = (now + BATCH_DELAY).max(self.next_round_min);
+        self.round_at = Some(self.round_at.map_or(soon, |at| at.min(soon)));
     }
 
     /// Schedules the next round after a round was sent.
-    pub(super) fn plan(&mut self, now: Time) {
-        self.rests_until = now + REST;
-        let pause = if self.was_full { REST } else { WAVE };
-        self.wave_at = (!self.is_empty()).then(|| now + pause);
+    pub(super) fn schedule_next(&mut self, now: Time) {
+        self.next_round_min = now + ROUND_INTERVAL_MIN;
+        let pause = if self.was_full { ROUND_INTERVAL_MIN } else { GOSSIP_INTERVAL };
+        self.round_at = (!self.is_empty()).then(|| now + pause);
     }
 
     /// Passes each rumour to `write` once, starting with the rumour about `own`, which may be a refutation.
     /// `write` returns the parts that it wrote, and their remaining transmissions are decremented.
     pub(super) fn offer(&mut self, own: MemberId, mut write: impl FnMut(MemberId, &Rumour) -> Written) {
-        let behind = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
-        let others = behind.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);
+        let successors = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
+        let others = successors.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);
         let others = others.filter(|member| *member != own).take(OFFERS_MAX);
         let order: Vec<MemberId> = std::iter::once(own).chain(others).collect();
         self.was_full = false;

@@ -28,7 +28,7 @@ struct Suspicion {
 /// The number of confirmations at which the timeout reaches its minimum.
 const CONFIRMATIONS: usize = 2;
 /// The maximum timeout as a multiple of the minimum. It applies while there are no confirmations.
-const LONGEST: u32 = 5;
+const TIMEOUT_MULTIPLIER_MAX: u32 = 5;
 
 /// Extra time for members that have not probed the suspect themselves, since they may have missed its
 /// refutation. The members whose probes failed declare it dead first.
@@ -65,7 +65,7 @@ impl Suspicions {
             // In a small cluster, fewer members are available to confirm.
             let needed = CONFIRMATIONS.min(others.saturating_sub(1));
             let confirmations = suspicion.by.len() - 1;
-            let longest = shortest * LONGEST;
+            let longest = shortest * TIMEOUT_MULTIPLIER_MAX;
             let ends_at = suspicion.since
                 + match needed.saturating_sub(confirmations) {
                     0 => shortest,
@@ -82,7 +82,7 @@ impl Suspicions {
     }
 
     /// Caps the remaining time at `shortest`, because another member has declared `member` dead.
-    pub(super) fn hurry(&mut self, now: Time, member: MemberId, shortest: Duration) {
+    pub(super) fn shorten(&mut self, now: Time, member: MemberId, shortest: Duration) {
         if let Some(suspicion) = self.suspicions.get_mut(&member) {
             self.ends.remove(&(suspicion.ends_at, member));
             suspicion.ends_at = suspicion.ends_at.min(now + shortest);

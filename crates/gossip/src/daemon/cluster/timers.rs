@@ -8,25 +8,25 @@ use log::{debug, info};
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
-use super::contacts::{Greeting, OTHER};
+use super::contacts::{Greeting, NOT_A_SEED};
 use super::keys::Way;
 use super::packet::Part;
-use super::probes::{Attempt, Overdue, WATCHED};
+use super::probes::{Attempt, ProbeTimeout, WATCHED};
 use super::rumours::Written;
 use super::transport::CONTENTS_MAX;
-use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
+use super::{Cluster, ClusterEvent, MemberId, REAP_INTERVAL};
 use crate::daemon::model::MemberState;
 
 /// The fanout of a gossip round: one ring successor plus random members.
-const WAVE_MEMBERS: usize = 3;
+const FANOUT: usize = 3;
 /// How many members are asked to probe an unresponsive member indirectly.
-const HELPERS: usize = 3;
+const INDIRECT_CHECKS: usize = 3;
 /// A timer that fires later than this indicates a local stall.
-const LATE: Duration = Duration::from_millis(150);
+const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 /// A member that hears from nobody waits this long before it declares others dead.
-const CUT_OFF_MAX: Duration = Duration::from_secs(30);
+const ISOLATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Roughly how many packets carry a rumour out of a rack, regardless of the rack's size.
-const CROSSINGS: usize = 10;
+const CROSS_RACK_PACKETS: usize = 10;
 
 impl Cluster {
     /// When to call [`Cluster::timeout`] next.
@@ -34,15 +34,15 @@ impl Cluster {
         if self.has_left {
             return None;
         }
-        let due = [self.suspicions.deadline(), self.rumours.wave_at].into_iter().flatten();
-        due.chain([self.probes.deadline(), self.contacts.deadline(), self.next_upkeep]).min()
+        let due = [self.suspicions.deadline(), self.rumours.round_at].into_iter().flatten();
+        due.chain([self.probes.deadline(), self.contacts.deadline(), self.next_reap]).min()
     }
 
     /// Fires all expired timers. Early or repeated calls are harmless.
     pub fn timeout(&mut self, now: Time) {
         let Some(deadline) = self.deadline().filter(|deadline| *deadline <= now) else { return };
         let late = now.since(deadline);
-        if late > LATE {
+        if late > STALL_THRESHOLD {
             self.probes.delay_all(late);
             self.suspicions.delay_all(late);
             self.probes.health.worse();
@@ -51,30 +51,30 @@ impl Cluster {
             self.handle_overdue(now, overdue);
         }
         for member in self.suspicions.overdue(now) {
-            self.give_up(now, member);
+            self.suspicion_expired(now, member);
         }
         if self.probes.next_at <= now {
             self.send_probes(now);
         }
-        if self.rumours.wave_at.is_some_and(|at| at <= now) {
-            self.send_wave(now);
-            self.rumours.plan(now);
+        if self.rumours.round_at.is_some_and(|at| at <= now) {
+            self.gossip_round(now);
+            self.rumours.schedule_next(now);
         }
         self.greet(now);
-        if self.next_upkeep <= now {
-            self.upkeep(now);
+        if self.next_reap <= now {
+            self.reap_and_reconnect(now);
         }
     }
 
-    fn handle_overdue(&mut self, now: Time, overdue: Overdue) {
+    fn handle_overdue(&mut self, now: Time, overdue: ProbeTimeout) {
         match overdue {
-            Overdue::Again(member, attempt) => {
+            ProbeTimeout::Again(member, attempt) => {
                 let Some(address) = self.address_of(member) else { return self.probes.forget(member) };
-                let helpers = if attempt > Attempt::Second { HELPERS } else { 0 };
-                let helpers = self.draw(helpers, &[member]);
+                let helpers = if attempt > Attempt::Second { INDIRECT_CHECKS } else { 0 };
+                let helpers = self.random_members(helpers, &[member]);
                 for helper in &helpers {
                     if let Some(at) = self.address_of(*helper) {
-                        self.transport.send(*helper, at, &[Part::Reach { member, address }]);
+                        self.transport.send(*helper, at, &[Part::PingReq { member, address }]);
                     }
                 }
                 let number = self.transport.next_datagram();
@@ -82,46 +82,46 @@ impl Cluster {
                 let helpers = u8::try_from(helpers.len()).expect("a few");
                 self.probes.sent(now, member, number, attempt, helpers);
             }
-            Overdue::Suspect(member) => {
+            ProbeTimeout::Suspect(member) => {
                 // The member may have restarted with a new id, in which case it can only open a `Hello`.
                 if let Some(at) = self.address_of(member) {
-                    self.transport.greet(Some(at), Way::Datagram, OTHER);
+                    self.transport.greet(Some(at), Way::Datagram, NOT_A_SEED);
                 }
                 let incarnation = self.members.get(member).map_or(0, |entry| entry.incarnation);
                 self.suspect(now, member, incarnation, &[self.own]);
             }
-            Overdue::NotReached { member, asker } => {
-                if let Some(at) = self.address_of(asker) {
-                    self.transport.send(asker, at, &[Part::NotReached { member }]);
+            ProbeTimeout::Nack { member, requester } => {
+                if let Some(at) = self.address_of(requester) {
+                    self.transport.send(requester, at, &[Part::Nack { member }]);
                 }
             }
         }
     }
 
     /// Handles a suspicion that timed out without a refutation.
-    fn give_up(&mut self, now: Time, member: MemberId) {
+    fn suspicion_expired(&mut self, now: Time, member: MemberId) {
         if self.members.get(member).is_none_or(|entry| entry.state != MemberState::Suspected) {
             return;
         }
         // In a cluster of two, silence does not imply isolation: there is nobody else to hear from.
         let silence = now.since(self.heard_at);
-        let has_others = self.members.alive() > 2 || !self.doubtful.is_empty();
-        let is_cut_off = has_others && silence > self.settings.probe_interval * 3 / 2;
-        if is_cut_off && silence < CUT_OFF_MAX {
+        let has_others = self.members.alive() > 2 || !self.failed_while_isolated.is_empty();
+        let is_isolated = has_others && silence > self.settings.probe_interval * 3 / 2;
+        if is_isolated && silence < ISOLATION_TIMEOUT {
             let others = self.members.alive().saturating_sub(2);
             self.suspicions.add(now, member, &[self.own], self.settings.suspicion, others);
             return;
         }
-        if is_cut_off {
-            self.doubtful.push(member);
+        if is_isolated {
+            self.failed_while_isolated.push(member);
         }
         self.set_state(now, member, MemberState::Failed, Duration::ZERO);
     }
 
     /// Called when a packet arrives. Revives the members that were declared dead while this member was
     /// isolated, since they may be alive.
-    pub(super) fn stop_doubting(&mut self, now: Time) {
-        for member in std::mem::take(&mut self.doubtful) {
+    pub(super) fn end_isolation(&mut self, now: Time) {
+        for member in std::mem::take(&mut self.failed_while_isolated) {
             let was_failed = self.members.change(member, |entry| {
                 let was_failed = entry.state == MemberState::Failed;
                 if was_failed {
@@ -132,7 +132,7 @@ impl Cluster {
             if was_failed == Some(true) {
                 info!("gossip: member may be alive name={}", self.name_of(member));
                 self.rumours.forget(member);
-                self.add_to_draw(member);
+                self.add_candidate(member);
                 self.push_event(ClusterEvent::Member(member));
             }
         }
@@ -140,8 +140,8 @@ impl Cluster {
 
     /// The members that this member watches: its next `count` live successors in the ring.
     pub(super) fn watched(&self, count: usize) -> Vec<MemberId> {
-        let behind = self.members.after(self.own).filter(|(_, entry)| entry.state.is_alive());
-        behind.take(count).map(|(id, _)| id).collect()
+        let successors = self.members.after(self.own).filter(|(_, entry)| entry.state.is_alive());
+        successors.take(count).map(|(id, _)| id).collect()
     }
 
     fn send_probes(&mut self, now: Time) {
@@ -149,8 +149,8 @@ impl Cluster {
         let interval = self.settings.probe_interval / turns;
         self.probes.next_at = now + self.rng.duration(interval * 9 / 10, interval * 11 / 10);
         self.probes.turn = self.probes.turn.wrapping_add(1);
-        let watched = self.watched(self.probes.reach);
-        if self.probes.reach > WATCHED {
+        let watched = self.watched(self.probes.watch_count);
+        if self.probes.watch_count > WATCHED {
             // Several successors have failed in a row, so probe all watched members at once.
             for member in &watched {
                 self.probe(now, *member);
@@ -160,7 +160,7 @@ impl Cluster {
         }
         // Occasionally probe a random member, which may have updates that the ring neighbours lack.
         if self.probes.turn.is_multiple_of(turns * 4)
-            && let Some(member) = self.draw(1, &watched).first()
+            && let Some(member) = self.random_members(1, &watched).first()
         {
             self.probe(now, *member);
         }
@@ -183,8 +183,8 @@ impl Cluster {
         // Lifeguard's buddy system: a ping to a suspected member tells it about the suspicion first.
         let is_suspected =
             self.members.get(member).is_some_and(|entry| entry.state == MemberState::Suspected);
-        if is_suspected && let Some(statement) = self.statement(now, member, false) {
-            statement.put(&mut contents);
+        if is_suspected && let Some(member_update) = self.member_update(now, member, false) {
+            member_update.put(&mut contents);
         }
         self.send_with_rumours(now, member, at, contents);
     }
@@ -208,7 +208,7 @@ impl Cluster {
             let has_room = |contents: &Vec<u8>, part: &[u8]| contents.len() + part.len() <= CONTENTS_MAX;
             let mut written = (false, false);
             if rumour.state > 0 && (member != to || member == self.own) {
-                let Some(part) = self.statement(now, member, false).map(|part| part.encoded()) else {
+                let Some(part) = self.member_update(now, member, false).map(|part| part.encoded()) else {
                     return Written::Parts { state: true, items: true };
                 };
                 if !has_room(contents, &part) {
@@ -236,12 +236,12 @@ impl Cluster {
 
     /// Sends rumours to one ring successor and a few random members, mostly in this rack. Random targets
     /// alone would miss one member in 400, and the ring rarely misses the same member.
-    pub(super) fn send_wave(&mut self, now: Time) {
+    pub(super) fn gossip_round(&mut self, now: Time) {
         let neighbours = self.watched(WATCHED);
-        self.rumours.waves = self.rumours.waves.wrapping_add(1);
-        let neighbour = neighbours.get(self.rumours.waves % neighbours.len().max(1)).copied();
+        self.rumours.rounds = self.rumours.rounds.wrapping_add(1);
+        let neighbour = neighbours.get(self.rumours.rounds % neighbours.len().max(1)).copied();
         let mut receivers = Vec::from_iter(neighbour);
-        receivers.extend(self.draw(WAVE_MEMBERS - receivers.len(), &receivers));
+        receivers.extend(self.random_members(FANOUT - receivers.len(), &receivers));
         for member in receivers {
             let mut contents = Vec::new();
             self.add_rumours(now, member, &mut contents);
@@ -252,18 +252,18 @@ impl Cluster {
     }
 
     /// Selects up to `count` random live members, preferring this rack to limit cross-rack traffic.
-    pub(super) fn draw(&mut self, count: usize, except: &[MemberId]) -> Vec<MemberId> {
-        let mut drawn: Vec<MemberId> = Vec::with_capacity(count);
+    pub(super) fn random_members(&mut self, count: usize, except: &[MemberId]) -> Vec<MemberId> {
+        let mut selected: Vec<MemberId> = Vec::with_capacity(count);
         for _ in 0..count * 4 {
-            if drawn.len() == count {
+            if selected.len() == count {
                 break;
             }
-            let crossing = CROSSINGS.min(self.mates.len() + 1);
-            let leaves = self.rng.index(self.mates.len() + 1) < crossing / count.max(1) + 1;
-            let list = if self.mates.is_empty() || (leaves && !self.strangers.is_empty()) {
-                &mut self.strangers
+            let crossing = CROSS_RACK_PACKETS.min(self.same_rack.len() + 1);
+            let leaves = self.rng.index(self.same_rack.len() + 1) < crossing / count.max(1) + 1;
+            let list = if self.same_rack.is_empty() || (leaves && !self.other_racks.is_empty()) {
+                &mut self.other_racks
             } else {
-                &mut self.mates
+                &mut self.same_rack
             };
             if list.is_empty() {
                 break;
@@ -272,11 +272,11 @@ impl Cluster {
             let member = list[index];
             if self.members.get(member).is_none_or(|entry| !entry.state.is_alive()) {
                 list.swap_remove(index);
-            } else if !drawn.contains(&member) && !except.contains(&member) {
-                drawn.push(member);
+            } else if !selected.contains(&member) && !except.contains(&member) {
+                selected.push(member);
             }
         }
-        drawn
+        selected
     }
 
     fn greet(&mut self, now: Time) {
@@ -289,8 +289,8 @@ impl Cluster {
     }
 
     /// Reaps expired members, and tries to reconnect to one random failed member.
-    fn upkeep(&mut self, now: Time) {
-        self.next_upkeep = now + self.rng.duration(UPKEEP * 3 / 4, UPKEEP * 5 / 4);
+    fn reap_and_reconnect(&mut self, now: Time) {
+        self.next_reap = now + self.rng.duration(REAP_INTERVAL * 3 / 4, REAP_INTERVAL * 5 / 4);
         for member in self.members.outdated(now) {
             if let Some(entry) = self.drop_member(member) {
                 let name = entry.record.name.clone();
@@ -300,11 +300,11 @@ impl Cluster {
             }
         }
         self.transport.forget_silent(now, self.settings.keep_left);
-        self.wanted.retain(|_, at| now.since(*at) < UPKEEP);
+        self.wanted.retain(|_, at| now.since(*at) < REAP_INTERVAL);
         let failed = self.members.iter().filter(|(_, entry)| entry.state == MemberState::Failed);
         let failed: Vec<SocketAddr> = failed.map(|(_, entry)| entry.record.address).collect();
         if let Some(address) = self.rng.pick(&failed) {
-            self.transport.greet(Some(*address), Way::Datagram, OTHER);
+            self.transport.greet(Some(*address), Way::Datagram, NOT_A_SEED);
         }
     }
 }

@@ -9,7 +9,7 @@ use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
 use super::MemberId;
-use super::keys::{Key, Keyring, Opened, Receiver, SEAL_BYTES, Sealer, Way, Window};
+use super::keys::{Key, Keyring, Opened, Receiver, ReplayWindow, SEAL_BYTES, Sealer, Way};
 use super::packet::Part;
 
 /// A packet for the host to send.
@@ -35,7 +35,7 @@ pub(super) struct Transport {
     own: MemberId,
     keyring: Keyring,
     sealer: Sealer,
-    talks: BTreeMap<MemberId, Talk>,
+    peers: BTreeMap<MemberId, PeerState>,
     greetings: usize,
     pub(super) transmissions: VecDeque<Transmission>,
     pub(super) counters: PacketCounters,
@@ -43,14 +43,14 @@ pub(super) struct Transport {
 
 /// The transport state for one peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Talk {
-    datagrams: Window,
-    streams: Window,
+pub(super) struct PeerState {
+    datagrams: ReplayWindow,
+    streams: ReplayWindow,
     /// When the last packet arrived. `address` is the source of the last datagram.
     pub(super) last: Time,
     pub(super) address: Option<SocketAddr>,
     /// When the peer was last prompted to introduce itself or to refute.
-    pub(super) told_at: Option<Time>,
+    pub(super) prompted_at: Option<Time>,
     /// The key that sealed the peer's last packet.
     key: Key,
     /// Whether outgoing packets currently use the peer's key instead of our primary key. Alternates per
@@ -91,7 +91,7 @@ impl Transport {
             own,
             keyring,
             sealer,
-            talks: BTreeMap::new(),
+            peers: BTreeMap::new(),
             greetings: 0,
             transmissions: VecDeque::new(),
             counters: PacketCounters::default(),
@@ -125,37 +125,38 @@ impl Transport {
         if opened.receiver == Receiver::Anyone {
             return Some(opened);
         }
-        let talk = self.talks.entry(opened.sender).or_insert_with(|| Talk::new(now, opened.key));
-        if now.since(talk.second) >= Duration::from_secs(1) {
-            (talk.second, talk.packets) = (now, 0);
+        let peer_state = self.peers.entry(opened.sender).or_insert_with(|| PeerState::new(now, opened.key));
+        if now.since(peer_state.second) >= Duration::from_secs(1) {
+            (peer_state.second, peer_state.packets) = (now, 0);
         }
-        talk.packets += 1;
-        if talk.packets > PACKETS_MAX {
+        peer_state.packets += 1;
+        if peer_state.packets > PACKETS_MAX {
             self.counters.excessive += 1;
             return None;
         }
-        let window = if opened.way == Way::Datagram { &mut talk.datagrams } else { &mut talk.streams };
+        let window =
+            if opened.way == Way::Datagram { &mut peer_state.datagrams } else { &mut peer_state.streams };
         if !window.accept(opened.number) {
             self.counters.repeated += 1;
             return None;
         }
-        (talk.last, talk.key) = (now, opened.key);
+        (peer_state.last, peer_state.key) = (now, opened.key);
         if opened.way == Way::Datagram {
-            talk.address = Some(from);
+            peer_state.address = Some(from);
         }
         Some(opened)
     }
 
-    pub(super) fn talk(&self, member: MemberId) -> Option<&Talk> {
-        self.talks.get(&member)
+    pub(super) fn peer_state(&self, member: MemberId) -> Option<&PeerState> {
+        self.peers.get(&member)
     }
 
     /// Rate-limits prompts to a member. Returns whether one may be sent now.
-    pub(super) fn may_tell(&mut self, now: Time, member: MemberId) -> bool {
-        let Some(talk) = self.talks.get_mut(&member) else { return false };
-        let may = talk.told_at.is_none_or(|at| now.since(at) >= TELL_INTERVAL);
+    pub(super) fn may_prompt(&mut self, now: Time, member: MemberId) -> bool {
+        let Some(peer_state) = self.peers.get_mut(&member) else { return false };
+        let may = peer_state.prompted_at.is_none_or(|at| now.since(at) >= PROMPT_INTERVAL);
         if may {
-            talk.told_at = Some(now);
+            peer_state.prompted_at = Some(now);
         }
         may
     }
@@ -163,26 +164,26 @@ impl Transport {
     /// Forgets a member's source address, because it has moved or was removed. Its replay windows are kept,
     /// so that old packets cannot resurrect it.
     pub(super) fn forget_address(&mut self, member: MemberId) {
-        if let Some(talk) = self.talks.get_mut(&member) {
-            talk.address = None;
+        if let Some(peer_state) = self.peers.get_mut(&member) {
+            peer_state.address = None;
         }
     }
 
     /// Forgets the peers that have sent nothing for `time`.
     pub(super) fn forget_silent(&mut self, now: Time, time: Duration) {
-        self.talks.retain(|_, talk| now.since(talk.last) < time);
+        self.peers.retain(|_, peer_state| now.since(peer_state.last) < time);
     }
 
     /// Picks the key for a packet to `member`. A member that missed a key rotation knows only the old key, so
     /// every second packet uses the key that the member last used.
     fn key_for(&mut self, member: MemberId) -> Key {
         let first = self.keyring.first();
-        let Some(talk) = self.talks.get_mut(&member) else { return first };
-        if talk.key == first || !self.keyring.keys().contains(&talk.key) {
+        let Some(peer_state) = self.peers.get_mut(&member) else { return first };
+        if peer_state.key == first || !self.keyring.keys().contains(&peer_state.key) {
             return first;
         }
-        talk.uses_theirs = !talk.uses_theirs;
-        if talk.uses_theirs { talk.key } else { first }
+        peer_state.uses_theirs = !peer_state.uses_theirs;
+        if peer_state.uses_theirs { peer_state.key } else { first }
     }
 
     /// The sequence number of the next datagram.
@@ -254,16 +255,16 @@ impl Transport {
     }
 }
 
-impl Talk {
+impl PeerState {
     fn new(now: Time, key: Key) -> Self {
         Self {
             key,
             uses_theirs: false,
-            datagrams: Window::default(),
-            streams: Window::default(),
+            datagrams: ReplayWindow::default(),
+            streams: ReplayWindow::default(),
             last: now,
             address: None,
-            told_at: None,
+            prompted_at: None,
             second: now,
             packets: 0,
         }
@@ -271,4 +272,4 @@ impl Talk {
 }
 
 /// The minimum interval between prompts for a member to introduce itself or to refute.
-const TELL_INTERVAL: Duration = Duration::from_millis(300);
+const PROMPT_INTERVAL: Duration = Duration::from_millis(300);

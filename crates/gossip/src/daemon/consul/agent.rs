@@ -11,7 +11,7 @@ use super::super::model::{CheckDefinition, Command, Probe, Status};
 use super::super::prometheus;
 use super::catalog::{list, map};
 use super::fields::{FieldError, Fields};
-use super::shapes::{AgentMember, Check, HealthEntry, Service, node_id};
+use super::responses::{AgentMember, Check, HealthEntry, Service, node_id};
 use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
 
 /// The maximum number of services and checks per member.
@@ -76,7 +76,7 @@ pub(super) fn change(
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
         ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
-            Some(_) => carry(Command::Deregister { service: id }),
+            Some(_) => execute(Command::Deregister { service: id }),
             None => Outcome::Respond(done()),
         }),
         ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
@@ -86,7 +86,7 @@ pub(super) fn change(
         ["maintenance"] => maintenance(directory, request, String::new()),
         ["check", "register"] => register_check(settings, directory, request),
         ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
-            Some(_) => carry(Command::DeregisterCheck { check: id }),
+            Some(_) => execute(Command::DeregisterCheck { check: id }),
             None => Outcome::Respond(done()),
         }),
         ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
@@ -96,8 +96,8 @@ pub(super) fn change(
         ["join", ..] if request.param("wan").is_some_and(|wan| !matches!(&*wan, "0" | "false")) => {
             Err(refused(501, "WAN federation is not supported; omit `wan` to join a member"))
         }
-        ["join", ..] => Ok(carry(Command::Join { contact: id })),
-        ["leave"] => Ok(carry(Command::Leave)),
+        ["join", ..] => Ok(execute(Command::Join { contact: id })),
+        ["leave"] => Ok(execute(Command::Leave)),
         ["force-leave", ..] => force_leave(directory, request, id),
         _ => return None,
     })
@@ -163,7 +163,7 @@ fn register_service(
     request: &HttpRequest,
 ) -> Result<Outcome, HttpResponse> {
     let value = body(request)?;
-    let mut definition = definition::service("", &value).map_err(|error| of_field(&error))?;
+    let mut definition = definition::service("", &value).map_err(|error| field_error(&error))?;
     for check in &definition.checks {
         allow(settings, check)?;
     }
@@ -172,7 +172,7 @@ fn register_service(
     if is_new && directory.services_of(own).count() >= SERVICES_MAX {
         return Err(refused(429, format!("this member already has the maximum of {SERVICES_MAX} services")));
     }
-    room_for(directory, &definition.checks)?;
+    check_capacity(directory, &definition.checks)?;
     // A service must not take over another service's check.
     for check in &definition.checks {
         let taken = directory.check(own, &check.id).filter(|known| known.service != check.service);
@@ -186,7 +186,7 @@ fn register_service(
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
         definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
     }
-    Ok(carry(definition.register(replaces_checks)))
+    Ok(execute(definition.register(replaces_checks)))
 }
 
 fn register_check(
@@ -195,13 +195,13 @@ fn register_check(
     request: &HttpRequest,
 ) -> Result<Outcome, HttpResponse> {
     let value = body(request)?;
-    let check = definition::check("", &value).map_err(|error| of_field(&error))?;
+    let check = definition::check("", &value).map_err(|error| field_error(&error))?;
     allow(settings, &check)?;
     if !check.service.is_empty() && directory.service(directory.own(), &check.service).is_none() {
         return Err(refused(400, format!("ServiceID: this member has no service {:?}", check.service)));
     }
-    room_for(directory, std::slice::from_ref(&check))?;
-    Ok(carry(Command::RegisterCheck { check }))
+    check_capacity(directory, std::slice::from_ref(&check))?;
+    Ok(execute(Command::RegisterCheck { check }))
 }
 
 fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpResponse> {
@@ -214,7 +214,7 @@ fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpRespons
     Ok(())
 }
 
-fn room_for(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
+fn check_capacity(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
     let own = directory.own();
     let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
     if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
@@ -237,7 +237,7 @@ fn update(directory: &Directory, request: &HttpRequest, id: String) -> Result<Ou
             fields.text("Output")?,
         ))
     };
-    let (status, output) = read().map_err(|error: FieldError| of_field(&error))?;
+    let (status, output) = read().map_err(|error: FieldError| field_error(&error))?;
     report(directory, id, status, output)
 }
 
@@ -248,7 +248,7 @@ fn report(
     output: String,
 ) -> Result<Outcome, HttpResponse> {
     match directory.check(directory.own(), &check) {
-        Some(known) if known.kind == "ttl" => Ok(carry(Command::Report { check, status, output })),
+        Some(known) if known.kind == "ttl" => Ok(execute(Command::Report { check, status, output })),
         Some(known) => {
             let why =
                 format!("check {check:?} has type {}, not TTL, so its status cannot be set", known.kind);
@@ -270,11 +270,11 @@ fn maintenance(
     if flag(request, "enable")? {
         let reason = request.param("reason").filter(|reason| !reason.is_empty());
         let reason = reason.unwrap_or_else(|| "Maintenance, without a reason given.".to_owned());
-        return Ok(carry(Command::RegisterCheck { check: maintenance_check(service, reason) }));
+        return Ok(execute(Command::RegisterCheck { check: maintenance_check(service, reason) }));
     }
     let check = maintenance_id(&service);
     let is_on = directory.check(directory.own(), &check).is_some();
-    Ok(if is_on { carry(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
+    Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
 }
 
 /// Maintenance mode is a check that stays critical until it is removed.
@@ -313,10 +313,10 @@ fn force_leave(
     if member == directory.own() {
         return Err(refused(400, "a member cannot force-leave itself; use /v1/agent/leave"));
     }
-    Ok(carry(Command::ForceLeave { member, prune: flag(request, "prune")? }))
+    Ok(execute(Command::ForceLeave { member, prune: flag(request, "prune")? }))
 }
 
-fn carry(command: Command) -> Outcome {
+fn execute(command: Command) -> Outcome {
     Outcome::Carry { command: Box::new(command), response: done() }
 }
 
@@ -324,6 +324,6 @@ fn unknown_service(id: &str) -> HttpResponse {
     refused(404, format!("this member has no service {id:?}"))
 }
 
-fn of_field(error: &FieldError) -> HttpResponse {
+fn field_error(error: &FieldError) -> HttpResponse {
     refused(400, error.to_string())
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::super::directory::{Directory, Instance, Topic, liveness, metadata};
 use super::super::model::{Member, Status};
 use super::filter::{Filter, FilterError};
-use super::shapes::{Check, FlatService, HealthEntry, Node, Service};
+use super::responses::{Check, FlatService, HealthEntry, Node, Service};
 use super::{flag, path_end, refused};
 
 /// The topic that a blocking query on `path` watches, or `None` if the endpoint does not block. `path`
@@ -209,14 +209,14 @@ pub(super) fn map<'a>(
 
 fn filter(request: &HttpRequest) -> Result<Option<Filter>, HttpResponse> {
     let text = request.param("filter").filter(|text| !text.trim().is_empty());
-    text.map(|text| Filter::parse(&text)).transpose().map_err(|error| of_filter(&error))
+    text.map(|text| Filter::parse(&text)).transpose().map_err(|error| filter_error(&error))
 }
 
 fn allows(filter: Option<&Filter>, entry: &Value) -> Result<bool, HttpResponse> {
-    filter.map_or(Ok(true), |filter| filter.matches(entry)).map_err(|error| of_filter(&error))
+    filter.map_or(Ok(true), |filter| filter.matches(entry)).map_err(|error| filter_error(&error))
 }
 
-fn of_filter(error: &FilterError) -> HttpResponse {
+fn filter_error(error: &FilterError) -> HttpResponse {
     refused(400, error.to_string())
 }
 

@@ -26,7 +26,7 @@ impl ServiceDefinition {
 /// Parses a service definition. `path` is its location in the document, used in errors.
 pub fn service(path: &str, value: &Value) -> Result<ServiceDefinition, FieldError> {
     let fields = Fields::of(path, value)?;
-    refuse(&fields, SERVICE_UNSUPPORTED)?;
+    reject_unsupported(&fields, SERVICE_UNSUPPORTED)?;
     let name = fields.text("Name")?;
     if name.is_empty() {
         return Err(fields.error("Name", "a service needs a name"));
@@ -92,7 +92,7 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefiniti
         None => {}
         Some(Value::Array(list)) => {
             let path = fields.path_of("Checks");
-            values.extend(list.iter().enumerate().map(|(place, value)| (format!("{path}[{place}]"), value)));
+            values.extend(list.iter().enumerate().map(|(index, value)| (format!("{path}[{index}]"), value)));
         }
         Some(_) => return Err(fields.error("Checks", "expected a list of checks")),
     }
@@ -101,11 +101,11 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefiniti
     }
     let is_only = values.len() == 1;
     let mut checks: Vec<CheckDefinition> = Vec::new();
-    for (place, (path, value)) in values.into_iter().enumerate() {
+    for (index, (path, value)) in values.into_iter().enumerate() {
         let fields = Fields::of(&path, value)?;
         let own = id_of_check(&fields)?;
         let id = own.unwrap_or_else(|| {
-            let number = if is_only { String::new() } else { format!(":{}", place + 1) };
+            let number = if is_only { String::new() } else { format!(":{}", index + 1) };
             format!("service:{}{number}", service.id)
         });
         if checks.iter().any(|check| check.id == id) {
@@ -148,7 +148,7 @@ fn check_of(
 }
 
 fn probe(fields: &Fields<'_>) -> Result<Probe, FieldError> {
-    refuse(fields, CHECK_UNSUPPORTED)?;
+    reject_unsupported(fields, CHECK_UNSUPPORTED)?;
     let kinds = ["TTL", "HTTP", "GRPC", "TCP", "Args", "ScriptArgs", "Script"];
     let mut used = kinds.into_iter().filter(|kind| fields.is_used(kind));
     let Some(kind) = used.next() else {
@@ -231,7 +231,7 @@ pub(in crate::daemon) const CHECK_UNSUPPORTED: &[&str] = &[
 ];
 
 /// Fails if any of the unsupported fields in `names` is set.
-fn refuse(fields: &Fields<'_>, names: &[&str]) -> Result<(), FieldError> {
+fn reject_unsupported(fields: &Fields<'_>, names: &[&str]) -> Result<(), FieldError> {
     match names.iter().find(|name| fields.is_used(name)) {
         Some(name) => Err(fields.error(name, "this field is not supported")),
         None => Ok(()),
@@ -339,10 +339,7 @@ mod tests {
     fn errors_name_the_field() {
         let with = |check: Value| json!({"Name": "web", "Check": check});
         assert_eq!(why(&json!({"ID": "web"})), "Name: a service needs a name");
-        assert_eq!(
-            why(&with(json!({"HTTP": "http://a/"}))),
-            "Check.Interval: HTTP checks need an interval"
-        );
+        assert_eq!(why(&with(json!({"HTTP": "http://a/"}))), "Check.Interval: HTTP checks need an interval");
         assert_eq!(
             why(&with(json!({"TTL": "soon"}))),
             "Check.TTL: expected a duration such as \"10s\" or \"1m30s\""

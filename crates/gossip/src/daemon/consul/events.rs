@@ -6,7 +6,7 @@ use regex_lite::Regex;
 
 use super::super::directory::Directory;
 use super::super::model::{Command, Event};
-use super::{Outcome, refused, shapes};
+use super::{Outcome, refused, responses};
 
 /// Publishes an event with the raw request body as its payload.
 pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result<Outcome, HttpResponse> {
@@ -23,7 +23,7 @@ pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result
         tag_filter,
         ..Event::default()
     };
-    let response = HttpResponse::json(&shapes::Event::of(&event));
+    let response = HttpResponse::json(&responses::Event::of(&event));
     Ok(Outcome::Carry { command: Box::new(Command::Publish { event }), response })
 }
 
@@ -36,7 +36,7 @@ pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpR
         name.as_ref().is_none_or(|name| *name == event.name)
             && filters.iter().zip(known).all(|(wanted, known)| wanted.is_empty() || wanted == known)
     });
-    super::catalog::list(request, wanted.map(shapes::Event::of))
+    super::catalog::list(request, wanted.map(responses::Event::of))
 }
 
 /// Parses the `node`, `service` and `tag` filters, which are regular expressions.

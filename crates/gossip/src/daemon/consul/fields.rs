@@ -35,7 +35,7 @@ impl<'a> Fields<'a> {
         let values = object.iter().filter(|(_, value)| !value.is_null());
         Ok(Self {
             path: path.to_owned(),
-            values: values.map(|(name, value)| (folded(name), value)).collect(),
+            values: values.map(|(name, value)| (normalise(name), value)).collect(),
         })
     }
 
@@ -49,7 +49,7 @@ impl<'a> Fields<'a> {
     }
 
     pub fn value(&self, name: &str) -> Option<&'a Value> {
-        self.values.get(&folded(name)).copied()
+        self.values.get(&normalise(name)).copied()
     }
 
     /// Whether the field has a non-empty value. Clients send empty values for the fields that they do not
@@ -177,8 +177,11 @@ fn part_of_duration(number: &str, unit: &str) -> Option<u128> {
 /// The maximum number of digits on each side of the decimal point. A larger number would exceed 584 years.
 const DIGITS_MAX: usize = 20;
 
-fn folded(name: &str) -> String {
-    name.chars().filter(|letter| *letter != '_').map(|letter| letter.to_ascii_lowercase()).collect()
+fn normalise(name: &str) -> String {
+    name.chars()
+        .filter(|character| *character != '_')
+        .map(|character| character.to_ascii_lowercase())
+        .collect()
 }
 
 fn texts_of(value: &Value) -> Option<Vec<String>> {
@@ -199,7 +202,7 @@ fn is_empty(value: &Value) -> bool {
 
 fn expected(what: &str, value: &Value) -> String {
     let mut found = value.to_string();
-    if let Some((end, _)) = found.char_indices().nth(SHOWN_MAX) {
+    if let Some((end, _)) = found.char_indices().nth(QUOTED_CHARS_MAX) {
         found.truncate(end);
         found.push_str("...");
     }
@@ -207,7 +210,7 @@ fn expected(what: &str, value: &Value) -> String {
 }
 
 /// How many characters of an invalid value an error message quotes.
-const SHOWN_MAX: usize = 60;
+const QUOTED_CHARS_MAX: usize = 60;
 
 #[cfg(test)]
 mod tests {

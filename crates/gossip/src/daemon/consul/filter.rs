@@ -32,7 +32,7 @@ pub(super) enum FilterError {
     #[error("the filter has more than {DEPTH_MAX} levels")]
     TooDeep,
     #[error("the filter has an unterminated string")]
-    OpenText,
+    UnterminatedString,
     #[error("the filter ends where {0} is expected")]
     End(&'static str),
     #[error("the filter has {found:?} where {expected} is expected")]
@@ -157,7 +157,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, FilterError> {
             tokens.push(Token::Text(text));
             length
         } else {
-            let is_end = |letter: char| letter.is_whitespace() || "()[]=!\"`".contains(letter);
+            let is_end = |character: char| character.is_whitespace() || "()[]=!\"`".contains(character);
             let length = rest.find(is_end).unwrap_or(rest.len());
             if length == 0 {
                 return Err(Token::Word(first.to_string()).instead_of("a field or a value"));
@@ -174,15 +174,19 @@ fn tokens(text: &str) -> Result<Vec<Token>, FilterError> {
 /// next character, except between backticks.
 fn quoted(text: &str, quote: char) -> Result<(String, usize), FilterError> {
     let mut inner = String::new();
-    let mut letters = text.char_indices().skip(1);
-    while let Some((at, letter)) = letters.next() {
-        if letter == quote {
+    let mut characters = text.char_indices().skip(1);
+    while let Some((at, character)) = characters.next() {
+        if character == quote {
             return Ok((inner, at + quote.len_utf8()));
         }
-        let is_escape = letter == '\\' && quote == '"';
-        inner.push(if is_escape { letters.next().ok_or(FilterError::OpenText)?.1 } else { letter });
+        let is_escape = character == '\\' && quote == '"';
+        inner.push(if is_escape {
+            characters.next().ok_or(FilterError::UnterminatedString)?.1
+        } else {
+            character
+        });
     }
-    Err(FilterError::OpenText)
+    Err(FilterError::UnterminatedString)
 }
 
 struct Parser {

@@ -40,13 +40,13 @@ fn change() -> impl Strategy<Value = Change> {
 
 /// A reference model that holds only the final state, without indexes.
 #[derive(Default)]
-struct Plain {
+struct Model {
     members: BTreeMap<&'static str, Member>,
     services: BTreeMap<(&'static str, &'static str), Service>,
     checks: BTreeMap<(&'static str, &'static str), Check>,
 }
 
-impl Plain {
+impl Model {
     fn apply(&mut self, directory: &mut Directory, change: &Change) {
         match *change {
             Change::Member(name, state) => {
@@ -151,11 +151,11 @@ proptest! {
     fn visible_changes_advance_the_index_and_order_does_not_matter(
         changes in prop::collection::vec(change(), 1..60),
     ) {
-        let (mut directory, mut plain) = (Directory::new("a", "dc1"), Plain::default());
+        let (mut directory, mut model) = (Directory::new("a", "dc1"), Model::default());
         let mut before = seen(&directory);
         for change in &changes {
             let indexes: Vec<u64> = before.iter().map(|(topic, _)| directory.index_of(topic)).collect();
-            plain.apply(&mut directory, change);
+            model.apply(&mut directory, change);
             let after = seen(&directory);
             for ((topic, new), ((_, old), index)) in after.iter().zip(before.iter().zip(indexes)) {
                 let new_index = directory.index_of(topic);
@@ -164,6 +164,6 @@ proptest! {
             }
             before = after;
         }
-        prop_assert_eq!(before, seen(&plain.build()));
+        prop_assert_eq!(before, seen(&model.build()));
     }
 }

@@ -101,7 +101,7 @@ impl Directory {
 
     /// The events whose filters match this member.
     pub fn own_events(&self) -> impl Iterator<Item = &Event> {
-        self.events.iter().filter(|known| known.concerns_own).map(|known| &known.event)
+        self.events.iter().filter(|known| known.matches_own).map(|known| &known.event)
     }
 }
 

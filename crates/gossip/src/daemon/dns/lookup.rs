@@ -11,14 +11,14 @@ use domain::rdata::{Cname, Ns, Srv};
 
 use super::super::directory::{Directory, Host, Instance, ip, metadata};
 use super::super::model::{Member, Status};
-use super::{Data, Dns, Found, NAMESERVER, address, wants, wants_ip};
+use super::{Data, Dns, LookupResult, NAMESERVER, address, wants, wants_ip};
 
 /// The labels that mark service, member and address names.
 const SERVICE: &str = "service";
 const NODE: &str = "node";
 const ADDR: &str = "addr";
 
-impl Found {
+impl LookupResult {
     /// An empty non-terminal: a name that has descendants but no records.
     fn empty() -> Self {
         Self { exists: true, ..Self::default() }
@@ -40,36 +40,36 @@ impl Dns {
         directory: &Directory,
         labels: &[&str],
         wanted: Rtype,
-        room: usize,
-    ) -> Found {
+        records_max: usize,
+    ) -> LookupResult {
         let labels = without_overlay(directory.overlay(), labels);
         let Some((kind, rest)) = labels.split_last() else {
             return self.apex(directory, wanted);
         };
         let is = |name: &str| kind.eq_ignore_ascii_case(name);
         if rest.is_empty() && is(NAMESERVER) {
-            return Found::of(own_ip(directory).filter(|ip| wants_ip(wanted, *ip)).map(address));
+            return LookupResult::of(own_ip(directory).filter(|ip| wants_ip(wanted, *ip)).map(address));
         }
         match rest {
             // Resolvers that use QNAME minimisation query these parent names first.
-            [] if is(SERVICE) || is(NODE) || is(ADDR) || kind.starts_with('_') => Found::empty(),
-            _ if is(SERVICE) => self.service(directory, rest, wanted, room),
+            [] if is(SERVICE) || is(NODE) || is(ADDR) || kind.starts_with('_') => LookupResult::empty(),
+            _ if is(SERVICE) => self.service(directory, rest, wanted, records_max),
             _ if is(NODE) => node(directory, &rest.join("."), wanted),
             [hex] if is(ADDR) => match address_of(hex) {
-                Some(ip) => Found::of(wants_ip(wanted, ip).then(|| address(ip))),
-                None => Found::missing(),
+                Some(ip) => LookupResult::of(wants_ip(wanted, ip).then(|| address(ip))),
+                None => LookupResult::missing(),
             },
             [name] if name.starts_with('_') && kind.starts_with('_') => {
-                self.service(directory, labels, wanted, room)
+                self.service(directory, labels, wanted, records_max)
             }
-            _ if is_in(directory.overlay(), &labels.join(".")) => Found::empty(),
-            _ => Found::missing(),
+            _ if is_in(directory.overlay(), &labels.join(".")) => LookupResult::empty(),
+            _ => LookupResult::missing(),
         }
     }
 
     /// The records of the domain itself.
-    fn apex(&self, directory: &Directory, wanted: Rtype) -> Found {
-        let mut found = Found::empty();
+    fn apex(&self, directory: &Directory, wanted: Rtype) -> LookupResult {
+        let mut found = LookupResult::empty();
         if wants(wanted, Rtype::SOA) {
             found.answers.extend(self.soa(directory));
         }
@@ -82,14 +82,20 @@ impl Dns {
         found
     }
 
-    fn service(&mut self, directory: &Directory, labels: &[&str], wanted: Rtype, room: usize) -> Found {
+    fn service(
+        &mut self,
+        directory: &Directory,
+        labels: &[&str],
+        wanted: Rtype,
+        records_max: usize,
+    ) -> LookupResult {
         let (name, tag) = match labels {
             // The RFC 2782 form. Consul also accepts a tag in place of the protocol.
             [name, protocol] if name.starts_with('_') && protocol.starts_with('_') => {
                 let tag = Some(&protocol[1..]).filter(|tag| !tag.eq_ignore_ascii_case("tcp"));
                 (name[1..].to_owned(), tag.map(str::to_owned))
             }
-            [label] if label.starts_with('_') => return Found::empty(),
+            [label] if label.starts_with('_') => return LookupResult::empty(),
             _ => split(directory, labels),
         };
         let healthy: Vec<Instance<'_>> =
@@ -105,19 +111,19 @@ impl Dns {
                 let mut tags = healthy.iter().flat_map(|instance| &instance.service.tags);
                 tags.any(|known| is_below(known, &tag))
             });
-            return if has_descendants { Found::empty() } else { Found::missing() };
+            return if has_descendants { LookupResult::empty() } else { LookupResult::missing() };
         }
         self.rng.shuffle(&mut matching);
-        let mut found = Found::of(addresses(&matching, wanted, room));
+        let mut found = LookupResult::of(addresses(&matching, wanted, records_max));
         if wants(wanted, Rtype::SRV) {
-            matching.truncate(room);
+            matching.truncate(records_max);
             self.add_srv_records(directory, &matching, &mut found);
         }
         found
     }
 
     /// Adds an SRV record for each instance, and address records for the targets.
-    fn add_srv_records(&self, directory: &Directory, instances: &[Instance<'_>], found: &mut Found) {
+    fn add_srv_records(&self, directory: &Directory, instances: &[Instance<'_>], found: &mut LookupResult) {
         let mut targets = BTreeSet::new();
         for instance in instances {
             let Some((target, ip)) = self.target(directory, *instance) else {
@@ -193,7 +199,7 @@ fn without_overlay<'a, 'b>(overlay: &str, labels: &'a [&'b str]) -> &'a [&'b str
 
 /// The distinct addresses of the instances. If the instances have only host names, returns a CNAME for one of
 /// them.
-fn addresses(instances: &[Instance<'_>], wanted: Rtype, room: usize) -> Vec<Data> {
+fn addresses(instances: &[Instance<'_>], wanted: Rtype, records_max: usize) -> Vec<Data> {
     let mut seen = BTreeSet::new();
     let mut answers = Vec::new();
     let mut name = None;
@@ -203,7 +209,7 @@ fn addresses(instances: &[Instance<'_>], wanted: Rtype, room: usize) -> Vec<Data
             Host::Ip(_) => {}
             Host::Name(host) => name = name.or(Some(host)),
         }
-        if answers.len() == room {
+        if answers.len() == records_max {
             break;
         }
     }
@@ -215,13 +221,13 @@ fn addresses(instances: &[Instance<'_>], wanted: Rtype, room: usize) -> Vec<Data
     answers
 }
 
-fn node(directory: &Directory, name: &str, wanted: Rtype) -> Found {
+fn node(directory: &Directory, name: &str, wanted: Rtype) -> LookupResult {
     let Some(member) = directory.member_in_any_case(name) else {
         let has_descendants = directory.members().any(|member| is_below(&member.name, name));
-        return if has_descendants { Found::empty() } else { Found::missing() };
+        return if has_descendants { LookupResult::empty() } else { LookupResult::missing() };
     };
     let ip = ip(member);
-    let mut found = Found::of(wants_ip(wanted, ip).then(|| address(ip)));
+    let mut found = LookupResult::of(wants_ip(wanted, ip).then(|| address(ip)));
     if wants(wanted, Rtype::TXT) {
         found.answers.extend(texts(member));
     }

@@ -243,7 +243,11 @@ fn large_answers_are_truncated_over_udp_and_complete_over_tcp() {
             Dns::new("ovid", Rng::new(1)).expect("a domain").answer(&[&directory], &question, transport);
         sizes.push(answer.expect("an answer").len());
         let seen = ask_by(&directory, &question, transport);
-        assert_eq!((seen.is_truncated, seen.answers.len() == 200), (is_truncated, !is_truncated), "{edns:?} {transport:?}");
+        assert_eq!(
+            (seen.is_truncated, seen.answers.len() == 200),
+            (is_truncated, !is_truncated),
+            "{edns:?} {transport:?}"
+        );
     }
     assert!(sizes[0] <= 512 && sizes[0] > 490, "{sizes:?}");
     assert!(sizes[1] <= 1232 && sizes[1] > 1210, "{sizes:?}");

@@ -9,7 +9,7 @@ use ovid_agent::seldom;
 use ovid_agent::time::{Calendar, Time};
 use sha2::{Digest, Sha256};
 
-use super::cipher::{CODE_BYTES, KeyId, Keyring, Nonces, OVERLAP, Opened, PACKET_BYTES_MAX};
+use super::cipher::{KeyId, Keyring, MAC_BYTES, Nonces, OVERLAP, Opened, PACKET_BYTES_MAX};
 use super::message::{self, Message};
 use super::settings::Settings;
 use super::statistics::{Statistics, Way};
@@ -35,16 +35,16 @@ pub struct Host {
 #[derive(Clone, Debug)]
 pub(super) struct Received {
     pub message: Message,
-    pub mark: Mark,
+    pub hash: MessageHash,
 }
 
-pub(super) type Mark = [u8; 16];
+pub(super) type MessageHash = [u8; 16];
 
 #[derive(Debug)]
 pub(super) struct Channel {
     pub settings: Settings,
     /// Previous secrets with their expiry times.
-    former_secrets: Vec<(String, Time)>,
+    previous_secrets: Vec<(String, Time)>,
     pub keys: Keyring,
     pub nonces: Nonces,
     pub statistics: Statistics,
@@ -58,22 +58,22 @@ pub(super) struct Channel {
 /// The hashes of recently received messages.
 #[derive(Debug, Default)]
 struct Seen {
-    marks: BTreeSet<Mark>,
-    order: VecDeque<Mark>,
+    hashes: BTreeSet<MessageHash>,
+    order: VecDeque<MessageHash>,
 }
 
 /// The apparent clock skew that rounding and network delay alone can cause.
-const CLOCK_SECONDS_OFF: i64 = 2;
+const CLOCK_SKEW_SECONDS: i64 = 2;
 const QUEUE_MAX: usize = 16_384;
 const SEEN_MAX: usize = 16_384;
-const FORMER_SECRETS_MAX: usize = 3;
+const PREVIOUS_SECRETS_MAX: usize = 3;
 /// The overhead of an envelope: three field headers, the message type and an id.
 const ENVELOPE_BYTES: usize = 96;
 
 impl Channel {
     pub(super) fn new(settings: Settings, mut host: Host) -> Self {
         Self {
-            former_secrets: Vec::new(),
+            previous_secrets: Vec::new(),
             keys: Keyring::new(&settings.symmetric_key),
             nonces: Nonces::new(&host.secret, &mut host.rng),
             statistics: Statistics::default(),
@@ -89,9 +89,9 @@ impl Channel {
     pub(super) fn configure(&mut self, now: Time, settings: Settings) {
         self.keys.change(now, &settings.symmetric_key);
         if settings.secret != self.settings.secret {
-            self.former_secrets.push((self.settings.secret.clone(), now + OVERLAP));
-            if self.former_secrets.len() > FORMER_SECRETS_MAX {
-                self.former_secrets.remove(0);
+            self.previous_secrets.push((self.settings.secret.clone(), now + OVERLAP));
+            if self.previous_secrets.len() > PREVIOUS_SECRETS_MAX {
+                self.previous_secrets.remove(0);
             }
         }
         self.settings = settings;
@@ -99,7 +99,7 @@ impl Channel {
 
     /// Whether `secret` is the overlay's current secret or a previous secret that is still valid.
     pub(super) fn is_secret(&self, now: Time, secret: &str) -> bool {
-        let former = self.former_secrets.iter().any(|(known, until)| known == secret && now < *until);
+        let former = self.previous_secrets.iter().any(|(known, until)| known == secret && now < *until);
         former || self.settings.secret == secret
     }
 
@@ -113,10 +113,10 @@ impl Channel {
     ///
     /// Small clock differences are ignored. A heartbeat is never moved forward, so it cannot grow as it
     /// circulates between daemons.
-    pub(super) fn heartbeat_here(&self, now: Time, clock: i64, heartbeat: i64) -> i64 {
+    pub(super) fn to_local_heartbeat(&self, now: Time, clock: i64, heartbeat: i64) -> i64 {
         let own = self.unix_seconds(now);
         let ahead = clock.saturating_sub(own);
-        let corrected = heartbeat.saturating_sub(if ahead > CLOCK_SECONDS_OFF { ahead } else { 0 });
+        let corrected = heartbeat.saturating_sub(if ahead > CLOCK_SKEW_SECONDS { ahead } else { 0 });
         corrected.min(own)
     }
 
@@ -124,7 +124,7 @@ impl Channel {
     pub(super) fn open(&mut self, now: Time, packet: &[u8]) -> Option<Opened<Received>> {
         let opened = self.keys.open(now, packet, |plain| {
             let (message, length) = message::decode(plain).ok()?;
-            Some((Received { message, mark: mark_of(&plain[..length]) }, length))
+            Some((Received { message, hash: hash_of(&plain[..length]) }, length))
         });
         match &opened {
             Some(opened) => {
@@ -136,15 +136,15 @@ impl Channel {
     }
 
     /// Records a message's hash and returns whether it was seen recently.
-    pub(super) fn is_repeated(&mut self, mark: Mark) -> bool {
-        if !self.seen.marks.insert(mark) {
+    pub(super) fn is_duplicate(&mut self, hash: MessageHash) -> bool {
+        if !self.seen.hashes.insert(hash) {
             return true;
         }
-        self.seen.order.push_back(mark);
+        self.seen.order.push_back(hash);
         if self.seen.order.len() > SEEN_MAX
             && let Some(oldest) = self.seen.order.pop_front()
         {
-            self.seen.marks.remove(&oldest);
+            self.seen.hashes.remove(&oldest);
         }
         false
     }
@@ -180,7 +180,9 @@ impl Channel {
         if self.queue.len() >= QUEUE_MAX || packet.len() > PACKET_BYTES_MAX {
             if self.should_warn() {
                 let (name, length) = (&self.settings.member_name, packet.len());
-                log::warn!("gossiperl: {name} dropped a {kind} of {length} bytes to {to}: too large or queue full");
+                log::warn!(
+                    "gossiperl: {name} dropped a {kind} of {length} bytes to {to}: too large or queue full"
+                );
             }
             return;
         }
@@ -190,16 +192,16 @@ impl Channel {
 }
 
 /// The hash that identifies an envelope.
-pub(super) fn mark_of(envelope: &[u8]) -> Mark {
+pub(super) fn hash_of(envelope: &[u8]) -> MessageHash {
     *Sha256::digest(envelope).first_chunk().expect("a hash has 32 bytes")
 }
 
 /// Splits a list into chunks that each fit in a packet alongside `beside` bytes of other fields. Returns at
 /// least one chunk.
-pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, beside: usize) -> Vec<Vec<V>> {
+pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, overhead: usize) -> Vec<Vec<V>> {
     // Subtract the IV, the MAC and the padding. The envelope encodes the rest as base64.
-    let sealed = packet_bytes_max.saturating_sub(3 * CODE_BYTES + ENVELOPE_BYTES);
-    let room = (sealed / 4 * 3).saturating_sub(beside);
+    let sealed = packet_bytes_max.saturating_sub(3 * MAC_BYTES + ENVELOPE_BYTES);
+    let room = (sealed / 4 * 3).saturating_sub(overhead);
     let (mut parts, mut left) = (vec![Vec::new()], room);
     let mut encoded = Vec::new();
     for value in values {

@@ -23,7 +23,7 @@ pub const PACKET_BYTES_MAX: usize = 65_507;
 
 const IV_BYTES: usize = 16;
 /// The length of the MAC that follows the struct.
-pub(super) const CODE_BYTES: usize = 16;
+pub(super) const MAC_BYTES: usize = 16;
 /// The maximum number of keys, including the newest.
 const KEYS_MAX: usize = 4;
 
@@ -97,8 +97,8 @@ impl Keyring {
     pub fn seal(&self, key: KeyId, iv: [u8; IV_BYTES], mut content: Vec<u8>, is_signed: bool) -> Vec<u8> {
         let key = self.keys.iter().find(|known| known.id == key).unwrap_or_else(|| self.newest_key());
         if is_signed {
-            let code = key.code(&content);
-            content.extend_from_slice(&code);
+            let mac = key.mac(&content);
+            content.extend_from_slice(&mac);
         }
         let mut packet = iv.to_vec();
         let sealing = cbc::Encryptor::inner_iv_init(key.cipher.clone(), &iv.into());
@@ -124,7 +124,7 @@ impl Keyring {
             let plain = opening.decrypt_padded_vec::<NoPadding>(sealed).ok()?;
             let (content, length) = read(&plain)?;
             let (read, rest) = plain.split_at(length);
-            let is_signed = rest.get(..CODE_BYTES).is_some_and(|code| key.is_code(read, code));
+            let is_signed = rest.get(..MAC_BYTES).is_some_and(|mac| key.verify_mac(read, mac));
             Some(Opened { content, key: key.id, is_signed })
         })
     }
@@ -151,13 +151,13 @@ impl Key {
         self.until.is_none_or(|until| now < until)
     }
 
-    fn code(&self, content: &[u8]) -> [u8; CODE_BYTES] {
-        let code = self.signing.clone().chain_update(content).finalize().into_bytes();
-        *code.first_chunk().expect("a hash has 32 bytes")
+    fn mac(&self, content: &[u8]) -> [u8; MAC_BYTES] {
+        let mac = self.signing.clone().chain_update(content).finalize().into_bytes();
+        *mac.first_chunk().expect("a hash has 32 bytes")
     }
 
-    fn is_code(&self, content: &[u8], code: &[u8]) -> bool {
-        self.signing.clone().chain_update(content).verify_truncated_left(code).is_ok()
+    fn verify_mac(&self, content: &[u8], mac: &[u8]) -> bool {
+        self.signing.clone().chain_update(content).verify_truncated_left(mac).is_ok()
     }
 }
 
@@ -219,13 +219,13 @@ mod tests {
     fn a_gossiperl_packet_can_be_opened() {
         // Generated with OpenSSL: aes-256-cbc, key SHA-256("thekey"), a zero IV, and "hello" zero-padded as
         // gossiperl does.
-        let packet = [&[0; 16][..], &ORIGINAL].concat();
+        let packet = [&[0; 16][..], &GOSSIPERL_CIPHERTEXT].concat();
         let opened = Keyring::new("thekey").open(AT, &packet, whole).expect("the key is right");
         assert_eq!((opened.content, opened.is_signed), (b"hello".to_vec(), false));
         assert!(Keyring::new("other").open(AT, &packet, whole).is_none());
     }
 
-    const ORIGINAL: [u8; 32] = [
+    const GOSSIPERL_CIPHERTEXT: [u8; 32] = [
         104, 74, 236, 254, 204, 163, 194, 63, 77, 143, 178, 211, 91, 60, 0, 154, 203, 195, 132, 152, 4, 237,
         169, 216, 250, 154, 201, 34, 128, 104, 184, 137,
     ];

@@ -11,7 +11,7 @@
 //! - A client's subscriptions are removed with the client.
 //! - No client learns the overlay's secret or another client's secret.
 
-mod answers;
+mod replies;
 mod subscriptions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::channel::{Channel, Datagram, Host, Received, mark_of};
+use super::channel::{Channel, Datagram, Host, Received, hash_of};
 use super::cipher::{KeyId, Opened};
 use super::delivery::Deliveries;
 use super::liveness::{Change, Checks, Liveness, State};
@@ -124,7 +124,7 @@ impl LocalClients {
             }
         }
         self.redeliver(now);
-        self.errors.retain(|_, at| now.since(*at) < ERROR_EVERY);
+        self.errors.retain(|_, at| now.since(*at) < ERROR_INTERVAL);
         if self.clients.is_empty() && self.errors.is_empty() {
             self.checks.stop();
         }
@@ -219,7 +219,7 @@ impl LocalClients {
 
     /// Delivers a message unless it is a duplicate. Returns whether it was new.
     pub(super) fn publish_message(&mut self, now: Time, message: &Published) -> bool {
-        let is_new = !self.channel.is_repeated(mark_of(&message.envelope));
+        let is_new = !self.channel.is_duplicate(hash_of(&message.envelope));
         if is_new {
             self.deliver(now, message, None);
         }
@@ -233,7 +233,7 @@ impl LocalClients {
         from: SocketAddr,
         opened: Opened<Received>,
     ) -> Option<Published> {
-        let Opened { content: Received { message, mark }, key, .. } = opened;
+        let Opened { content: Received { message, hash }, key, .. } = opened;
         match message {
             Message::Digest(digest) => self.digest(now, from, key, &digest),
             Message::DigestSubscribe(digest) => self.subscribe(now, from, key, digest),
@@ -245,7 +245,7 @@ impl LocalClients {
                 }
             }
             Message::DigestExit(exit) => self.exit(now, from, key, &exit),
-            Message::Published(message) => return self.published(now, from, key, message, mark),
+            Message::Published(message) => return self.published(now, from, key, message, hash),
             // These are replies to requests that this daemon never sends, or messages that only daemons send.
             // An error is never answered with an error.
             Message::DigestAck(_)
@@ -274,12 +274,12 @@ impl LocalClients {
 
     fn digest(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: &Digest) {
         let Some(port) = u16::try_from(digest.port).ok().filter(|port| *port > 0) else {
-            return self.refuse(now, from, key, &Mistake::of(digest, 400, "the port is invalid"));
+            return self.reject(now, from, key, &Rejection::of(digest, 400, "the port is invalid"));
         };
         let address = SocketAddr::new(from.ip(), port);
-        if let Err(mistake) = self.register(now, address, key, &digest.name, &digest.secret) {
-            let mistake = Mistake { reply_id: &digest.id, entity: "digest", ..mistake };
-            return self.refuse(now, address, key, &mistake);
+        if let Err(rejection) = self.register(now, address, key, &digest.name, &digest.secret) {
+            let rejection = Rejection { reply_id: &digest.id, entity: "digest", ..rejection };
+            return self.reject(now, address, key, &rejection);
         }
         self.acknowledge(now, address, key, &digest.name, &digest.id);
     }
@@ -292,8 +292,8 @@ impl LocalClients {
         key: KeyId,
         name: &'a str,
         secret: &str,
-    ) -> Result<(), Mistake<'a>> {
-        let refused = |code, why| Err(Mistake { entity: "", name, reply_id: "", code, why });
+    ) -> Result<(), Rejection<'a>> {
+        let refused = |code, why| Err(Rejection { entity: "", name, reply_id: "", code, why });
         if name.is_empty() || name.len() > TEXT_BYTES_MAX || secret.len() > TEXT_BYTES_MAX {
             return refused(400, "names and secrets have up to 255 bytes");
         }
@@ -340,8 +340,8 @@ impl LocalClients {
             Some(client) if client.secret == exit.secret => self.remove(now, &exit.name),
             Some(_) => {
                 let (entity, why) = ("digestExit", "the secret is wrong");
-                let mistake = Mistake { entity, name: &exit.name, reply_id: "", code: 401, why };
-                self.refuse(now, from, key, &mistake);
+                let rejection = Rejection { entity, name: &exit.name, reply_id: "", code: 401, why };
+                self.reject(now, from, key, &rejection);
             }
             None => {}
         }
@@ -364,7 +364,7 @@ pub(super) fn message_of(event: &Event) -> Published {
 }
 
 /// Why a client's request is rejected.
-struct Mistake<'a> {
+struct Rejection<'a> {
     /// The type of the message.
     entity: &'static str,
     name: &'a str,
@@ -374,11 +374,11 @@ struct Mistake<'a> {
     why: &'static str,
 }
 
-impl<'a> Mistake<'a> {
+impl<'a> Rejection<'a> {
     fn of(digest: &'a Digest, code: i32, why: &'static str) -> Self {
         Self { entity: "digest", name: &digest.name, reply_id: &digest.id, code, why }
     }
 }
 
 /// The minimum interval between errors sent to a client, because Erlang clients restart after every error.
-const ERROR_EVERY: Duration = Duration::from_secs(60);
+const ERROR_INTERVAL: Duration = Duration::from_secs(60);

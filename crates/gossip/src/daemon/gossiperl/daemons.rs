@@ -26,7 +26,7 @@
 //! One protocol limitation remains: published messages have no timestamp, so a message can be replayed once
 //! [`super::channel`] has forgotten its hash.
 
-mod answers;
+mod digests;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ use super::settings::seconds;
 pub struct Daemons {
     members: BTreeMap<String, Daemon>,
     /// Unacknowledged digests, by id.
-    asked: BTreeMap<String, Asked>,
+    unacknowledged: BTreeMap<String, SentDigest>,
     routes: Routes,
     /// Addresses that turned out to be this daemon's own.
     own_addresses: BTreeSet<SocketAddr>,
@@ -77,14 +77,14 @@ struct Daemon {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct SentDigest {
     to: SocketAddr,
     at: Time,
 }
 
 /// The purpose of a digest, which ovid daemons read from its id. gossiperl always replies with all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Question {
+enum Purpose {
     /// Requests the receiver's member list.
     Members,
     /// Only checks that the receiver is alive.
@@ -100,11 +100,11 @@ struct Sender {
 }
 
 const MEMBERS_MAX: usize = 5_000;
-const ASKED_MAX: usize = 5_000;
+const UNACKNOWLEDGED_MAX: usize = 5_000;
 /// How long to wait for an ack.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of long-silent members probed in one round.
-const DOUBTFUL_MAX: usize = 64;
+const SILENT_PROBES_MAX: usize = 64;
 /// A seed that is not a member is contacted once every this many rounds.
 const SEED_ROUNDS: u64 = 5;
 const OWN_ADDRESSES_MAX: usize = 64;
@@ -120,7 +120,7 @@ impl Daemons {
         checks.start(now);
         Self {
             members: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            unacknowledged: BTreeMap::new(),
             routes: Routes::default(),
             own_addresses: BTreeSet::new(),
             rng,
@@ -151,9 +151,9 @@ impl Daemons {
         opened: Opened<Received>,
         local: &mut LocalClients,
     ) {
-        let Opened { content: Received { message, mark }, key, is_signed } = opened;
+        let Opened { content: Received { message, hash }, key, is_signed } = opened;
         let sender = Sender { address: from, key, is_signed };
-        if !self.is_credible(&message, sender) {
+        if !self.is_authentic(&message, sender) {
             if local.channel.should_warn() {
                 log::warn!("gossiperl: ignored an unsigned {} from {from}", message.kind());
             }
@@ -161,8 +161,8 @@ impl Daemons {
         }
         let message = match message {
             // A duplicate must still be acknowledged.
-            Message::Published(message) => return self.published(now, sender, message, mark, local),
-            message if local.channel.is_repeated(mark) => {
+            Message::Published(message) => return self.published(now, sender, message, hash, local),
+            message if local.channel.is_duplicate(hash) => {
                 return log::trace!("gossiperl: ignored a repeated {} from {from}", message.kind());
             }
             message => message,
@@ -170,8 +170,8 @@ impl Daemons {
         match message {
             Message::Digest(digest) => self.digest(now, sender, &digest, local),
             Message::DigestAck(ack) => self.acknowledged(now, sender, &ack, local),
-            Message::DigestSubscriptions(digest) if self.asked.contains_key(&digest.reply_id) => {
-                self.routes.learn(now, &digest, &local.channel);
+            Message::DigestSubscriptions(digest) if self.unacknowledged.contains_key(&digest.reply_id) => {
+                self.routes.merge(now, &digest, &local.channel);
             }
             Message::DigestForwardedAck(ack) if local.channel.is_secret(now, &ack.secret) => {
                 if let Some(member) = self.members.get_mut(&ack.name) {
@@ -234,7 +234,7 @@ impl Daemons {
 
     /// Rejects an unsigned message whose name or address belongs to a daemon that signs. Only ovid daemons
     /// sign.
-    fn is_credible(&self, message: &Message, sender: Sender) -> bool {
+    fn is_authentic(&self, message: &Message, sender: Sender) -> bool {
         let name = match message {
             Message::Digest(digest) => &digest.name,
             Message::DigestAck(ack) => &ack.name,
@@ -252,16 +252,19 @@ impl Daemons {
     fn digest(&mut self, now: Time, sender: Sender, digest: &Digest, local: &mut LocalClients) {
         let from = sender.address;
         if digest.name == local.channel.settings.member_name {
-            match self.asked.get(&digest.id) {
+            match self.unacknowledged.get(&digest.id) {
                 // Multicast loops our own digests back to us.
-                Some(asked) if asked.to.ip().is_multicast() => {}
-                Some(asked) if self.own_addresses.len() < OWN_ADDRESSES_MAX => {
-                    self.own_addresses.insert(asked.to);
+                Some(unacknowledged) if unacknowledged.to.ip().is_multicast() => {}
+                Some(unacknowledged) if self.own_addresses.len() < OWN_ADDRESSES_MAX => {
+                    self.own_addresses.insert(unacknowledged.to);
                 }
                 Some(_) => {}
                 None if !local.channel.should_warn() => {}
                 None => {
-                    log::warn!("gossiperl: the daemon at {from} has the same name as this daemon, {:?}", digest.name);
+                    log::warn!(
+                        "gossiperl: the daemon at {from} has the same name as this daemon, {:?}",
+                        digest.name
+                    );
                 }
             }
             return;
@@ -285,12 +288,12 @@ impl Daemons {
             if let Some(change) = member.liveness.hear(now, now, &local.channel.settings) {
                 local.changed(now, &digest.name, change);
             }
-            return self.answer(now, to, sender, digest, PACKETS_MAX, local);
+            return self.send_ack(now, to, sender, digest, PACKETS_MAX, local);
         }
         // This is a new daemon, a changed address or a replay. Send a short ack, and verify the sender with a
         // digest of our own.
-        self.answer(now, to, sender, digest, FIRST_PACKETS_MAX, local);
-        self.ask(now, to, Some(&digest.secret), Question::Alive, local);
+        self.send_ack(now, to, sender, digest, FIRST_PACKETS_MAX, local);
+        self.send_digest(now, to, Some(&digest.secret), Purpose::Alive, local);
     }
 
     fn exit(&mut self, now: Time, exit: &DigestExit, local: &mut LocalClients) {
@@ -325,7 +328,7 @@ impl Daemons {
                 local.changed(now, &name, Change::Out);
             }
         }
-        self.asked.retain(|_, asked| now.since(asked.at) < ANSWER_MAX);
+        self.unacknowledged.retain(|_, unacknowledged| now.since(unacknowledged.at) < ACK_TIMEOUT);
         self.routes.expire(now, &local.channel);
     }
 
@@ -333,7 +336,7 @@ impl Daemons {
     fn round(&mut self, now: Time, local: &mut LocalClients) {
         self.rounds += 1;
         if let Some(group) = local.channel.settings.group() {
-            return self.ask(now, group, None, Question::Members, local);
+            return self.send_digest(now, group, None, Purpose::Members, local);
         }
         let quarantine = seconds(local.channel.settings.quarantine_after);
         let (reachable, away): (Vec<&Daemon>, Vec<&Daemon>) =
@@ -349,14 +352,14 @@ impl Daemons {
             to.extend(self.rng.pick(&seeds).copied());
         }
         // Probe members that nobody has heard from recently, before they are quarantined.
-        let is_doubtful = |member: &&&Daemon| now.since(member.liveness.heard) > quarantine / 5 * 3;
-        let doubtful = reachable.iter().filter(is_doubtful).map(|member| member.address);
-        let doubtful: Vec<_> = doubtful.filter(|address| !to.contains(address)).take(DOUBTFUL_MAX).collect();
+        let is_silent = |member: &&&Daemon| now.since(member.liveness.heard) > quarantine / 5 * 3;
+        let silent = reachable.iter().filter(is_silent).map(|member| member.address);
+        let silent: Vec<_> = silent.filter(|address| !to.contains(address)).take(SILENT_PROBES_MAX).collect();
         for address in to {
-            self.ask(now, address, None, Question::Members, local);
+            self.send_digest(now, address, None, Purpose::Members, local);
         }
-        for address in doubtful {
-            self.ask(now, address, None, Question::Alive, local);
+        for address in silent {
+            self.send_digest(now, address, None, Purpose::Alive, local);
         }
     }
 }

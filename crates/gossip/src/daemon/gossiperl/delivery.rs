@@ -25,7 +25,7 @@ struct Delivery {
 const MESSAGES_MAX: usize = 1_000;
 const BYTES_MAX: usize = 4 << 20;
 /// The maximum number of messages retransmitted at a time.
-const REPEATED_MAX: usize = 100;
+const RETRANSMIT_BATCH_MAX: usize = 100;
 
 impl Deliveries {
     /// Queues a message, evicting the oldest messages if the queue is full. Returns the number evicted.
@@ -63,7 +63,8 @@ impl Deliveries {
             self.retain(|delivery| delivery.repeats < settings.redelivery_retry_max || !is_due(delivery));
         }
         let mut due = Vec::new();
-        for delivery in self.waiting.iter_mut().filter(|delivery| is_due(delivery)).take(REPEATED_MAX) {
+        for delivery in self.waiting.iter_mut().filter(|delivery| is_due(delivery)).take(RETRANSMIT_BATCH_MAX)
+        {
             delivery.repeats += u32::from(delivery.sent.is_some());
             delivery.sent = Some(now);
             due.push(delivery.message.clone());

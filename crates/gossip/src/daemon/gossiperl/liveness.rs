@@ -118,13 +118,13 @@ pub struct Checks {
     next: Option<Time>,
 }
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A check that is later than this indicates that the process or machine was paused.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 impl Checks {
     pub fn start(&mut self, now: Time) {
-        self.next.get_or_insert(now + CHECK_EVERY);
+        self.next.get_or_insert(now + CHECK_INTERVAL);
     }
 
     pub fn stop(&mut self) {
@@ -138,7 +138,7 @@ impl Checks {
     /// If a check is due, returns how long this process was paused before it, which is normally zero.
     pub fn due(&mut self, now: Time) -> Option<Duration> {
         let planned = self.next.filter(|next| *next <= now)?;
-        self.next = Some(now + CHECK_EVERY);
+        self.next = Some(now + CHECK_INTERVAL);
         let late = now.since(planned);
         Some(if late < PAUSE_MIN { Duration::ZERO } else { late })
     }

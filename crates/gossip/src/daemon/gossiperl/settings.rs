@@ -206,13 +206,13 @@ impl Settings {
     }
 
     fn set(&mut self, property: &str, value: &Value) -> Result<(), SettingsError> {
-        let given = Given { property, value };
+        let given = RawValue { property, value };
         match property {
             "member_name" => self.member_name = given.text()?,
             "ip" => self.ip = given.ip()?,
             "port" => self.port = given.port()?,
-            "iface" => self.iface = given.optional(Given::text)?,
-            "ip_hint" => self.ip_hint = given.optional(Given::ip)?,
+            "iface" => self.iface = given.optional(RawValue::text)?,
+            "ip_hint" => self.ip_hint = given.optional(RawValue::ip)?,
             "rack_name" => self.rack_name = given.text()?,
             "racks" => self.racks = given.racks()?,
             "secret" => given.secret(&mut self.secret)?,
@@ -227,7 +227,7 @@ impl Settings {
             "incoming_data_buffer_size" => self.incoming_data_buffer_size = given.number(1)?,
             "outgoing_data_buffer_size" => self.outgoing_data_buffer_size = given.number(1)?,
             "read_packet_count" => self.read_packet_count = given.number(1)?,
-            "multicast" => self.multicast = given.optional(Given::multicast)?,
+            "multicast" => self.multicast = given.optional(RawValue::multicast)?,
             _ => return Err(SettingsError::Unknown(shortened(property))),
         }
         if let Some(multicast) = &self.multicast {
@@ -266,13 +266,13 @@ impl Settings {
 
 /// An unvalidated JSON value with its property name.
 #[derive(Clone, Copy)]
-struct Given<'a> {
+struct RawValue<'a> {
     property: &'a str,
     value: &'a Value,
 }
 
-impl Given<'_> {
-    fn wrong(self, expected: &'static str) -> SettingsError {
+impl RawValue<'_> {
+    fn invalid(self, expected: &'static str) -> SettingsError {
         SettingsError::Wrong {
             property: shortened(self.property),
             expected,
@@ -282,7 +282,7 @@ impl Given<'_> {
 
     fn text(self) -> Result<String, SettingsError> {
         let text = self.value.as_str().filter(|text| !text.is_empty() && text.len() <= TEXT_BYTES_MAX);
-        text.map(str::to_owned).ok_or_else(|| self.wrong("a string of 1 to 255 bytes"))
+        text.map(str::to_owned).ok_or_else(|| self.invalid("a string of 1 to 255 bytes"))
     }
 
     /// Updates `known`, unless the value is the [`PROTECTED`] placeholder.
@@ -296,19 +296,19 @@ impl Given<'_> {
 
     fn ip(self) -> Result<IpAddr, SettingsError> {
         let ip = self.value.as_str().and_then(|text| text.parse().ok());
-        ip.ok_or_else(|| self.wrong("an IP address"))
+        ip.ok_or_else(|| self.invalid("an IP address"))
     }
 
     fn port(self) -> Result<u16, SettingsError> {
         let port = self.value.as_u64().and_then(|port| u16::try_from(port).ok()).filter(|&port| port > 0);
-        port.ok_or_else(|| self.wrong("a port between 1 and 65535"))
+        port.ok_or_else(|| self.invalid("a port between 1 and 65535"))
     }
 
     fn number(self, min: u32) -> Result<u32, SettingsError> {
         let number = self.value.as_u64().and_then(|number| u32::try_from(number).ok());
         let number = number.filter(|number| (min..=SECONDS_MAX).contains(number));
         number.ok_or_else(|| {
-            self.wrong(if min == 0 {
+            self.invalid(if min == 0 {
                 "a whole number up to 315360000"
             } else {
                 "a whole number from 1 to 315360000"
@@ -329,11 +329,11 @@ impl Given<'_> {
         let racks: Option<BTreeMap<String, Vec<IpAddr>>> = Deserialize::deserialize(self.value).ok();
         let racks =
             racks.filter(|racks| racks.values().map(Vec::len).sum::<usize>() + racks.len() <= SEEDS_MAX);
-        racks.ok_or_else(|| self.wrong("an object with a list of IP addresses for each rack"))
+        racks.ok_or_else(|| self.invalid("an object with a list of IP addresses for each rack"))
     }
 
     fn multicast(self) -> Result<Multicast, SettingsError> {
-        let fields = self.value.as_object().ok_or_else(|| self.wrong("an object, with the group's ip"))?;
+        let fields = self.value.as_object().ok_or_else(|| self.invalid("an object, with the group's ip"))?;
         let mut multicast = Multicast {
             ip: Ipv4Addr::UNSPECIFIED.into(),
             ttl: 4,
@@ -341,11 +341,12 @@ impl Given<'_> {
             local_port: 0,
         };
         for (property, value) in fields {
-            let given = Given { property, value };
+            let given = RawValue { property, value };
             match &**property {
                 "ip" => multicast.ip = given.ip()?,
                 "ttl" => {
-                    multicast.ttl = u8::try_from(given.number(1)?).map_err(|_| given.wrong("at most 255"))?;
+                    multicast.ttl =
+                        u8::try_from(given.number(1)?).map_err(|_| given.invalid("at most 255"))?;
                 }
                 "local_iface_address" => multicast.local_iface_address = given.ip()?,
                 "local_port" if value == 0 => multicast.local_port = 0,
@@ -354,7 +355,7 @@ impl Given<'_> {
             }
         }
         if !multicast.ip.is_multicast() {
-            return Err(self.wrong("an object, with the address of a multicast group as ip"));
+            return Err(self.invalid("an object, with the address of a multicast group as ip"));
         }
         Ok(multicast)
     }

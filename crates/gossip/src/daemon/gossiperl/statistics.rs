@@ -37,9 +37,9 @@ pub struct Statistics {
 #[derive(Debug)]
 struct Level {
     seconds: u64,
-    parts_max: usize,
+    buckets_max: usize,
     /// Each bucket with its number. Empty buckets are omitted.
-    parts: VecDeque<(u64, Counts)>,
+    buckets: VecDeque<(u64, Counts)>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +57,7 @@ struct Count {
 
 impl Default for Statistics {
     fn default() -> Self {
-        let level = |seconds, parts_max| Level { seconds, parts_max, parts: VecDeque::new() };
+        let level = |seconds, buckets_max| Level { seconds, buckets_max, buckets: VecDeque::new() };
         Self { total: Counts::default(), levels: [level(10, 7), level(60, 61), level(600, 145)] }
     }
 }
@@ -83,11 +83,11 @@ impl Statistics {
             return Some(self.total.shown());
         }
         let (_, seconds) = WINDOWS.into_iter().find(|(known, _)| *known == name)?;
-        let covers = |level: &&Level| level.seconds * (level.parts_max as u64 - 1) >= seconds;
+        let covers = |level: &&Level| level.seconds * (level.buckets_max as u64 - 1) >= seconds;
         let level = self.levels.iter().find(covers).expect("the last level covers a day");
         let first = now.since(Time::ZERO + Duration::from_secs(seconds)).as_secs() / level.seconds;
         let mut sum = Counts::default();
-        for (_, counts) in level.parts.iter().filter(|(number, _)| *number >= first) {
+        for (_, counts) in level.buckets.iter().filter(|(number, _)| *number >= first) {
             sum.add(counts);
         }
         Some(sum.shown())
@@ -96,15 +96,15 @@ impl Statistics {
     fn change(&mut self, now: Time, change: impl Fn(&mut Counts)) {
         change(&mut self.total);
         let seconds = now.since(Time::ZERO).as_secs();
-        for Level { seconds: length, parts_max, parts } in &mut self.levels {
+        for Level { seconds: length, buckets_max, buckets } in &mut self.levels {
             let number = seconds / *length;
-            if parts.back().is_none_or(|(last, _)| *last < number) {
-                parts.push_back((number, Counts::default()));
-                if parts.len() > *parts_max {
-                    parts.pop_front();
+            if buckets.back().is_none_or(|(last, _)| *last < number) {
+                buckets.push_back((number, Counts::default()));
+                if buckets.len() > *buckets_max {
+                    buckets.pop_front();
                 }
             }
-            if let Some((_, counts)) = parts.back_mut() {
+            if let Some((_, counts)) = buckets.back_mut() {
                 change(counts);
             }
         }

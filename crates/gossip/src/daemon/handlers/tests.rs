@@ -182,7 +182,7 @@ fn a_flood_of_events_does_not_fill_the_memory() {
     for id in 0..100_000 {
         host.handlers.event(host.now, &Event { id, ..event("same", 1, "") });
     }
-    assert!(host.handlers.calls.len() <= CALLS_MAX && host.handlers.dropped > 0);
+    assert!(host.handlers.calls.len() <= INVOCATIONS_MAX && host.handlers.dropped > 0);
 }
 
 #[test]

@@ -31,7 +31,7 @@ impl Overlay {
             }
             Command::Deregister { service } => {
                 self.checks.deregister_service(&service, &[]);
-                self.tell(now, &format!("{SERVICE}{service}"), None)
+                self.publish_item(now, &format!("{SERVICE}{service}"), None)
             }
             Command::RegisterCheck { check } => {
                 self.checks.register(now, check).map_err(|error| error.to_string())
@@ -80,6 +80,6 @@ impl Overlay {
             self.checks.register(now, check).map_err(|error| error.to_string())?;
         }
         let value = serde_json::to_vec(service).expect("texts and numbers");
-        self.tell(now, &format!("{SERVICE}{}", service.id), Some(value))
+        self.publish_item(now, &format!("{SERVICE}{}", service.id), Some(value))
     }
 }

@@ -15,7 +15,7 @@ use crate::daemon::cluster::keys::{Key, Keyring};
 
 /// One generation of the keyring that all members should have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::daemon) struct KeyChange {
+pub(in crate::daemon) struct KeyGeneration {
     generation: u64,
     /// The keys in base64, primary key first.
     keys: Vec<String>,
@@ -34,7 +34,7 @@ pub(in crate::daemon) struct KeyStatus {
     pub(in crate::daemon) members: usize,
 }
 
-impl KeyChange {
+impl KeyGeneration {
     pub(super) fn first(key: Key) -> Self {
         Self { generation: 0, keys: vec![key.to_text()], next: None }
     }
@@ -64,16 +64,16 @@ impl KeyChange {
 
 impl Overlay {
     /// Publishes this member's keyring.
-    pub(super) fn tell_keys(&mut self, now: Time) {
+    pub(super) fn publish_keys(&mut self, now: Time) {
         if self.keys.generation > 0 {
             let keys = self.keys.to_bytes();
-            super::report(self.tell(now, KEYS, Some(keys)));
+            super::report(self.publish_item(now, KEYS, Some(keys)));
         }
     }
 
     /// Handles a keyring that any member, including this one, has published.
-    pub(super) fn learn_keys(&mut self, now: Time, value: Option<Bytes>) {
-        if let Some(change) = value.and_then(|value| KeyChange::read(&value))
+    pub(super) fn on_keys(&mut self, now: Time, value: Option<Bytes>) {
+        if let Some(change) = value.and_then(|value| KeyGeneration::read(&value))
             && change.is_newer_than(&self.keys)
             && change.generation < self.keys.generation + GENERATIONS_MAX
         {
@@ -82,13 +82,13 @@ impl Overlay {
         self.continue_rotation(now);
     }
 
-    fn use_keys(&mut self, now: Time, change: KeyChange) {
+    fn use_keys(&mut self, now: Time, change: KeyGeneration) {
         let keyring = change.keyring(self.cluster.keys().first());
         info!("gossip: keys changed overlay={} used={}", self.settings.name, keyring.first().fingerprint());
         self.cluster.use_keys(keyring);
         self.keys = change;
-        self.to_keep.push((self.settings.keys_key(), Some(self.keys.to_bytes().into())));
-        self.tell_keys(now);
+        self.to_persist.push((self.settings.keys_key(), Some(self.keys.to_bytes().into())));
+        self.publish_keys(now);
     }
 
     /// Starts replacing the primary key with `new`.
@@ -98,11 +98,13 @@ impl Overlay {
         }
         let mut keys = self.keys.keys.clone();
         if keys.len() >= KEYS_MAX {
-            return Err(format!("members have at most {KEYS_MAX} keys: remove an old key with `keys remove`"));
+            return Err(format!(
+                "members have at most {KEYS_MAX} keys: remove an old key with `keys remove`"
+            ));
         }
         keys.push(new.to_text());
         let generation = self.keys.generation + 1;
-        self.use_keys(now, KeyChange { generation, keys, next: Some(new.to_text()) });
+        self.use_keys(now, KeyGeneration { generation, keys, next: Some(new.to_text()) });
         self.continue_rotation(now);
         Ok(())
     }
@@ -112,7 +114,7 @@ impl Overlay {
     pub(super) fn continue_rotation(&mut self, now: Time) {
         let Some(next) = self.keys.next.clone() else { return };
         let has_it = |view: &super::super::cluster::MemberView<'_>| {
-            let known = view.item(KEYS).and_then(|keys| KeyChange::read(keys));
+            let known = view.item(KEYS).and_then(|keys| KeyGeneration::read(keys));
             known.is_some_and(|known| known.generation > self.keys.generation || known == self.keys)
         };
         if !self.cluster.members().filter(|view| view.state.is_alive()).all(|view| has_it(&view)) {
@@ -121,7 +123,7 @@ impl Overlay {
         let mut keys = vec![next.clone()];
         keys.extend(self.keys.keys.iter().filter(|key| **key != next).cloned());
         let generation = self.keys.generation + 1;
-        self.use_keys(now, KeyChange { generation, keys, next: None });
+        self.use_keys(now, KeyGeneration { generation, keys, next: None });
     }
 
     /// Removes a key that is no longer primary. Members that have no other key are cut off.
@@ -137,7 +139,7 @@ impl Overlay {
                 let keys =
                     self.keys.list().into_iter().filter(|key| !is_meant(key)).map(Key::to_text).collect();
                 let generation = self.keys.generation + 1;
-                self.use_keys(now, KeyChange { generation, keys, next: None });
+                self.use_keys(now, KeyGeneration { generation, keys, next: None });
                 Ok(())
             }
         }
@@ -149,13 +151,13 @@ impl Overlay {
             .members()
             .filter(|view| view.state.is_alive())
             .map(|view| {
-                let told = view.item(KEYS).and_then(|keys| KeyChange::read(keys));
-                told.map_or_else(|| self.first_keys(), |told| told.list())
+                let published = view.item(KEYS).and_then(|keys| KeyGeneration::read(keys));
+                published.map_or_else(|| self.first_keys(), |published| published.list())
             })
             .collect();
-        let status = |(place, key): (usize, Key)| KeyStatus {
+        let status = |(index, key): (usize, Key)| KeyStatus {
             fingerprint: key.fingerprint(),
-            used: place == 0,
+            used: index == 0,
             members: lists.iter().filter(|list| list.contains(&key)).count(),
         };
         self.keys.list().into_iter().enumerate().map(status).collect()

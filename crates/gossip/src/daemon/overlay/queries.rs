@@ -23,7 +23,7 @@ impl Overlay {
     ) -> Result<(), String> {
         let asked = self.events.ask(now, name, payload, scope, &mut self.cluster);
         let id = asked.map_err(|error| error.to_string())?;
-        self.asking.insert(id, exchange);
+        self.own_queries.insert(id, exchange);
         let response = HttpResponse::new("application/x-ndjson", Bytes::new());
         out.respond(exchange, HttpResponse { open: true, ..response });
         Ok(())
@@ -31,26 +31,26 @@ impl Overlay {
 
     /// Handles an HTTP client disconnect. Returns `false` if the request was not one of this cluster's
     /// streams.
-    pub(in crate::daemon) fn client_gone(&mut self, exchange: Exchange) -> bool {
+    pub(in crate::daemon) fn client_disconnected(&mut self, exchange: Exchange) -> bool {
         self.consul.closed(exchange);
-        let known = self.asking.len();
-        self.asking.retain(|_, asker| *asker != exchange);
-        self.page.closed(exchange) || self.asking.len() < known
+        let known = self.own_queries.len();
+        self.own_queries.retain(|_, origin| *origin != exchange);
+        self.page.closed(exchange) || self.own_queries.len() < known
     }
 
     /// Handles a query from a member.
-    pub(super) fn on_query(&mut self, now: Time, asker: MemberId, name: &str, value: Option<Bytes>) {
+    pub(super) fn on_query(&mut self, now: Time, origin: MemberId, name: &str, value: Option<Bytes>) {
         let own = self.member(self.cluster.own());
         let (Some(value), Some(own)) = (value, own) else { return };
         let Some((query, deadline)) = self.events.read_query(now, name, &value, &own) else { return };
-        self.askers.retain(|_, (_, until)| *until > now);
-        self.askers.insert(query.id, (asker, deadline));
-        self.cluster.send(asker, Events::answer(query.id, None));
+        self.query_origins.retain(|_, (_, until)| *until > now);
+        self.query_origins.insert(query.id, (origin, deadline));
+        self.cluster.send(origin, Events::answer(query.id, None));
         let uptime =
             self.cluster.member(self.cluster.own()).map(|view| now.since(view.since)).unwrap_or_default();
         match query.name.as_str() {
             _ if self.handlers.answers(&query.name) => self.handlers.query(now, &query, deadline),
-            "uptime" => self.answer(query.id, shown(uptime).into()),
+            "uptime" => self.answer(query.id, format_uptime(uptime).into()),
             "version" => self.answer(query.id, env!("CARGO_PKG_VERSION").into()),
             _ => {}
         }
@@ -58,8 +58,8 @@ impl Overlay {
 
     /// Sends a response to the query's originator.
     pub(super) fn answer(&mut self, query: u128, payload: Bytes) {
-        if let Some((asker, _)) = self.askers.get(&query) {
-            self.cluster.send(*asker, Events::answer(query, Some(payload)));
+        if let Some((origin, _)) = self.query_origins.get(&query) {
+            self.cluster.send(*origin, Events::answer(query, Some(payload)));
         }
     }
 
@@ -72,18 +72,18 @@ impl Overlay {
         out: &mut Outbox<NoMessage>,
     ) {
         let Some((query, reply)) = self.events.answered(now, from, message) else { return };
-        let Some(to) = self.asking.get(&query).copied() else { return };
+        let Some(to) = self.own_queries.get(&query).copied() else { return };
         let name = self.cluster.member(from).map(|view| view.record.name.to_string()).unwrap_or_default();
-        let shown = match reply {
+        let text = match reply {
             Reply::Acknowledged => json!({ "from": name }),
             Reply::Answered(payload) => json!({ "from": name, "payload": String::from_utf8_lossy(&payload) }),
         };
-        out.outside(NetworkRequest::HttpBody { to, bytes: line(&shown), last: false });
+        out.outside(NetworkRequest::HttpBody { to, bytes: line(&text), last: false });
     }
 }
 
 /// Formats a duration as `3 days, 4:05:06`.
-fn shown(time: Duration) -> String {
+fn format_uptime(time: Duration) -> String {
     let (days, seconds) = (time.as_secs() / 86_400, time.as_secs() % 86_400);
     let clock = format!("{}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60);
     match days {

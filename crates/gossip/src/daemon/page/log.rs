@@ -16,12 +16,12 @@ pub(super) struct Entry {
     pub(super) at_ms: u64,
     pub(super) member: String,
     #[serde(flatten)]
-    pub(super) what: What,
+    pub(super) what: Activity,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
-pub(super) enum What {
+pub(super) enum Activity {
     Joined,
     State {
         state: MemberState,
@@ -65,7 +65,7 @@ pub(super) struct Log<const MAX: usize = 100> {
 /// The maximum length of a check output or event payload in an entry, in characters.
 const TEXT_CHARS_MAX: usize = 400;
 
-impl What {
+impl Activity {
     pub(super) fn event(event: &Event) -> Self {
         let payload = std::str::from_utf8(&event.payload).ok().map(shorten);
         Self::Event { name: event.name.clone(), payload, bytes: event.payload.len() }
@@ -80,7 +80,7 @@ impl<const MAX: usize> Default for Log<MAX> {
 
 impl<const MAX: usize> Log<MAX> {
     pub(super) fn push(&mut self, entry: Arc<Entry>) {
-        let is_event = matches!(entry.what, What::Event { .. });
+        let is_event = matches!(entry.what, Activity::Event { .. });
         let entries = if is_event { &mut self.events } else { &mut self.changes };
         if entries.len() >= MAX {
             entries.pop_front();

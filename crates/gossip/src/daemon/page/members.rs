@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use super::super::coordinate::Coordinate;
 use super::super::model::{Check, Member, MemberState, Service};
-use super::log::{Log, What, shorten};
+use super::log::{Activity, Log, shorten};
 use super::ms;
 
 /// A member with its services and checks, which may arrive before the member itself.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct MemberRecord {
     member: Option<Member>,
     /// Changes to the member's services are logged only after this time.
     settled_at: Time,
@@ -51,7 +51,7 @@ struct CheckView<'a> {
 }
 
 /// The outcome of an update: the log entry for a noteworthy change, or why nothing changed.
-pub(super) type Change = Result<Option<What>, NoChange>;
+pub(super) type Change = Result<Option<Activity>, NoChange>;
 
 #[derive(Debug)]
 pub(super) enum NoChange {
@@ -66,13 +66,13 @@ const HISTORY_MAX: usize = 20;
 /// The maximum number of services, and separately of checks, per member.
 const ITEMS_MAX: usize = 1000;
 /// Services that arrive within this time of a member joining are its initial state, and are not logged.
-const SETTLING: Duration = Duration::from_secs(5);
+const INITIAL_SYNC: Duration = Duration::from_secs(5);
 
-impl Known {
+impl MemberRecord {
     pub(super) fn new(now: Time) -> Self {
         Self {
             member: None,
-            settled_at: now + SETTLING,
+            settled_at: now + INITIAL_SYNC,
             since: now,
             services: BTreeMap::new(),
             checks: BTreeMap::new(),
@@ -97,32 +97,32 @@ impl Known {
     pub(super) fn set_member(&mut self, now: Time, member: &Member) -> Change {
         let Some(before) = self.member.replace(member.clone()) else {
             self.since = now;
-            return Ok(member.state.is_alive().then_some(What::Joined));
+            return Ok(member.state.is_alive().then_some(Activity::Joined));
         };
         // Coordinates change all the time; see `update_distance`.
         if (Member { coordinate: member.coordinate, ..before.clone() }) == *member {
             return Err(NoChange::Same);
         }
         if before.id != member.id || !before.state.is_alive() {
-            self.settled_at = now + SETTLING;
+            self.settled_at = now + INITIAL_SYNC;
         }
         if before.state != member.state {
             let was_ms = ms(now) - ms(self.since);
             self.since = now;
-            return Ok(Some(What::State { state: member.state, was: before.state, was_ms }));
+            return Ok(Some(Activity::State { state: member.state, was: before.state, was_ms }));
         }
         if before.id != member.id {
             self.since = now;
-            return Ok(Some(What::Restarted));
+            return Ok(Some(Activity::Restarted));
         }
-        Ok((before.address != member.address).then_some(What::Moved { address: member.address }))
+        Ok((before.address != member.address).then_some(Activity::Moved { address: member.address }))
     }
 
     pub(super) fn set_service(&mut self, now: Time, id: &str, service: Option<&Service>) -> Change {
         let should_log = self.is_settled(now);
         let Some(service) = service else {
             let removed = self.services.remove(id).ok_or(NoChange::Same)?;
-            return Ok(should_log.then_some(What::Deregistered { service: removed.name }));
+            return Ok(should_log.then_some(Activity::Deregistered { service: removed.name }));
         };
         match self.services.get(id) {
             Some(before) if before == service => return Err(NoChange::Same),
@@ -130,7 +130,7 @@ impl Known {
             _ => {}
         }
         let is_new = self.services.insert(id.to_owned(), service.clone()).is_none();
-        Ok((is_new && should_log).then(|| What::Registered { service: service.name.clone() }))
+        Ok((is_new && should_log).then(|| Activity::Registered { service: service.name.clone() }))
     }
 
     pub(super) fn set_check(&mut self, now: Time, id: &str, check: Option<&Check>) -> Change {
@@ -146,7 +146,7 @@ impl Known {
             None => (false, now),
         };
         let service = self.services.get(&check.service);
-        let what = (is_other && self.is_settled(now)).then(|| What::Check {
+        let what = (is_other && self.is_settled(now)).then(|| Activity::Check {
             check: check.name.clone(),
             service: service.map_or_else(String::new, |service| service.name.clone()),
             status: check.status,

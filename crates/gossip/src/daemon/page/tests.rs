@@ -115,7 +115,7 @@ fn check(service: &str, status: Status) -> Check {
 }
 
 /// The log entries in order, without their numbers and times.
-fn told(page: &mut Page, now: Time) -> Vec<Value> {
+fn log_entries(page: &mut Page, now: Time) -> Vec<Value> {
     let mut log: Vec<Value> = list(&get(page, now, "/ui/state")["log"]).cloned().collect();
     for entry in &mut log {
         let entry = entry.as_object_mut().expect("an entry");
@@ -171,7 +171,7 @@ fn applying_all_changes_equals_loading_the_state() {
             let hello = ask(&mut page, now, exchange + 1, "/ui/events");
             browser.receive(&mut page, now, &hello.body);
         }
-        now = now + PAUSE_MAX;
+        now = now + SEND_DELAY_MAX;
         for request in page.timeout(now) {
             let NetworkRequest::HttpBody { bytes, .. } = request else { panic!("{request:?}") };
             browser.receive(&mut page, now, &bytes);
@@ -276,7 +276,7 @@ fn only_noteworthy_changes_are_logged() {
         { "member": "eve", "what": "event", "name": "raw", "payload": null, "bytes": 1 },
         { "member": "bob", "what": "forgotten" },
     ]);
-    assert_eq!(Value::from(told(&mut page, at(40_000))), expected);
+    assert_eq!(Value::from(log_entries(&mut page, at(40_000))), expected);
     assert_eq!(ask(&mut page, at(40_000), 0, "/ui/member?name=bob").status, 404);
 }
 

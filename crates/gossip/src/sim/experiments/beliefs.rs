@@ -6,7 +6,7 @@ use ovid_agent::time::Time;
 
 pub(super) struct Beliefs {
     members: Vec<Member>,
-    living: usize,
+    live: usize,
     /// The number of pairs of live members in which one considers the other dead.
     pub(super) errors: usize,
     corrections: Vec<Duration>,
@@ -21,21 +21,16 @@ struct Member {
     count: usize,
     /// Since when at least one member has considered this member dead.
     since: Option<Time>,
-    was_called_dead: bool,
+    was_declared_dead: bool,
 }
 
 impl Beliefs {
     pub(super) fn new(members: usize) -> Self {
-        Self {
-            members: vec![Member::default(); members],
-            living: members,
-            errors: 0,
-            corrections: Vec::new(),
-        }
+        Self { members: vec![Member::default(); members], live: members, errors: 0, corrections: Vec::new() }
     }
 
-    pub(super) fn living(&self) -> usize {
-        self.living
+    pub(super) fn live(&self) -> usize {
+        self.live
     }
 
     /// Records whether `observer` considers `member` dead.
@@ -60,7 +55,7 @@ impl Beliefs {
         self.errors = if is_dead { self.errors + 1 } else { self.errors - 1 };
         if is_dead {
             about.since.get_or_insert(now);
-            about.was_called_dead = true;
+            about.was_declared_dead = true;
         } else if about.count == 0 {
             self.corrections.extend(about.since.take().map(|since| now.since(since)));
         }
@@ -68,7 +63,7 @@ impl Beliefs {
 
     /// Records that a member was killed, and discards its view of the others.
     pub(super) fn killed(&mut self, member: usize) {
-        self.living -= 1;
+        self.live -= 1;
         let about = &mut self.members[member];
         about.is_killed = true;
         self.errors -= about.count;
@@ -85,11 +80,11 @@ impl Beliefs {
 
     /// Whether all live members have detected that `killed` is dead.
     pub(super) fn all_know(&self, killed: usize) -> bool {
-        self.members[killed].count == self.living
+        self.members[killed].count == self.live
     }
 
     /// Whether no live member is considered dead.
-    pub(super) fn are_right(&self) -> bool {
+    pub(super) fn are_accurate(&self) -> bool {
         self.errors == 0
     }
 
@@ -97,14 +92,14 @@ impl Beliefs {
     pub(super) fn begin(&mut self) {
         self.corrections.clear();
         for about in &mut self.members {
-            about.was_called_dead = about.since.is_some() && !about.is_killed;
+            about.was_declared_dead = about.since.is_some() && !about.is_killed;
         }
     }
 
     /// How many live members, among those selected by `counts`, were declared dead by another member.
-    pub(super) fn called_dead(&self, counts: impl Fn(usize) -> bool) -> usize {
+    pub(super) fn false_positives(&self, counts: impl Fn(usize) -> bool) -> usize {
         let members = self.members.iter().enumerate();
-        members.filter(|(index, about)| about.was_called_dead && !about.is_killed && counts(*index)).count()
+        members.filter(|(index, about)| about.was_declared_dead && !about.is_killed && counts(*index)).count()
     }
 
     /// The duration of the longest false positive.
@@ -127,13 +122,13 @@ mod tests {
     fn a_false_positive_lasts_until_every_member_has_corrected_it() {
         let mut beliefs = Beliefs::new(100);
         for (second, observer, is_dead) in [(1, 70, true), (2, 71, true), (3, 70, false), (7, 71, false)] {
-            assert_eq!(beliefs.called_dead(|_| true), usize::from(second > 1));
+            assert_eq!(beliefs.false_positives(|_| true), usize::from(second > 1));
             beliefs.set(at(second), observer, 5, is_dead);
-            assert_eq!(beliefs.are_right(), second == 7);
+            assert_eq!(beliefs.are_accurate(), second == 7);
         }
         assert_eq!(beliefs.longest(at(9)), Duration::from_secs(6));
         beliefs.begin();
-        assert_eq!((beliefs.called_dead(|_| true), beliefs.longest(at(9))), (0, Duration::ZERO));
+        assert_eq!((beliefs.false_positives(|_| true), beliefs.longest(at(9))), (0, Duration::ZERO));
     }
 
     #[test]
@@ -145,8 +140,8 @@ mod tests {
             assert!(!beliefs.all_know(0));
             beliefs.set(at(2), observer, 0, true);
         }
-        assert!(beliefs.all_know(0) && !beliefs.are_right());
+        assert!(beliefs.all_know(0) && !beliefs.are_accurate());
         beliefs.killed(3);
-        assert!(beliefs.all_know(0) && beliefs.are_right(), "a dead member believes nothing");
+        assert!(beliefs.all_know(0) && beliefs.are_accurate(), "a dead member believes nothing");
     }
 }

@@ -24,10 +24,10 @@ pub(super) struct Network {
     latency: Duration,
     queue: Queue<Due>,
     hosts: Vec<Host>,
-    places: BTreeMap<MemberId, usize>,
+    indexes: BTreeMap<MemberId, usize>,
     /// Which members consider which others dead.
     pub(super) beliefs: Beliefs,
-    /// How many members have seen the newest value of the item [`NEWS`].
+    /// How many members have seen the newest value of the item [`ITEM_KEY`].
     informed: usize,
     pub(super) faults: Faults,
     pub(super) traffic: Traffic,
@@ -65,7 +65,7 @@ pub(super) struct Traffic {
 }
 
 /// The key of the item whose dissemination is measured.
-const NEWS: &str = "news";
+const ITEM_KEY: &str = "news";
 const PORT: u16 = 7946;
 /// The IPv4 header plus the UDP or TCP header, in bytes.
 const UDP_HEADERS: u64 = 28;
@@ -73,27 +73,27 @@ const TCP_HEADERS: u64 = 40;
 /// The payload of one TCP segment.
 const SEGMENT: u64 = 1_448;
 /// The extra segments for a connection's handshake, acknowledgements and teardown.
-const SEGMENTS_MORE: u64 = 7;
+const OVERHEAD_SEGMENTS: u64 = 7;
 /// The retransmission timeout for a lost TCP segment.
-const SENT_AGAIN: Duration = Duration::from_millis(200);
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Member start times are spread over this period, so that their timers are not synchronised.
-const STARTS: Duration = Duration::from_secs(1);
+const START_SPREAD: Duration = Duration::from_secs(1);
 
 impl Network {
     /// Creates a network whose members already know each other.
     pub(super) fn new(setup: &Setup, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let keys = Keyring::new(Key::new([7; 32]), []);
-        let start = Time::ZERO + STARTS;
+        let start = Time::ZERO + START_SPREAD;
         let members = (0..setup.members).map(|index| {
             let record =
                 Record { name: index.to_string().into(), rack: "".into(), address: address_of(index) };
-            let begins = start + rng.duration(Duration::ZERO, STARTS);
+            let begins = start + rng.duration(Duration::ZERO, START_SPREAD);
             Cluster::new(ClusterSettings::new(record, keys.clone()), 1_700_000_000_000, rng.fork(), begins)
         });
         let mut members: Vec<Cluster> = members.collect();
         Cluster::introduce(&mut members);
-        let places = members.iter().enumerate().map(|(index, member)| (member.own(), index)).collect();
+        let indexes = members.iter().enumerate().map(|(index, member)| (member.own(), index)).collect();
         let host = |member| Host { member: Some(member), paused_until: Time::ZERO, planned: None };
         let mut network = Self {
             now: start,
@@ -101,7 +101,7 @@ impl Network {
             latency: setup.latency,
             queue: Queue::default(),
             hosts: members.into_iter().map(host).collect(),
-            places,
+            indexes,
             beliefs: Beliefs::new(setup.members),
             informed: 0,
             faults: Faults::default(),
@@ -118,13 +118,13 @@ impl Network {
     }
 
     /// The members that have not been killed.
-    pub(super) fn living(&self) -> Vec<usize> {
+    pub(super) fn live(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].member.is_some()).collect()
     }
 
-    pub(super) fn any_living(&mut self) -> usize {
-        let living = self.living();
-        *self.rng.pick(&living).expect("experiments kill a few")
+    pub(super) fn any_live(&mut self) -> usize {
+        let live = self.live();
+        *self.rng.pick(&live).expect("experiments kill a few")
     }
 
     pub(super) fn kill(&mut self, index: usize) {
@@ -141,13 +141,13 @@ impl Network {
     pub(super) fn publish(&mut self, index: usize, value: Vec<u8>) {
         self.informed = 0;
         let member = self.hosts[index].member.as_mut().expect("it was not killed");
-        member.set(self.now, NEWS, value).expect("it is short");
+        member.set(self.now, ITEM_KEY, value).expect("it is short");
         self.collect(index);
     }
 
     /// Whether all live members have received the last published value.
     pub(super) fn all_informed(&self) -> bool {
-        self.informed >= self.beliefs.living()
+        self.informed >= self.beliefs.live()
     }
 
     pub(super) fn run(&mut self, time: Duration) {
@@ -225,9 +225,9 @@ impl Network {
             match event {
                 ClusterEvent::Member(id) => {
                     let is_dead = member.member(id).is_some_and(|view| view.state == MemberState::Failed);
-                    self.beliefs.set(self.now, index, self.places[&id], is_dead);
+                    self.beliefs.set(self.now, index, self.indexes[&id], is_dead);
                 }
-                ClusterEvent::Item { key, .. } if &*key == NEWS => self.informed += 1,
+                ClusterEvent::Item { key, .. } if &*key == ITEM_KEY => self.informed += 1,
                 _ => {}
             }
         }
@@ -246,14 +246,14 @@ impl Network {
     /// Models TCP: both directions must work, each transmission opens a new connection, and packet loss adds
     /// delay.
     fn send_by_stream(&mut self, from: usize, to: usize, bytes: Bytes) {
-        let segments = bytes.len() as u64 / SEGMENT + 1 + SEGMENTS_MORE;
+        let segments = bytes.len() as u64 / SEGMENT + 1 + OVERHEAD_SEGMENTS;
         self.traffic.packets += segments;
         self.traffic.bytes += bytes.len() as u64 + segments * TCP_HEADERS;
         if self.is_cut(from, to) || self.is_cut(to, from) {
             return;
         }
         let lost = (0..segments).filter(|_| self.rng.chance(self.faults.loss)).count();
-        let delay = self.latency * 3 + SENT_AGAIN * u32::try_from(lost.min(10)).expect("few");
+        let delay = self.latency * 3 + RETRANSMIT_TIMEOUT * u32::try_from(lost.min(10)).expect("few");
         self.queue.push(self.now + delay, Due::Packet { from, to, bytes });
     }
 

@@ -22,10 +22,10 @@ const HTTP_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Gate {
     ip: IpAddr,
     /// The requesters that are waiting for a response, oldest first.
-    askers: VecDeque<Asker>,
+    requesters: VecDeque<Requester>,
 }
 
-enum Asker {
+enum Requester {
     Line(Conn),
     Http(Exchange),
 }
@@ -33,22 +33,22 @@ enum Asker {
 impl Configure for Gate {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         setup.need_route("app")?;
-        Ok(Self { ip: setup.need_attr("at")?, askers: VecDeque::new() })
+        Ok(Self { ip: setup.need_attr("at")?, requesters: VecDeque::new() })
     }
 }
 
 impl Gate {
-    fn ask(&mut self, asker: Asker, command: &[u8], out: &mut Outbox<Text>) {
-        self.askers.push_back(asker);
+    fn ask(&mut self, requester: Requester, command: &[u8], out: &mut Outbox<Text>) {
+        self.requesters.push_back(requester);
         out.send("app", Text(String::from_utf8_lossy(command).into_owned()));
     }
 
     fn answer(&mut self, answer: String, out: &mut Outbox<Text>) {
-        match self.askers.pop_front() {
-            Some(Asker::Line(conn)) => {
+        match self.requesters.pop_front() {
+            Some(Requester::Line(conn)) => {
                 out.outside(NetworkRequest::Frames { conn, bytes: Bytes::from(answer + "\n") });
             }
-            Some(Asker::Http(exchange)) => out.respond(exchange, HttpResponse::text(answer)),
+            Some(Requester::Http(exchange)) => out.respond(exchange, HttpResponse::text(answer)),
             None => {}
         }
     }
@@ -68,10 +68,10 @@ impl Agent for Gate {
                 out.outside(NetworkRequest::Serve { port: PortId(2), at, http });
             }
             Input::Outside(NetworkEvent::Lines { conn, lines }) => {
-                lines.for_each(|line| self.ask(Asker::Line(conn), line, out));
+                lines.for_each(|line| self.ask(Requester::Line(conn), line, out));
             }
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
-                self.ask(Asker::Http(exchange), &request.body, out);
+                self.ask(Requester::Http(exchange), &request.body, out);
             }
             Input::Message { message: Text(answer), .. } => self.answer(answer, out),
             _ => {}

@@ -20,7 +20,7 @@ use crate::sim::{Asked, Histories};
 pub(super) type Failure = (&'static str, String);
 
 /// A user disconnects after waiting this long for a response. It exceeds every timeout in the boxes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The probability per step that an idle user sends a command.
 const COMMAND: Probability = Probability::percent(50);
 /// The probability that a user disconnects after a response.
@@ -46,7 +46,7 @@ struct User {
 
 /// How a user talks to its box.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Protocol {
     /// A control session whose first line attaches it to the client.
     Session,
     /// The line-based port.
@@ -57,7 +57,7 @@ enum Way {
 
 struct Connection {
     visitor: Visitor,
-    way: Way,
+    protocol: Protocol,
     /// An incomplete line.
     unfinished: Vec<u8>,
     attached: bool,
@@ -133,7 +133,7 @@ impl Users {
     /// Sends a command, unless the user already has one pending.
     fn command(&mut self, world: &mut ServerWorld, number: usize, command: String, rng: &mut Rng) {
         if let Some(pending) = &self.users[number].pending {
-            if world.now().since(pending.since) > PATIENCE {
+            if world.now().since(pending.since) > RESPONSE_TIMEOUT {
                 self.hang_up(world, number);
             }
             return;
@@ -144,13 +144,18 @@ impl Users {
         }
         let User { home, machine, ref mut connection, ref mut pending, .. } = self.users[number];
         if connection.is_none() {
-            let way = *rng.pick(&[Way::Session, Way::Lines, Way::Http]).expect("there are some");
-            let Some(visitor) = connect(world, way, (home, machine), &command) else { return };
+            let protocol =
+                *rng.pick(&[Protocol::Session, Protocol::Lines, Protocol::Http]).expect("there are some");
+            let Some(visitor) = connect(world, protocol, (home, machine), &command) else { return };
             self.connections.insert(visitor, number);
-            *connection =
-                Some(Connection { visitor, way, unfinished: Vec::new(), attached: way != Way::Session });
+            *connection = Some(Connection {
+                visitor,
+                protocol,
+                unfinished: Vec::new(),
+                attached: protocol != Protocol::Session,
+            });
         }
-        if let Some(Connection { visitor, way: Way::Session | Way::Lines, .. }) = connection {
+        if let Some(Connection { visitor, protocol: Protocol::Session | Protocol::Lines, .. }) = connection {
             world.send(*visitor, format!("{command}\n").as_bytes());
         }
         let asked = self.histories.ask(&command).expect("a command of the store");
@@ -173,7 +178,8 @@ impl Users {
             let Some(&number) = self.connections.get(&visitor) else { continue };
             let Some(connection) = &mut self.users[number].connection else { continue };
             let lines = connection.read(world);
-            let is_over = world.is_closed(visitor) || (connection.way == Way::Http && !lines.is_empty());
+            let is_over =
+                world.is_closed(visitor) || (connection.protocol == Protocol::Http && !lines.is_empty());
             for line in lines {
                 self.answered(number, &line)?;
             }
@@ -210,17 +216,22 @@ impl Users {
 
 /// Connects a user to its box. For HTTP, this also sends `command`. Returns `None` if a control session
 /// cannot be opened because the box is down.
-fn connect(world: &mut ServerWorld, way: Way, (home, machine): (u16, u16), command: &str) -> Option<Visitor> {
+fn connect(
+    world: &mut ServerWorld,
+    protocol: Protocol,
+    (home, machine): (u16, u16),
+    command: &str,
+) -> Option<Visitor> {
     let port = |number| SocketAddr::new(address(home).ip(), number);
-    Some(match way {
-        Way::Session if !world.runs(home) => return None,
-        Way::Session => {
+    Some(match protocol {
+        Protocol::Session if !world.runs(home) => return None,
+        Protocol::Session => {
             let visitor = world.connect(home, PortKind::Masters);
             world.send(visitor, format!("attach {}\n", client_name(home)).as_bytes());
             visitor
         }
-        Way::Lines => world.dial(machine, port(LINES_PORT)),
-        Way::Http => {
+        Protocol::Lines => world.dial(machine, port(LINES_PORT)),
+        Protocol::Http => {
             let request = HttpRequest::new("POST", "/").with_body(command.to_owned());
             world.request(machine, port(HTTP_PORT), &request)
         }
@@ -230,7 +241,7 @@ fn connect(world: &mut ServerWorld, way: Way, (home, machine): (u16, u16), comma
 impl Connection {
     /// Returns the complete responses received so far.
     fn read(&mut self, world: &mut ServerWorld) -> Vec<String> {
-        if self.way == Way::Http {
+        if self.protocol == Protocol::Http {
             let response = world.response(self.visitor).filter(|response| !response.open);
             // An HTTP error from the host leaves the command's outcome unknown.
             let text = |status, body| if status == 200 { body } else { format!("unknown status {status}") };

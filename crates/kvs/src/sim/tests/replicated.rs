@@ -24,8 +24,8 @@ impl Leaky {
 
 /// Removes the first row that holds a key's value.
 fn leak(rows: &mut Vec<Row>) {
-    if let Some(place) = rows.iter().position(|row| row.key.starts_with(b"k")) {
-        rows.remove(place);
+    if let Some(position) = rows.iter().position(|row| row.key.starts_with(b"k")) {
+        rows.remove(position);
     }
 }
 

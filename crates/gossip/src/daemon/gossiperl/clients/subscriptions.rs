@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use ovid_agent::time::Time;
 
-use super::answers::PACKET_BYTES_MAX;
-use super::{LocalClients, Mistake, TEXT_BYTES_MAX};
+use super::replies::PACKET_BYTES_MAX;
+use super::{LocalClients, Rejection, TEXT_BYTES_MAX};
 use crate::daemon::gossiperl::channel::parts;
 use crate::daemon::gossiperl::cipher::KeyId;
 use crate::daemon::gossiperl::message::{
@@ -22,8 +22,8 @@ impl LocalClients {
         let DigestSubscribe { name, id, event_types, secret, .. } = digest;
         let address = self.clients.get(&name).map_or(from, |client| client.address);
         let entity = "digestSubscribe";
-        if let Err(mistake) = self.register(now, address, key, &name, &secret) {
-            return self.refuse(now, from, key, &Mistake { entity, reply_id: &id, ..mistake });
+        if let Err(rejection) = self.register(now, address, key, &name, &secret) {
+            return self.reject(now, from, key, &Rejection { entity, reply_id: &id, ..rejection });
         }
         let Some(client) = self.clients.get_mut(&name) else {
             return;
@@ -32,11 +32,11 @@ impl LocalClients {
         let added = event_types.iter().filter(|kind| !client.subscriptions.contains(*kind)).count();
         if !is_valid || client.subscriptions.len() + added > SUBSCRIPTIONS_MAX {
             let why = "a client subscribes to at most 1000 types of up to 255 bytes";
-            return self.refuse(
+            return self.reject(
                 now,
                 from,
                 key,
-                &Mistake { entity, name: &name, reply_id: &id, code: 400, why },
+                &Rejection { entity, name: &name, reply_id: &id, code: 400, why },
             );
         }
         client.subscriptions.extend(event_types.iter().cloned());
@@ -54,8 +54,8 @@ impl LocalClients {
         if let Some(client) = self.clients.get_mut(&name) {
             if client.secret != secret {
                 let (entity, why) = ("digestUnsubscribe", "the secret is wrong");
-                let mistake = Mistake { entity, name: &name, reply_id: &id, code: 401, why };
-                return self.refuse(now, from, key, &mistake);
+                let rejection = Rejection { entity, name: &name, reply_id: &id, code: 401, why };
+                return self.reject(now, from, key, &rejection);
             }
             address = client.address;
             for kind in &event_types {

@@ -22,12 +22,12 @@ const ROUTES_MAX: usize = 20_000;
 
 impl Routes {
     /// Merges another daemon's subscription list.
-    pub(super) fn learn(&mut self, now: Time, digest: &DigestSubscriptions, channel: &Channel) {
+    pub(super) fn merge(&mut self, now: Time, digest: &DigestSubscriptions, channel: &Channel) {
         for DigestSubscription { event_type, origin, heartbeat, .. } in &digest.subscriptions {
             if *origin == channel.settings.member_name || !is_name(origin) || !is_name(event_type) {
                 continue;
             }
-            let heard = channel.heartbeat_here(now, digest.heartbeat, *heartbeat);
+            let heard = channel.to_local_heartbeat(now, digest.heartbeat, *heartbeat);
             let is_full = self.count >= ROUTES_MAX;
             let daemons = self.kinds.get_mut(event_type);
             if let Some(known) = daemons.and_then(|daemons| daemons.get_mut(origin)) {

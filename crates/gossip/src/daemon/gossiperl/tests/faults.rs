@@ -74,7 +74,7 @@ fn three_stale_heartbeats_do_not_replace_newer_ones() {
         port: 6666,
         heartbeat: seconds - 25,
     };
-    let reply_id = ask_by_stranger(&mut net);
+    let reply_id = send_digest_as_stranger(&mut net);
     let ack = DigestAck { name: "original".to_owned(), heartbeat: seconds, reply_id, membership: vec![old] };
     answer_as_stranger(&mut net, &ack);
     assert_eq!(net.reachable(1), ["m1", "m2", "original"]);
@@ -87,7 +87,7 @@ const STRANGER: ([u8; 4], u16) = ([10, 0, 0, 77], PORT);
 
 /// Sends host 1 a digest from an unknown gossiperl daemon. Returns the id of the digest that host 1 sends
 /// back to verify it.
-fn ask_by_stranger(net: &mut Net) -> String {
+fn send_digest_as_stranger(net: &mut Net) -> String {
     let digest = Digest {
         name: "original".to_owned(),
         port: PORT.into(),
@@ -133,7 +133,7 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
     assert_eq!(net.reachable(1), ["m1", "m3"]);
 
     // Even a member cannot add a member that does not respond.
-    let reply_id = ask_by_stranger(&mut net);
+    let reply_id = send_digest_as_stranger(&mut net);
     answer_as_stranger(&mut net, &DigestAck { reply_id, ..ack });
     net.run(5);
     assert_eq!(net.reachable(1), ["m1", "m3", "original"]);

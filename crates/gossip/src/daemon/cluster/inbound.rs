@@ -7,15 +7,15 @@ use log::{debug, warn};
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
-use super::contacts::EVERYBODY;
+use super::anti_entropy::INTERVAL as SYNC_INTERVAL;
+use super::contacts::MULTICAST;
 use super::keys::{Receiver, Way};
 use super::packet::Part;
-use super::syncing::INTERVAL as SYNC_INTERVAL;
 use super::{Cluster, ClusterEvent, MemberId};
 use crate::daemon::model::MemberState;
 
 /// The expected number of members that reply to a multicast `Hello`.
-const ANSWERS: usize = 5;
+const MULTICAST_REPLIES: usize = 5;
 
 /// The sender and transport details of a received packet.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,8 @@ impl Cluster {
             if let [Part::Hello { greeting }] = parts[..] {
                 // A `Hello` may be a replay, so store nothing from it. A multicast `Hello` needs only a few
                 // replies.
-                let answers = greeting != EVERYBODY || self.rng.index(self.members.alive()) < ANSWERS;
+                let answers =
+                    greeting != MULTICAST || self.rng.index(self.members.alive()) < MULTICAST_REPLIES;
                 if answers {
                     self.transport.send_with(key, way, peer, from, &Part::Welcome { greeting }.encoded());
                 }
@@ -62,22 +63,22 @@ impl Cluster {
         }
         // Complete the probe only now, because handling an ack needs it to measure the round-trip time.
         self.probes.heard(peer);
-        if self.members.get(peer).is_none() && self.transport.may_tell(now, peer) {
+        if self.members.get(peer).is_none() && self.transport.may_prompt(now, peer) {
             self.transport.send(peer, from, &[Part::WhoAreYou]);
         } else if self.members.get(peer).is_some_and(|entry| entry.state != MemberState::Alive) {
-            self.tell_about_itself(now, peer);
+            self.prompt_refutation(now, peer);
         }
         true
     }
 
     fn heard_from(&mut self, now: Time, peer: MemberId) {
         self.heard_at = now;
-        for asker in self.probes.take_askers(peer) {
-            if let Some(at) = self.address_of(asker) {
-                self.transport.send(asker, at, &[Part::Reached { member: peer }]);
+        for requester in self.probes.take_requesters(peer) {
+            if let Some(at) = self.address_of(requester) {
+                self.transport.send(requester, at, &[Part::IndirectAck { member: peer }]);
             }
         }
-        self.stop_doubting(now);
+        self.end_isolation(now);
     }
 
     fn handle(&mut self, now: Time, arrival: Arrival, part: Part) {
@@ -86,7 +87,7 @@ impl Cluster {
             Part::Hello { .. } => {}
             Part::Welcome { greeting } => {
                 self.contacts.answered(greeting, peer);
-                let mut contents = self.own_statement(now).encoded();
+                let mut contents = self.own_update(now).encoded();
                 // Several members may reply at the same time. Sync the full state from only one of them.
                 if self.synced_at == self.started_at || now.since(self.synced_at) >= SYNC_INTERVAL {
                     self.synced_at = now;
@@ -95,44 +96,44 @@ impl Cluster {
                 self.transport.send_by(way, peer, from, &contents);
             }
             Part::WhoAreYou => {
-                let own = self.own_statement(now);
+                let own = self.own_update(now);
                 self.transport.send(peer, from, &[own]);
             }
-            Part::YouAreAt { address } => self.appear_at(now, peer, address),
-            Part::NameTaken { uptime_ms } => self.yield_name(now, (peer, from), uptime_ms),
+            Part::YouAreAt { address } => self.observed_address(now, peer, address),
+            Part::NameTaken { uptime_ms } => self.resolve_name_conflict(now, (peer, from), uptime_ms),
             Part::Ping { digest } => {
                 self.acknowledge(now, peer, from, number);
                 self.compare(now, peer, digest);
             }
             Part::Ack { ping, digest, coordinate } => {
-                let time = self.probes.time_of(now, peer, ping);
+                let time = self.probes.measure_rtt(now, peer, ping);
                 if let Some(coordinate) = coordinate {
                     if let Some(time) = time {
                         self.position.update(peer.0, &coordinate, time, &mut self.rng);
                     }
-                    self.places.insert(peer, coordinate);
+                    self.coordinates.insert(peer, coordinate);
                 }
                 self.compare(now, peer, digest);
             }
-            Part::Reach { member, address } => {
-                if self.probes.accept_errand(now, member, peer) {
+            Part::PingReq { member, address } => {
+                if self.probes.accept_ping_req(now, member, peer) {
                     let address = self.address_of(member).unwrap_or(address);
                     self.ping(now, member, address);
                 }
             }
-            Part::Reached { member } => self.probes.heard(member),
-            Part::NotReached { member } => self.probes.not_reached(member),
-            Part::Member(statement) => self.learn(now, statement),
-            Part::Items { member, from, to, items } => self.take_items(now, peer, member, (from, to), items),
+            Part::IndirectAck { member } => self.probes.heard(member),
+            Part::Nack { member } => self.probes.nack_received(member),
+            Part::Member(member_update) => self.apply_update(now, member_update),
+            Part::Items { member, from, to, items } => self.apply_items(now, peer, member, (from, to), items),
             Part::Newer { member, version } => {
                 let known = self.members.get(member).map_or(0, |entry| entry.items.version);
                 if version > known {
                     self.want(now, peer, member, known);
                 }
             }
-            Part::Want(wanted) => self.answer_wanted(now, peer, &wanted),
+            Part::Want(wanted) => self.send_wanted(now, peer, &wanted),
             Part::Buckets(theirs) => self.summarise(peer, &theirs),
-            Part::Summary { buckets, members } => self.settle(now, peer, buckets, members),
+            Part::Summary { buckets, members } => self.reconcile(now, peer, buckets, members),
             Part::Direct { payload } => self.push_event(ClusterEvent::Direct { from: peer, payload }),
         }
     }
@@ -151,13 +152,13 @@ impl Cluster {
 
     /// Handles a report that this member's packets come from `address`. Hosts move, but some have several
     /// addresses, so two members must agree before the address changes.
-    fn appear_at(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
+    fn observed_address(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
         let own = self.members.get(self.own).expect("it is in its table").record.clone();
         if !self.settings.moves || own.address == address || address.ip().is_loopback() {
             return;
         }
-        let (former, by, at) = std::mem::replace(&mut self.seen_at, (Some(address), peer, now));
-        if former != Some(address) || by == peer || now.since(at) > Duration::from_secs(10) {
+        let (previous, by, at) = std::mem::replace(&mut self.seen_at, (Some(address), peer, now));
+        if previous != Some(address) || by == peer || now.since(at) > Duration::from_secs(10) {
             return;
         }
         warn!("gossip: this host has moved from={} to={address}", own.address);
@@ -175,7 +176,7 @@ impl Cluster {
 
     /// Resolves a name conflict: the member with the longer uptime keeps the name. Otherwise the two would
     /// keep replacing each other.
-    fn yield_name(&mut self, now: Time, (peer, by): (MemberId, SocketAddr), uptime_ms: u64) {
+    fn resolve_name_conflict(&mut self, now: Time, (peer, by): (MemberId, SocketAddr), uptime_ms: u64) {
         if (uptime_ms, peer) > (self.uptime_ms(now), self.own) {
             self.has_left = true;
             self.push_event(ClusterEvent::NameTaken { by });

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use ovid_agent::time::Time;
 
-use super::{Client, ERROR_EVERY, Happened, LocalClients, Mistake, TEXT_BYTES_MAX};
-use crate::daemon::gossiperl::channel::{Mark, parts};
+use super::{Client, ERROR_INTERVAL, Happened, LocalClients, Rejection, TEXT_BYTES_MAX};
+use crate::daemon::gossiperl::channel::{MessageHash, parts};
 use crate::daemon::gossiperl::cipher::KeyId;
 use crate::daemon::gossiperl::liveness::{Change, State};
 use crate::daemon::gossiperl::message::{
@@ -16,7 +16,7 @@ use crate::daemon::gossiperl::message::{
 pub(super) const PACKET_BYTES_MAX: usize = 1_024;
 /// The maximum number of clients listed in an ack, starting with the requester. No client needs the full
 /// list.
-const NAMED_MAX: usize = 50;
+const LISTED_CLIENTS_MAX: usize = 50;
 const ERRORS_MAX: usize = 1_000;
 
 impl LocalClients {
@@ -40,7 +40,7 @@ impl LocalClients {
         };
         let first = self.clients.range(name.to_owned()..);
         let clients = first.chain(self.clients.range(..name.to_owned())).filter_map(reachable);
-        let members = [own].into_iter().chain(clients.take(NAMED_MAX)).collect();
+        let members = [own].into_iter().chain(clients.take(LISTED_CLIENTS_MAX)).collect();
         let name = settings.member_name.clone();
         for membership in parts(members, PACKET_BYTES_MAX, 48 + name.len() + reply_id.len()) {
             let ack = DigestAck { name: name.clone(), heartbeat, reply_id: reply_id.to_owned(), membership };
@@ -49,9 +49,9 @@ impl LocalClients {
     }
 
     /// Sends an error, subject to a rate limit.
-    pub(super) fn refuse(&mut self, now: Time, to: SocketAddr, key: KeyId, mistake: &Mistake<'_>) {
-        let Mistake { entity, name, reply_id, code, why } = *mistake;
-        let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_EVERY);
+    pub(super) fn reject(&mut self, now: Time, to: SocketAddr, key: KeyId, rejection: &Rejection<'_>) {
+        let Rejection { entity, name, reply_id, code, why } = *rejection;
+        let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_INTERVAL);
         if has_one || self.errors.len() >= ERRORS_MAX {
             return;
         }
@@ -83,20 +83,20 @@ impl LocalClients {
         from: SocketAddr,
         key: KeyId,
         message: Published,
-        mark: Mark,
+        hash: MessageHash,
     ) -> Option<Published> {
         if message.kind.len() > TEXT_BYTES_MAX || message.id.len() > TEXT_BYTES_MAX {
             let why = "types and ids have up to 255 bytes";
-            let mistake =
-                Mistake { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
-            self.refuse(now, from, key, &mistake);
+            let rejection =
+                Rejection { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
+            self.reject(now, from, key, &rejection);
             return None;
         }
         // Leave the secret empty, because the publisher may be any local program.
         let (name, reply_id) = (self.channel.settings.member_name.clone(), message.id.clone());
         let ack = DigestForwardedAck { name, reply_id, secret: String::new() };
         self.channel.send_to_client(now, from, key, &ack.into());
-        if self.channel.is_repeated(mark) {
+        if self.channel.is_duplicate(hash) {
             return None;
         }
         self.deliver(now, &message, Some(from));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use super::digest::bucket_of;
-use super::packet::{BUCKETS, Item, Line, Part};
+use super::packet::{BUCKETS, Item, Part, SummaryEntry};
 use super::{Cluster, ClusterEvent, MemberId};
 
 /// Digests differ briefly after every change while the rumour spreads. Wait this long before syncing.
@@ -30,11 +30,11 @@ impl Cluster {
         let since = *self.differs_since.get_or_insert(now);
         if now.since(since) >= GRACE && now.since(self.synced_at) >= INTERVAL {
             self.synced_at = now;
-            self.ask_what_differs(peer);
+            self.start_sync(peer);
         }
     }
 
-    pub(super) fn ask_what_differs(&mut self, peer: MemberId) {
+    pub(super) fn start_sync(&mut self, peer: MemberId) {
         if let Some(at) = self.address_of(peer) {
             let digests = Part::Buckets(Box::new(*self.members.digests.buckets()));
             self.transport.send(peer, at, &[digests]);
@@ -48,32 +48,33 @@ impl Cluster {
             return;
         }
         let members = self.members.iter().filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1);
-        let members = members.map(|(id, entry)| entry.line(id)).collect();
+        let members = members.map(|(id, entry)| entry.summary_entry(id)).collect();
         if let Some(at) = self.address_of(peer) {
             self.transport.send(peer, at, &[Part::Summary { buckets, members }]);
         }
     }
 
     /// Compares a peer's summary with our table: pushes our newer entries and requests the peer's.
-    pub(super) fn settle(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<Line>) {
+    pub(super) fn reconcile(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<SummaryEntry>) {
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
-        for line in theirs {
-            known.push(line.member);
-            let Some(entry) = self.members.get(line.member) else {
-                wanted.push((line.member, 0));
+        for summary_entry in theirs {
+            known.push(summary_entry.member);
+            let Some(entry) = self.members.get(summary_entry.member) else {
+                wanted.push((summary_entry.member, 0));
                 continue;
             };
-            let own = entry.line(line.member);
-            let (newer, older) = ((own.incarnation, own.state), (line.incarnation, line.state));
+            let own = entry.summary_entry(summary_entry.member);
+            let (newer, older) =
+                ((own.incarnation, own.state), (summary_entry.incarnation, summary_entry.state));
             if newer > older {
-                parts.extend(self.statement(now, line.member, true));
+                parts.extend(self.member_update(now, summary_entry.member, true));
             }
-            if own.version > line.version {
-                parts.push(self.items_since(line.member, line.version));
+            if own.version > summary_entry.version {
+                parts.push(self.items_since(summary_entry.member, summary_entry.version));
             }
-            if newer < older || own.version < line.version {
-                wanted.push((line.member, own.version));
+            if newer < older || own.version < summary_entry.version {
+                wanted.push((summary_entry.member, own.version));
             }
         }
         known.sort_unstable();
@@ -82,7 +83,7 @@ impl Cluster {
             .iter()
             .filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1 && known.binary_search(id).is_err());
         for member in unknown.map(|(id, _)| id).collect::<Vec<_>>() {
-            parts.extend(self.statement(now, member, true));
+            parts.extend(self.member_update(now, member, true));
             parts.push(self.items_since(member, 0));
         }
         if !wanted.is_empty() {
@@ -95,7 +96,7 @@ impl Cluster {
     }
 
     /// Sends a peer the changes after the versions that it requested.
-    pub(super) fn answer_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
+    pub(super) fn send_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (member, version) in wanted.iter().take(WANTED_MAX) {
             // The peer will request the rest again.
@@ -103,7 +104,7 @@ impl Cluster {
                 break;
             }
             bytes += self.members.get(*member).map_or(0, |entry| entry.items.bytes());
-            parts.extend(self.statement(now, *member, true));
+            parts.extend(self.member_update(now, *member, true));
             if self.members.get(*member).is_some_and(|entry| entry.items.version > *version) {
                 parts.push(self.items_since(*member, *version));
             }
@@ -122,7 +123,7 @@ impl Cluster {
     }
 
     /// Applies a delta of a member's items.
-    pub(super) fn take_items(
+    pub(super) fn apply_items(
         &mut self,
         now: Time,
         peer: MemberId,
@@ -149,7 +150,7 @@ impl Cluster {
                 self.want(now, peer, member, known);
             }
             Some(Some((known, keys))) => {
-                let is_old = known == 0 && now.since(self.started_at) < HISTORY;
+                let is_old = known == 0 && now.since(self.started_at) < HISTORY_WINDOW;
                 for key in keys {
                     let value = self.members.get(member).and_then(|entry| entry.items.get(&key)).cloned();
                     self.push_event(ClusterEvent::Item { member, key, value, is_old });
@@ -165,7 +166,7 @@ impl Cluster {
     /// is asked at a time.
     pub(super) fn want(&mut self, now: Time, peer: MemberId, member: MemberId, version: u64) {
         let asked = self.wanted.get(&member);
-        if asked.is_some_and(|at| now.since(*at) < ASKED_AGAIN) {
+        if asked.is_some_and(|at| now.since(*at) < REQUEST_RETRY_INTERVAL) {
             return;
         }
         self.wanted.insert(member, now);
@@ -178,6 +179,6 @@ impl Cluster {
 /// The soft limit on the size of a response.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 /// If a member's items first arrive within this time of our start, they are treated as history.
-const HISTORY: Duration = Duration::from_secs(10);
+const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 /// How long to wait before requesting the same items again.
-const ASKED_AGAIN: Duration = Duration::from_millis(150);
+const REQUEST_RETRY_INTERVAL: Duration = Duration::from_millis(150);

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::kept::Kept;
 use super::model::{CheckDefinition, Command, Probe, Service};
+use super::storage::Storage;
 
 /// The changes that a command makes to the persistent state. Empty if its effect need not survive a restart.
-pub(super) fn changes(kept: &Kept, overlay: &str, command: &Command) -> Vec<(String, Option<Bytes>)> {
+pub(super) fn changes(storage: &Storage, overlay: &str, command: &Command) -> Vec<(String, Option<Bytes>)> {
     let checks_of = |service: &str| {
-        let checks = values::<CheckDefinition>(kept, &check_key(overlay, ""));
+        let checks = values::<CheckDefinition>(storage, &check_key(overlay, ""));
         checks.filter(|check| check.service == service).map(|check| check.id).collect::<Vec<_>>()
     };
     match command {
@@ -38,30 +38,30 @@ pub(super) fn changes(kept: &Kept, overlay: &str, command: &Command) -> Vec<(Str
 /// The commands that restore all persisted registrations. `from_files` lists the services already registered
 /// from files. Script checks are skipped unless `allows_scripts` is set.
 pub(super) fn commands(
-    kept: &Kept,
+    storage: &Storage,
     overlay: &str,
     from_files: &[&str],
     allows_scripts: bool,
 ) -> Vec<Command> {
-    let services: Vec<Service> = values(kept, &service_key(overlay, "")).collect();
+    let services: Vec<Service> = values(storage, &service_key(overlay, "")).collect();
     let is_known = |id: &str| {
         id.is_empty() || from_files.contains(&id) || services.iter().any(|service| service.id == id)
     };
     let is_allowed = |check: &CheckDefinition| {
         is_known(&check.service) && (allows_scripts || !matches!(check.probe, Probe::Script { .. }))
     };
-    let checks = values(kept, &check_key(overlay, "")).filter(is_allowed);
+    let checks = values(storage, &check_key(overlay, "")).filter(is_allowed);
     let checks: Vec<Command> = checks.map(|check| Command::RegisterCheck { check }).collect();
     let register = |service| Command::Register { service, checks: Vec::new(), replaces_checks: false };
     services.into_iter().map(register).chain(checks).collect()
 }
 
 fn values<'k, T: DeserializeOwned + 'k>(
-    kept: &'k Kept,
+    storage: &'k Storage,
     prefix: &str,
 ) -> impl Iterator<Item = T> + use<'k, T> {
     let values: Vec<T> =
-        kept.under(prefix).filter_map(|(_, value)| serde_json::from_slice(value).ok()).collect();
+        storage.under(prefix).filter_map(|(_, value)| serde_json::from_slice(value).ok()).collect();
     values.into_iter()
 }
 
@@ -117,12 +117,12 @@ mod tests {
 
     #[test]
     fn registrations_survive_a_restart() {
-        let mut kept = Kept::new(false);
-        let mut carry_out = |command: &Command| {
-            let values = changes(&kept, "o", command);
-            kept.apply(&Change { token: 0, values }.to_record());
+        let mut storage = Storage::new(false);
+        let mut execute = |command: &Command| {
+            let values = changes(&storage, "o", command);
+            storage.apply(&Change { token: 0, values }.to_record());
         };
-        carry_out(&web(vec![check("a", "web", ttl())], true));
+        execute(&web(vec![check("a", "web", ttl())], true));
         let script = Probe::Script {
             command: vec!["x".to_owned()],
             interval: Duration::ZERO,
@@ -131,27 +131,27 @@ mod tests {
         for (id, service, probe) in
             [("b", "web", ttl()), ("host", "", ttl()), ("file", "db", ttl()), ("script", "", script)]
         {
-            carry_out(&Command::RegisterCheck { check: check(id, service, probe) });
+            execute(&Command::RegisterCheck { check: check(id, service, probe) });
         }
-        let ids = |kept: &Kept, from_files: &[&str], allows_scripts| {
+        let ids = |storage: &Storage, from_files: &[&str], allows_scripts| {
             let id = |command| match command {
                 Command::Register { service, .. } => service.id,
                 Command::RegisterCheck { check } => check.id,
                 other => panic!("{other:?}"),
             };
-            commands(kept, "o", from_files, allows_scripts).into_iter().map(id).collect::<Vec<_>>()
+            commands(storage, "o", from_files, allows_scripts).into_iter().map(id).collect::<Vec<_>>()
         };
-        assert_eq!(ids(&kept, &["db"], true), ["web", "a", "b", "file", "host", "script"]);
-        assert_eq!(ids(&kept, &[], false), ["web", "a", "b", "host"]);
-        let mut carry_out = |command: &Command| {
-            let values = changes(&kept, "o", command);
-            kept.apply(&Change { token: 0, values }.to_record());
+        assert_eq!(ids(&storage, &["db"], true), ["web", "a", "b", "file", "host", "script"]);
+        assert_eq!(ids(&storage, &[], false), ["web", "a", "b", "host"]);
+        let mut execute = |command: &Command| {
+            let values = changes(&storage, "o", command);
+            storage.apply(&Change { token: 0, values }.to_record());
         };
-        carry_out(&web(vec![check("c", "web", ttl())], true));
-        carry_out(&Command::DeregisterCheck { check: "host".to_owned() });
-        assert_eq!(ids(&kept, &[], false), ["web", "c"]);
-        let values = changes(&kept, "o", &Command::Deregister { service: "web".to_owned() });
-        kept.apply(&Change { token: 0, values }.to_record());
-        assert_eq!(ids(&kept, &[], false), Vec::<String>::new());
+        execute(&web(vec![check("c", "web", ttl())], true));
+        execute(&Command::DeregisterCheck { check: "host".to_owned() });
+        assert_eq!(ids(&storage, &[], false), ["web", "c"]);
+        let values = changes(&storage, "o", &Command::Deregister { service: "web".to_owned() });
+        storage.apply(&Change { token: 0, values }.to_record());
+        assert_eq!(ids(&storage, &[], false), Vec::<String>::new());
     }
 }

@@ -10,14 +10,14 @@ use std::ops::Bound;
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 
-use super::{Answer, Remembered, State};
+use super::{Answer, SessionState, State};
 
 /// A batch that one shard sends to another. It is stored in the receiver's log.
 struct Exported {
     entries: Vec<(String, String)>,
     clients: BTreeMap<u64, Client>,
     /// Sessions up to this index count as evicted, unless they are in `clients`.
-    forgotten: u64,
+    evicted: u64,
 }
 
 struct Client {
@@ -26,7 +26,7 @@ struct Client {
     last: Option<(u64, bool)>,
 }
 
-encoded! { struct Exported { entries, clients, forgotten } }
+encoded! { struct Exported { entries, clients, evicted } }
 encoded! { struct Client { nonce as Fixed, last } }
 
 impl State {
@@ -38,32 +38,32 @@ impl State {
     pub(crate) fn export(&self, keys: &[&str]) -> Vec<u8> {
         let entry = |key: &&str| Some(((*key).to_owned(), self.entries.get(*key)?.clone()));
         let client = |index| {
-            let Remembered { nonce, last, .. } = &self.clients[&index];
+            let SessionState { nonce, last, .. } = &self.clients[&index];
             let last = last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done));
             (index, Client { nonce: *nonce, last })
         };
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
         // The first shard opens every session, so any session that it no longer has was evicted.
-        let forgotten = newest.fold(self.guests.unwrap_or(self.applied.0), u64::max);
-        Exported { entries: keys.iter().filter_map(entry).collect(), clients, forgotten }.encoded()
+        let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
+        Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
     }
 
     pub(crate) fn import(&mut self, bytes: &[u8]) -> Result<(), WireError> {
-        let Exported { entries, clients, forgotten } = Reader::copying(bytes).read_all()?;
+        let Exported { entries, clients, evicted } = Reader::copying(bytes).read_all()?;
         for (key, value) in entries {
             self.key_changed(&key);
             self.entries.insert(key, value);
         }
-        let own = self.clients.range(..=forgotten).map(|(index, _)| *index);
+        let own = self.clients.range(..=evicted).map(|(index, _)| *index);
         let lost: Vec<u64> = own.filter(|index| !clients.contains_key(index)).collect();
         for (index, client) in &clients {
             self.merge(*index, client);
         }
         for index in lost {
-            self.forget(index);
+            self.evict(index);
         }
-        self.guests = self.guests.map(|own| own.max(forgotten));
+        self.evicted_max = self.evicted_max.map(|own| own.max(evicted));
         self.shards_changed();
         self.evict_clients();
         Ok(())
@@ -79,8 +79,8 @@ impl State {
             theirs.last.map(|(number, done)| (number, if done { Answer::Done } else { Answer::Nothing }));
         match self.clients.get_mut(&index) {
             Some(own) if own.nonce == theirs.nonce && own.last < last => own.last = last,
-            None if self.guests.is_some_and(|forgotten| index > forgotten) => {
-                self.clients.insert(index, Remembered { nonce: theirs.nonce, used: self.applied.0, last });
+            None if self.evicted_max.is_some_and(|evicted| index > evicted) => {
+                self.clients.insert(index, SessionState { nonce: theirs.nonce, used: self.applied.0, last });
                 self.by_use.insert((self.applied.0, index));
             }
             _ => return,

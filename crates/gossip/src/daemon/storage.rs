@@ -11,13 +11,13 @@ use ovid_agent::Row;
 use ovid_log::values::{self, Change};
 
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct Storage {
     values: BTreeMap<String, Bytes>,
     /// The keys changed since the last call of `take_rows`. `None` if the log does not store rows.
     changed: Option<BTreeSet<String>>,
 }
 
-impl Kept {
+impl Storage {
     pub(super) fn new(log_keeps_rows: bool) -> Self {
         Self { values: BTreeMap::new(), changed: log_keeps_rows.then(BTreeSet::new) }
     }
@@ -70,20 +70,20 @@ mod tests {
                 |(key, value): &(&str, Option<&'static str>)| ((*key).to_owned(), value.map(Bytes::from));
             Change { token, values: values.iter().map(value).collect() }.to_record()
         };
-        let mut kept = Kept::new(true);
-        kept.apply(&change(1, &[("service/a", Some("1")), ("service/b", Some("2")), ("t", Some("3"))]));
-        kept.apply(&change(2, &[("service/b", None)]));
-        let rows = kept.take_rows();
-        assert!(kept.take_rows().is_empty(), "each change is taken once");
+        let mut storage = Storage::new(true);
+        storage.apply(&change(1, &[("service/a", Some("1")), ("service/b", Some("2")), ("t", Some("3"))]));
+        storage.apply(&change(2, &[("service/b", None)]));
+        let rows = storage.take_rows();
+        assert!(storage.take_rows().is_empty(), "each change is taken once");
         let later = change(3, &[("service/c", Some("4"))]);
-        let mut copy = Kept::new(true);
+        let mut copy = Storage::new(true);
         copy.restore(&rows, true);
-        for kept in [&mut kept, &mut copy] {
-            assert_eq!(kept.apply(&later).map(|change| change.token), Some(3));
-            assert_eq!(kept.apply(b"something else"), None);
+        for storage in [&mut storage, &mut copy] {
+            assert_eq!(storage.apply(&later).map(|change| change.token), Some(3));
+            assert_eq!(storage.apply(b"something else"), None);
         }
-        assert_eq!(kept.values, copy.values);
-        let services: Vec<&str> = kept.under("service/").map(|(key, _)| key).collect();
+        assert_eq!(storage.values, copy.values);
+        let services: Vec<&str> = storage.under("service/").map(|(key, _)| key).collect();
         assert_eq!(services, ["a", "c"]);
     }
 }

@@ -7,13 +7,13 @@ use log::{debug, info, warn};
 use ovid_agent::time::Time;
 
 use super::members::{Entry, Items};
-use super::packet::{About, Part, Record, Statement};
-use super::{Cluster, ClusterEvent, MemberId, UPKEEP};
+use super::packet::{MemberUpdate, Part, Record, UpdateKind};
+use super::{Cluster, ClusterEvent, MemberId, REAP_INTERVAL};
 use crate::daemon::model::MemberState;
 
 /// A report that a suspected member has failed is accepted immediately only if the failure is this recent.
 /// Otherwise the two sides of a healed partition would declare each other dead, although both are alive.
-const NEWS: Duration = Duration::from_secs(10);
+const RECENT_FAILURE: Duration = Duration::from_secs(10);
 /// Incarnation numbers start at the Unix time in milliseconds. Larger values than this are rejected, because
 /// they would leave no room to refute.
 const INCARNATION_MAX: u64 = 1 << 62;
@@ -22,52 +22,52 @@ pub(super) const NAME_BYTES_MAX: usize = 128;
 
 impl Cluster {
     /// Applies a membership update received from another member.
-    pub(super) fn learn(&mut self, now: Time, statement: Statement) {
-        let Statement { member, incarnation, about } = statement;
+    pub(super) fn apply_update(&mut self, now: Time, member_update: MemberUpdate) {
+        let MemberUpdate { member, incarnation, kind } = member_update;
         if incarnation > INCARNATION_MAX {
             return;
         }
         if member == self.own {
-            return self.defend(now, incarnation, &about);
+            return self.refute(now, incarnation, &kind);
         }
         let Some(entry) = self.members.get(member) else {
-            return self.learn_of_new(now, member, incarnation, about);
+            return self.add_member(now, member, incarnation, kind);
         };
         let known = (entry.incarnation, rank_of(entry.state));
-        match about {
-            About::Alive(record) => {
+        match kind {
+            UpdateKind::Alive(record) => {
                 if incarnation > entry.incarnation {
                     self.revive(now, member, incarnation, record);
                 }
             }
-            About::Suspected { by } => {
+            UpdateKind::Suspected { by } => {
                 if (incarnation, rank_of(MemberState::Suspected)) >= known && entry.state.is_alive() {
                     self.suspect(now, member, incarnation, &by);
                 }
             }
-            About::Failed { age_s, by, .. } => {
+            UpdateKind::Failed { age_s, by, .. } => {
                 if (incarnation, rank_of(MemberState::Failed)) <= known {
                     return;
                 }
                 let age = Duration::from_secs(age_s);
-                let heard = self
-                    .transport
-                    .talk(member)
-                    .is_some_and(|talk| now.since(talk.last) <= age.saturating_add(Duration::from_secs(1)));
-                if !entry.state.is_alive() || (entry.state == MemberState::Suspected && age < NEWS && !heard)
+                let heard = self.transport.peer_state(member).is_some_and(|peer_state| {
+                    now.since(peer_state.last) <= age.saturating_add(Duration::from_secs(1))
+                });
+                if !entry.state.is_alive()
+                    || (entry.state == MemberState::Suspected && age < RECENT_FAILURE && !heard)
                 {
                     self.members.change(member, |entry| entry.incarnation = incarnation);
                     self.set_state(now, member, MemberState::Failed, age);
                 } else {
                     // Only suspect the member. It is told about the suspicion, and refutes it if it is alive.
                     self.suspect(now, member, incarnation, &[by]);
-                    if age < NEWS && !heard {
-                        self.suspicions.hurry(now, member, self.time_to_defend());
+                    if age < RECENT_FAILURE && !heard {
+                        self.suspicions.shorten(now, member, self.suspicion_timeout_min());
                     }
-                    self.tell_about_itself(now, member);
+                    self.prompt_refutation(now, member);
                 }
             }
-            About::Left { age_s, .. } => {
+            UpdateKind::Left { age_s, .. } => {
                 if (incarnation, rank_of(MemberState::Left)) > known {
                     self.members.change(member, |entry| entry.incarnation = incarnation);
                     self.set_state(now, member, MemberState::Left, Duration::from_secs(age_s));
@@ -85,60 +85,62 @@ impl Cluster {
         if self.members.get(member).is_some_and(|entry| entry.record.address != record.address) {
             self.transport.forget_address(member);
         }
-        let former = self.members.change(member, |entry| {
-            let former = entry.state;
+        let previous = self.members.change(member, |entry| {
+            let previous = entry.state;
             entry.incarnation = incarnation;
             if *entry.record != record {
                 entry.record = Arc::new(record);
             }
-            if !matches!(former, MemberState::Alive) {
+            if !matches!(previous, MemberState::Alive) {
                 (entry.state, entry.since) = (MemberState::Alive, now);
             }
-            former
+            previous
         });
         self.suspicions.end(member);
-        if former != Some(MemberState::Alive) {
+        if previous != Some(MemberState::Alive) {
             info!(
                 "gossip: member alive name={} was={:?}",
                 self.name_of(member),
-                former.unwrap_or(MemberState::Left)
+                previous.unwrap_or(MemberState::Left)
             );
             for accuser in accusers {
                 *self.false_alarms.entry(accuser).or_default() += 1;
             }
         }
-        if matches!(former, Some(MemberState::Failed | MemberState::Left)) {
-            self.add_to_draw(member);
+        if matches!(previous, Some(MemberState::Failed | MemberState::Left)) {
+            self.add_candidate(member);
         }
         self.rumours.add_state(now, member);
         self.push_event(ClusterEvent::Member(member));
     }
 
-    fn learn_of_new(&mut self, now: Time, member: MemberId, incarnation: u64, about: About) {
-        let (state, age, record) = match about {
-            About::Alive(record) => (MemberState::Alive, Duration::ZERO, Some(record)),
-            About::Suspected { .. } => return,
-            About::Failed { age_s, record, .. } => (MemberState::Failed, Duration::from_secs(age_s), record),
-            About::Left { age_s, record } => (MemberState::Left, Duration::from_secs(age_s), record),
+    fn add_member(&mut self, now: Time, member: MemberId, incarnation: u64, kind: UpdateKind) {
+        let (state, age, record) = match kind {
+            UpdateKind::Alive(record) => (MemberState::Alive, Duration::ZERO, Some(record)),
+            UpdateKind::Suspected { .. } => return,
+            UpdateKind::Failed { age_s, record, .. } => {
+                (MemberState::Failed, Duration::from_secs(age_s), record)
+            }
+            UpdateKind::Left { age_s, record } => (MemberState::Left, Duration::from_secs(age_s), record),
         };
         let Some(record) = record.filter(is_valid) else { return };
         let keep = self.settings.keep(state);
         // Skip a member that is about to be reaped. Ages are rounded, and the others reap it at about the
         // same time.
-        if age.saturating_add(UPKEEP * 2) >= keep && state != MemberState::Alive
+        if age.saturating_add(REAP_INTERVAL * 2) >= keep && state != MemberState::Alive
             || !self.may_have_name(now, member, incarnation, &record)
         {
             return;
         }
         let name = record.name.clone();
         // Keep the items of the member's previous life until it publishes new items.
-        let former = Arc::make_mut(&mut self.names)
+        let previous = Arc::make_mut(&mut self.names)
             .insert(name.clone(), member)
-            .and_then(|former| self.drop_member(former));
-        if former.as_ref().is_some_and(|former| former.state.is_alive()) && !state.is_alive() {
+            .and_then(|previous| self.drop_member(previous));
+        if previous.as_ref().is_some_and(|previous| previous.state.is_alive()) && !state.is_alive() {
             info!("gossip: member {} name={name}", word_for(state));
         }
-        let items = former.map_or_else(Items::default, |former| former.items.of_next_life()).into();
+        let items = previous.map_or_else(Items::default, |previous| previous.items.of_next_life()).into();
         let entry = Entry {
             record: Arc::new(record),
             incarnation,
@@ -151,7 +153,7 @@ impl Cluster {
         self.push_event(ClusterEvent::Member(member));
         if state.is_alive() {
             info!("gossip: member joined name={name} members={}", self.members.alive());
-            self.add_to_draw(member);
+            self.add_candidate(member);
             self.rumours.add_state(now, member);
         }
     }
@@ -167,11 +169,11 @@ impl Cluster {
         if holder != self.own {
             // A restarted member's clock may be behind. Tell it about its previous life so that it raises its
             // incarnation number.
-            if incarnation <= known && self.transport.may_tell(now, member) {
-                let statement = self.statement(now, holder, true);
-                if let Some(statement) = statement {
+            if incarnation <= known && self.transport.may_prompt(now, member) {
+                let member_update = self.member_update(now, holder, true);
+                if let Some(member_update) = member_update {
                     let at = self.address_of(member).unwrap_or(*address);
-                    self.transport.send(member, at, &[statement]);
+                    self.transport.send(member, at, &[member_update]);
                 }
             }
             return incarnation > known;
@@ -186,12 +188,12 @@ impl Cluster {
     }
 
     /// Refutes an update that claims that this member is not alive.
-    fn defend(&mut self, now: Time, incarnation: u64, about: &About) {
+    fn refute(&mut self, now: Time, incarnation: u64, kind: &UpdateKind) {
         let own = self.members.get(self.own).expect("it is in its table");
-        if self.has_left || incarnation < own.incarnation || matches!(about, About::Alive(_)) {
+        if self.has_left || incarnation < own.incarnation || matches!(kind, UpdateKind::Alive(_)) {
             return;
         }
-        debug!("gossip: refuting {about:?}");
+        debug!("gossip: refuting {kind:?}");
         self.probes.health.worse();
         self.raise_incarnation(now, incarnation + 1);
     }
@@ -205,7 +207,7 @@ impl Cluster {
     /// Records that the members in `by`, which may include this member, failed to reach `member`.
     pub(super) fn suspect(&mut self, now: Time, member: MemberId, incarnation: u64, by: &[MemberId]) {
         let others = self.members.alive().saturating_sub(2);
-        if !self.suspicions.add(now, member, by, self.time_to_defend(), others) {
+        if !self.suspicions.add(now, member, by, self.suspicion_timeout_min(), others) {
             return;
         }
         let was_alive = self.members.change(member, |entry| {
@@ -229,7 +231,7 @@ impl Cluster {
 
     /// The minimum suspicion timeout. It grows with the cluster, because each false positive costs more. It
     /// is capped because gossip reaches ten thousand members in a fraction of that time.
-    fn time_to_defend(&self) -> Duration {
+    fn suspicion_timeout_min(&self) -> Duration {
         let members = self.members.alive().clamp(10, 100);
         self.settings.suspicion * members.ilog2() / 10_u32.ilog2()
     }
@@ -248,15 +250,15 @@ impl Cluster {
     }
 
     /// Sends a member our view of its state, so that it can refute it.
-    pub(super) fn tell_about_itself(&mut self, now: Time, member: MemberId) {
-        if self.transport.may_tell(now, member)
+    pub(super) fn prompt_refutation(&mut self, now: Time, member: MemberId) {
+        if self.transport.may_prompt(now, member)
             && let Some(at) = self.address_of(member)
-            && let Some(Part::Member(mut statement)) = self.statement(now, member, false)
+            && let Some(Part::Member(mut member_update)) = self.member_update(now, member, false)
         {
-            if let About::Alive(_) = statement.about {
-                statement.about = About::Suspected { by: vec![self.own] };
+            if let UpdateKind::Alive(_) = member_update.kind {
+                member_update.kind = UpdateKind::Suspected { by: vec![self.own] };
             }
-            self.transport.send(member, at, &[Part::Member(statement)]);
+            self.transport.send(member, at, &[Part::Member(member_update)]);
         }
     }
 
@@ -265,7 +267,7 @@ impl Cluster {
         self.suspicions.end(member);
         self.rumours.forget(member);
         self.transport.forget_address(member);
-        self.places.remove(&member);
+        self.coordinates.remove(&member);
         self.members.remove(member)
     }
 
@@ -273,9 +275,9 @@ impl Cluster {
         self.members.get(member).map_or("", |entry| &entry.record.name)
     }
 
-    /// Makes a live member a candidate for [`Cluster::draw`].
-    pub(super) fn add_to_draw(&mut self, member: MemberId) {
-        let list = if member.is_in_rack_of(self.own) { &mut self.mates } else { &mut self.strangers };
+    /// Makes a live member a candidate for [`Cluster::random_members`].
+    pub(super) fn add_candidate(&mut self, member: MemberId) {
+        let list = if member.is_in_rack_of(self.own) { &mut self.same_rack } else { &mut self.other_racks };
         // A returning member may still be listed, because dead members are removed lazily.
         if !list.contains(&member) {
             list.push(member);

@@ -41,8 +41,8 @@ impl MemberChange {
 
 /// Coalesces membership changes, keeping only the latest change per member.
 #[derive(Debug, Default)]
-pub(super) struct MemberGathering {
-    window: Pause,
+pub(super) struct MemberCoalescer {
+    window: Window,
     latest: BTreeMap<String, (MemberChange, Member)>,
     /// The last change reported to handlers for each member.
     known: BTreeMap<String, MemberChange>,
@@ -50,8 +50,8 @@ pub(super) struct MemberGathering {
 
 /// Coalesces user events, keeping only the latest event per name.
 #[derive(Debug, Default)]
-pub(super) struct EventGathering {
-    window: Pause,
+pub(super) struct EventCoalescer {
+    window: Window,
     latest: BTreeMap<String, Vec<Event>>,
     count: usize,
 }
@@ -59,10 +59,10 @@ pub(super) struct EventGathering {
 /// A coalescing window, which closes after a quiet period or at a hard deadline. Holds the hard deadline and
 /// the current closing time.
 #[derive(Debug, Default)]
-struct Pause(Option<(Time, Time)>);
+struct Window(Option<(Time, Time)>);
 
-const QUIET: Duration = Duration::from_secs(1);
-const GATHERING_MAX: Duration = Duration::from_secs(3);
+const QUIESCENT_PERIOD: Duration = Duration::from_secs(1);
+const COALESCE_PERIOD: Duration = Duration::from_secs(3);
 /// The window closes early once it holds this many events.
 const EVENTS_MAX: usize = 1024;
 
@@ -80,7 +80,7 @@ impl MemberChange {
     }
 }
 
-impl MemberGathering {
+impl MemberCoalescer {
     pub(super) fn add(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         for member in members {
             // A new member publishes its tags just after joining. Report that as part of the join.
@@ -89,7 +89,7 @@ impl MemberGathering {
             let change =
                 if joined && change == MemberChange::Updated { MemberChange::Joined } else { change };
             self.latest.insert(member.name.clone(), (change, member.clone()));
-            self.window.prolong(now);
+            self.window.extend(now);
         }
     }
 
@@ -99,7 +99,7 @@ impl MemberGathering {
 
     /// Takes the changes that handlers have not seen yet, grouped by type.
     pub(super) fn take(&mut self) -> BTreeMap<MemberChange, Vec<Member>> {
-        self.window = Pause::default();
+        self.window = Window::default();
         let mut changes: BTreeMap<MemberChange, Vec<Member>> = BTreeMap::new();
         for (name, (change, member)) in std::mem::take(&mut self.latest) {
             let former = match change {
@@ -114,7 +114,7 @@ impl MemberGathering {
     }
 }
 
-impl EventGathering {
+impl EventCoalescer {
     pub(super) fn add(&mut self, now: Time, event: &Event) {
         let latest = self.latest.entry(event.name.clone()).or_default();
         let newest = latest.first().map_or(0, |first| first.number);
@@ -127,7 +127,7 @@ impl EventGathering {
             latest.push(event.clone());
             self.count += 1;
         }
-        self.window.prolong(now);
+        self.window.extend(now);
         if self.count >= EVENTS_MAX {
             self.window.end(now);
         }
@@ -139,17 +139,17 @@ impl EventGathering {
 
     /// Takes the coalesced events in Lamport time order.
     pub(super) fn take(&mut self) -> Vec<Event> {
-        (self.window, self.count) = (Pause::default(), 0);
+        (self.window, self.count) = (Window::default(), 0);
         let mut events: Vec<Event> = std::mem::take(&mut self.latest).into_values().flatten().collect();
         events.sort_by_key(|event| event.number);
         events
     }
 }
 
-impl Pause {
-    fn prolong(&mut self, now: Time) {
-        let limit = self.0.map_or(now + GATHERING_MAX, |(limit, _)| limit);
-        self.0 = Some((limit, limit.min(now + QUIET)));
+impl Window {
+    fn extend(&mut self, now: Time) {
+        let limit = self.0.map_or(now + COALESCE_PERIOD, |(limit, _)| limit);
+        self.0 = Some((limit, limit.min(now + QUIESCENT_PERIOD)));
     }
 
     fn end(&mut self, now: Time) {

@@ -22,7 +22,7 @@ impl Cluster {
         for cluster in clusters {
             (cluster.members, cluster.names) = (members.clone(), Arc::clone(&names));
             let others = ids.iter().copied().filter(|id| *id != cluster.own);
-            (cluster.mates, cluster.strangers) = others.partition(|id| id.is_in_rack_of(cluster.own));
+            (cluster.same_rack, cluster.other_racks) = others.partition(|id| id.is_in_rack_of(cluster.own));
             cluster.events.clear();
         }
     }

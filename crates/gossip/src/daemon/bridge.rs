@@ -19,17 +19,17 @@ use ovid_agent::{
     PortId,
 };
 
-use self::view::{Around, MISSING, View};
+use self::view::{UNSUPPORTED, View, ViewContext};
 use super::consul::Outcome;
 use super::directory::Directory;
 use super::gossiperl::clients::is_client;
 use super::gossiperl::settings::seed;
 use super::gossiperl::{Access, Happened, Host, Output, Overlays, Protocol, Saved, Settings, rest};
 use super::handlers::{Handler, Handlers};
-use super::model::{Command, Event, ForClients};
+use super::model::{ClientNotification, Command, Event};
 use super::refused;
 
-pub(super) struct Originals {
+pub(super) struct GossiperlBridge {
     overlays: Overlays,
     /// The ports of the overlays that use gossiperl's protocol.
     ports: BTreeMap<PortId, String>,
@@ -46,7 +46,7 @@ pub(super) struct Originals {
 
 /// An action that the daemon performs on behalf of gossiperl clients.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum BridgeAction {
     /// Send a datagram from the port of a native cluster.
     Datagram {
         overlay: String,
@@ -70,7 +70,7 @@ const EVENT_BYTES_MAX: usize = 45_000;
 /// The maximum number of seeds per overlay, including seeds added at runtime.
 const SEEDS_MAX: usize = 1_024;
 
-impl Originals {
+impl GossiperlBridge {
     /// `own_ip` is this daemon's advertised address.
     pub(super) fn new(access: Access, mut host: Host, own_ip: IpAddr, handlers: Vec<Handler>) -> Self {
         Self {
@@ -117,12 +117,12 @@ impl Originals {
     }
 
     /// Forwards a change in a native cluster to its gossiperl clients.
-    pub(super) fn happened(&mut self, now: Time, overlay: &str, happened: ForClients) {
+    pub(super) fn happened(&mut self, now: Time, overlay: &str, happened: ClientNotification) {
         let Some(overlay) = self.overlays.get_mut(overlay) else { return };
         match happened {
-            ForClients::Event(event) => overlay.publish(now, &event),
-            ForClients::Member(member) => overlay.member_changed(now, &member),
-            ForClients::Forgotten(name) => overlay.member_forgotten(now, &name),
+            ClientNotification::Event(event) => overlay.publish(now, &event),
+            ClientNotification::Member(member) => overlay.member_changed(now, &member),
+            ClientNotification::Forgotten(name) => overlay.member_forgotten(now, &name),
         }
     }
 
@@ -177,17 +177,17 @@ impl Originals {
     }
 
     /// Executes the overlays' pending outputs. Returns the actions that only the daemon can perform.
-    pub(super) fn settle(
+    pub(super) fn flush(
         &mut self,
         now: Time,
         is_own: impl Fn(&str) -> bool,
         out: &mut Outbox<NoMessage>,
-    ) -> Vec<Wanted> {
-        let mut wanted = Vec::new();
+    ) -> Vec<BridgeAction> {
+        let mut actions = Vec::new();
         while let Some(output) = self.overlays.next_output() {
             match output {
                 Output::Datagram { overlay, datagram } if is_own(&overlay) => {
-                    wanted.push(Wanted::Datagram { overlay, to: datagram.to, bytes: datagram.bytes });
+                    actions.push(BridgeAction::Datagram { overlay, to: datagram.to, bytes: datagram.bytes });
                 }
                 Output::Datagram { overlay, datagram } => {
                     if let Some(port) = self.port_to(&overlay, datagram.to) {
@@ -207,7 +207,7 @@ impl Originals {
                         handle_each: true,
                         ..Event::default()
                     };
-                    wanted.push(Wanted::Publish { overlay, event });
+                    actions.push(BridgeAction::Publish { overlay, event });
                 }
                 Output::Happened { overlay, happened: Happened::Published { by, message } } => {
                     let (id, payload) = (self.event_id(), message.first_text());
@@ -221,25 +221,25 @@ impl Originals {
                     self.open(now, &overlay, &settings, out);
                 }
                 Output::Close { overlay } => self.close(&overlay, out),
-                Output::Save => wanted.push(Wanted::Save(self.overlays.saved())),
+                Output::Save => actions.push(BridgeAction::Save(self.overlays.saved())),
                 Output::Happened { .. } | Output::Open { .. } | Output::Reload => {}
             }
         }
-        self.views.values_mut().for_each(|view| view.settle(now, out));
-        wanted
+        self.views.values_mut().for_each(|view| view.flush(now, out));
+        actions
     }
 
     /// Opens the ports of an overlay that uses gossiperl's protocol.
     fn open(&mut self, now: Time, overlay: &str, settings: &Settings, out: &mut Outbox<NoMessage>) {
         let Some(known) = self.overlays.get(overlay) else { return };
-        let around = Around {
+        let context = ViewContext {
             unix_ms: self.calendar.unix_ms(now),
             own_ip: self.own_ip,
             rng: self.rng.fork(),
             handlers: Handlers::new(self.handlers.clone(), self.next_token),
         };
         self.next_token += 1;
-        self.views.insert(overlay.to_owned(), View::new(now, overlay, known, around));
+        self.views.insert(overlay.to_owned(), View::new(now, overlay, known, context));
         for at in settings.addresses() {
             self.ports_opened += 1;
             let port = PortId(FIRST_PORT + self.ports_opened);
@@ -267,7 +267,7 @@ impl Originals {
 }
 
 /// Serves gossiperl-protocol overlays through the daemon's other client interfaces.
-impl Originals {
+impl GossiperlBridge {
     /// Handles a command's result. Returns `false` if none of these overlays started the command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.views.values_mut().any(|view| view.computed(now, token, done))
@@ -278,8 +278,8 @@ impl Originals {
     }
 
     /// The addresses of an overlay's other live members.
-    pub(super) fn living_members(&self, overlay: &str) -> Vec<SocketAddr> {
-        self.views.get(overlay).map(View::living_members).unwrap_or_default()
+    pub(super) fn live_members(&self, overlay: &str) -> Vec<SocketAddr> {
+        self.views.get(overlay).map(View::live_members).unwrap_or_default()
     }
 
     /// Handles an HTTP request for one of these overlays.
@@ -297,7 +297,7 @@ impl Originals {
     }
 
     /// Handles an HTTP client disconnect. Returns `false` if the request did not belong to these overlays.
-    pub(super) fn client_gone(&mut self, exchange: Exchange) -> bool {
+    pub(super) fn client_disconnected(&mut self, exchange: Exchange) -> bool {
         self.views.values_mut().any(|view| view.closed(exchange))
     }
 
@@ -308,7 +308,7 @@ impl Originals {
             Command::Join { contact } => self.join(now, overlay, &contact),
             // The daemon handles this by leaving all overlays.
             Command::Leave => Ok(()),
-            _ => Err(MISSING.to_owned()),
+            _ => Err(UNSUPPORTED.to_owned()),
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::{ASKED_MAX, Asked, Daemon, Daemons, MEMBERS_MAX, Question, Sender, is_name};
-use crate::daemon::gossiperl::channel::{Mark, parts};
+use super::{Daemon, Daemons, MEMBERS_MAX, Purpose, Sender, SentDigest, UNACKNOWLEDGED_MAX, is_name};
+use crate::daemon::gossiperl::channel::{MessageHash, parts};
 use crate::daemon::gossiperl::clients::{Happened, LocalClients, is_client};
 use crate::daemon::gossiperl::delivery::Deliveries;
 use crate::daemon::gossiperl::liveness::{Change, Liveness};
@@ -17,26 +17,26 @@ use crate::daemon::gossiperl::settings::seconds;
 
 /// Small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1_400;
-/// The id prefix of digests sent for [`Question::Alive`].
+/// The id prefix of digests sent for [`Purpose::Alive`].
 const BRIEF: &str = "brief-";
 /// The maximum number of unknown members from one ack that are probed to verify that they exist.
-const STRANGERS_MAX: usize = 64;
+const UNKNOWN_PROBES_MAX: usize = 64;
 /// The delay until the next round after a new member is discovered.
 const EAGER_ROUND_AFTER: Duration = Duration::from_millis(250);
 /// The retry interval for probing an unknown member.
-const STRANGER_EVERY: Duration = Duration::from_secs(3);
+const UNKNOWN_PROBE_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Daemons {
     /// Sends a digest. Pass `secret` if the receiver is known to accept that particular secret.
-    pub(super) fn ask(
+    pub(super) fn send_digest(
         &mut self,
         now: Time,
         to: SocketAddr,
         secret: Option<&str>,
-        question: Question,
+        purpose: Purpose,
         local: &mut LocalClients,
     ) {
-        if self.asked.len() >= ASKED_MAX || is_client(to.ip()) {
+        if self.unacknowledged.len() >= UNACKNOWLEDGED_MAX || is_client(to.ip()) {
             return;
         }
         let channel = &mut local.channel;
@@ -48,7 +48,7 @@ impl Daemons {
         let secret = secret.or_else(|| member.and_then(|member| member.secret.as_deref()));
         let secret =
             secret.filter(|secret| channel.is_secret(now, secret)).unwrap_or(&channel.settings.secret);
-        let sort = if question == Question::Alive { BRIEF } else { "" };
+        let sort = if purpose == Purpose::Alive { BRIEF } else { "" };
         let digest = Digest {
             name: channel.settings.member_name.clone(),
             port: channel.settings.port.into(),
@@ -56,12 +56,12 @@ impl Daemons {
             secret: secret.to_owned(),
             id: format!("{sort}{}", channel.nonces.uuid()),
         };
-        self.asked.insert(digest.id.clone(), Asked { to, at: now });
+        self.unacknowledged.insert(digest.id.clone(), SentDigest { to, at: now });
         channel.send_to_daemon(now, to, &keys, &digest.into());
     }
 
     /// Replies to a digest with the members and subscriptions.
-    pub(super) fn answer(
+    pub(super) fn send_ack(
         &mut self,
         now: Time,
         to: SocketAddr,
@@ -70,8 +70,8 @@ impl Daemons {
         packets_max: usize,
         local: &mut LocalClients,
     ) {
-        let Digest { name: asker, id: reply_id, .. } = digest;
-        if !is_name(asker) || !is_name(reply_id) {
+        let Digest { name: requester, id: reply_id, .. } = digest;
+        if !is_name(requester) || !is_name(reply_id) {
             return;
         }
         let channel = &local.channel;
@@ -85,25 +85,25 @@ impl Daemons {
         };
         let (mut others, mut subscriptions) = (Vec::new(), Vec::new());
         if !reply_id.starts_with(BRIEF) {
-            others = self.known_to(now, asker, sender, local);
+            others = self.known_to(now, requester, sender, local);
             self.rng.shuffle(&mut others);
-            subscriptions = self.routes.shared(now, asker, local);
+            subscriptions = self.routes.shared(now, requester, local);
         }
-        let member = self.members.get(asker).filter(|member| member.address == to);
+        let member = self.members.get(requester).filter(|member| member.address == to);
         let keys = match member {
             Some(member) => member.keys(local.channel.keys.newest()),
             None => local.channel.keys.valid(now),
         };
-        let beside = 48 + name.len() + reply_id.len();
+        let overhead = 48 + name.len() + reply_id.len();
         let members = [own].into_iter().chain(others).collect();
-        for membership in parts(members, PACKET_BYTES_MAX, beside).into_iter().take(packets_max) {
+        for membership in parts(members, PACKET_BYTES_MAX, overhead).into_iter().take(packets_max) {
             let ack = DigestAck { name: name.clone(), heartbeat, reply_id: reply_id.to_owned(), membership };
             local.channel.send_to_daemon(now, to, &keys, &ack.into());
         }
         if subscriptions.is_empty() {
             return;
         }
-        for subscriptions in parts(subscriptions, PACKET_BYTES_MAX, beside).into_iter().take(packets_max) {
+        for subscriptions in parts(subscriptions, PACKET_BYTES_MAX, overhead).into_iter().take(packets_max) {
             let (name, reply_id) = (name.clone(), reply_id.to_owned());
             let digest = DigestSubscriptions { name, heartbeat, reply_id, subscriptions };
             local.channel.send_to_daemon(now, to, &keys, &digest.into());
@@ -111,13 +111,19 @@ impl Daemons {
     }
 
     /// The members to list in an ack.
-    fn known_to(&self, now: Time, asker: &str, sender: Sender, local: &LocalClients) -> Vec<DigestMember> {
+    fn known_to(
+        &self,
+        now: Time,
+        requester: &str,
+        sender: Sender,
+        local: &LocalClients,
+    ) -> Vec<DigestMember> {
         // gossiperl adopts every heartbeat that it receives, even over a newer one, so send it only recent
         // heartbeats.
         let lately = seconds(local.channel.settings.quarantine_after) / 2;
         let is_known = |(name, member): &(&String, &Daemon)| {
             let is_fresh = sender.is_signed || now.since(member.liveness.heard) < lately;
-            *name != asker && member.liveness.is_reachable() && is_fresh
+            *name != requester && member.liveness.is_reachable() && is_fresh
         };
         let entry = |(name, member): (&String, &Daemon)| DigestMember {
             name: name.clone(),
@@ -136,17 +142,17 @@ impl Daemons {
         ack: &DigestAck,
         local: &mut LocalClients,
     ) {
-        if !self.asked.contains_key(&ack.reply_id) {
+        if !self.unacknowledged.contains_key(&ack.reply_id) {
             return log::debug!("gossiperl: ignored an unsolicited ack from {}", sender.address);
         }
         if ack.name == local.channel.settings.member_name || !is_name(&ack.name) {
             return;
         }
         self.confirm(now, sender, ack, local);
-        let mut strangers = 0;
+        let mut unknown_probes = 0;
         for member in &ack.membership {
             if member.name != ack.name && member.name != local.channel.settings.member_name {
-                self.hear(now, sender, ack.heartbeat, member, &mut strangers, local);
+                self.hear(now, sender, ack.heartbeat, member, &mut unknown_probes, local);
             }
         }
     }
@@ -157,13 +163,16 @@ impl Daemons {
         now: Time,
         sender: Sender,
         message: Published,
-        mark: Mark,
+        hash: MessageHash,
         local: &mut LocalClients,
     ) {
         let publisher = self.members.iter().find(|(_, member)| member.address == sender.address);
         let Some((name, member)) = publisher else {
             // The sender will retransmit, and may be a member by then.
-            return log::debug!("gossiperl: ignored a message from {}, which is not a member", sender.address);
+            return log::debug!(
+                "gossiperl: ignored a message from {}, which is not a member",
+                sender.address
+            );
         };
         let channel = &mut local.channel;
         let ack = DigestForwardedAck {
@@ -172,7 +181,7 @@ impl Daemons {
             secret: member.secret.clone().unwrap_or_else(|| channel.settings.secret.clone()),
         };
         channel.send_to_daemon(now, sender.address, &[sender.key], &ack.into());
-        if !channel.is_repeated(mark) {
+        if !channel.is_duplicate(hash) {
             local.deliver(now, &message, None);
             local.push_happened(Happened::Published { by: name.clone(), message });
         }
@@ -225,38 +234,39 @@ impl Daemons {
         now: Time,
         sender: Sender,
         clock: i64,
-        news: &DigestMember,
-        strangers: &mut usize,
+        entry: &DigestMember,
+        unknown_probes: &mut usize,
         local: &mut LocalClients,
     ) {
         let channel = &local.channel;
-        let heard = channel.heartbeat_here(now, clock, news.heartbeat);
+        let heard = channel.to_local_heartbeat(now, clock, entry.heartbeat);
         let age = channel.unix_seconds(now).saturating_sub(heard);
         let age = Duration::from_secs(u64::try_from(age).unwrap_or(0));
-        let (ip, port) = (news.ip.parse::<IpAddr>(), u16::try_from(news.port));
+        let (ip, port) = (entry.ip.parse::<IpAddr>(), u16::try_from(entry.port));
         let (Ok(ip), Ok(port)) = (ip, port) else {
             return;
         };
-        if age >= seconds(local.channel.settings.quarantine_after) || port == 0 || !is_name(&news.name) {
+        if age >= seconds(local.channel.settings.quarantine_after) || port == 0 || !is_name(&entry.name) {
             return;
         }
         let ip = if ip.is_unspecified() { sender.address.ip() } else { ip };
         let address = SocketAddr::new(ip, port);
-        if let Some(member) = self.members.get_mut(&news.name) {
+        if let Some(member) = self.members.get_mut(&entry.name) {
             if heard <= member.heard {
                 return;
             }
             member.heard = heard;
             if let Some(change) = member.liveness.hear(now, now - age, &local.channel.settings) {
-                local.changed(now, &news.name, change);
+                local.changed(now, &entry.name, change);
             }
             return;
         }
-        let is_asked =
-            self.asked.values().any(|asked| asked.to == address && now.since(asked.at) < STRANGER_EVERY);
-        if *strangers < STRANGERS_MAX && !is_asked && !self.own_addresses.contains(&address) {
-            *strangers += 1;
-            self.ask(now, address, None, Question::Alive, local);
+        let was_probed = self.unacknowledged.values().any(|unacknowledged| {
+            unacknowledged.to == address && now.since(unacknowledged.at) < UNKNOWN_PROBE_INTERVAL
+        });
+        if *unknown_probes < UNKNOWN_PROBES_MAX && !was_probed && !self.own_addresses.contains(&address) {
+            *unknown_probes += 1;
+            self.send_digest(now, address, None, Purpose::Alive, local);
         }
     }
 }

@@ -15,11 +15,11 @@ pub const WAIT_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of pending blocking queries. Further queries are rejected.
 pub const WAITING_MAX: usize = 4096;
 /// The default wait time.
-pub(super) const WAIT: Duration = Duration::from_secs(300);
+pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
-pub(super) struct Waiting {
-    requests: BTreeMap<Exchange, Waiter>,
+pub(super) struct BlockingQueries {
+    requests: BTreeMap<Exchange, BlockingQuery>,
     by_time: BTreeSet<(Time, Exchange)>,
     /// Sorted by topic, so that each topic's index is looked up once. Includes the index that the client has
     /// seen.
@@ -29,14 +29,14 @@ pub(super) struct Waiting {
 }
 
 #[derive(Debug)]
-struct Waiter {
+struct BlockingQuery {
     until: Time,
     topic: Topic,
     index: u64,
     request: HttpRequest,
 }
 
-impl Waiting {
+impl BlockingQueries {
     /// Holds a request until its topic changes or `until` is reached.
     pub(super) fn add(
         &mut self,
@@ -55,7 +55,7 @@ impl Waiting {
         let request = HttpRequest { headers: Vec::new(), body: Bytes::new(), ..request.clone() };
         self.by_time.insert((until, exchange));
         self.by_topic.insert((topic.clone(), index, exchange));
-        self.requests.insert(exchange, Waiter { until, topic, index, request });
+        self.requests.insert(exchange, BlockingQuery { until, topic, index, request });
         Ok(Outcome::Wait)
     }
 
@@ -83,7 +83,7 @@ impl Waiting {
     }
 
     pub(super) fn forget(&mut self, exchange: Exchange) -> Option<HttpRequest> {
-        let Waiter { until, topic, index, request } = self.requests.remove(&exchange)?;
+        let BlockingQuery { until, topic, index, request } = self.requests.remove(&exchange)?;
         self.by_time.remove(&(until, exchange));
         self.by_topic.remove(&(topic, index, exchange));
         Some(request)

@@ -36,14 +36,14 @@ pub(super) struct View {
 }
 
 /// The error message for API calls that gossiperl's protocol cannot support.
-pub(super) const MISSING: &str = "this overlay uses gossiperl's protocol, which has events but no services, checks, queries or key rotation";
+pub(super) const UNSUPPORTED: &str = "this overlay uses gossiperl's protocol, which has events but no services, checks, queries or key rotation";
 /// How often the view is refreshed from the overlay.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
 /// The approximate size limit of the `subscriptions` tag.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 400;
 
 /// The dependencies that the daemon passes to a new view.
-pub(super) struct Around {
+pub(super) struct ViewContext {
     pub(super) unix_ms: u64,
     pub(super) own_ip: IpAddr,
     pub(super) rng: Rng,
@@ -51,8 +51,8 @@ pub(super) struct Around {
 }
 
 impl View {
-    pub(super) fn new(now: Time, name: &str, overlay: &gossiperl::Overlay, around: Around) -> Self {
-        let Around { unix_ms, own_ip, mut rng, mut handlers } = around;
+    pub(super) fn new(now: Time, name: &str, overlay: &gossiperl::Overlay, context: ViewContext) -> Self {
+        let ViewContext { unix_ms, own_ip, mut rng, mut handlers } = context;
         let own = &overlay.settings().member_name;
         handlers.set_own(own, &BTreeMap::new());
         handlers.set_overlay(name);
@@ -137,7 +137,7 @@ impl View {
     }
 
     /// The addresses of the other live daemons.
-    pub(super) fn living_members(&self) -> Vec<SocketAddr> {
+    pub(super) fn live_members(&self) -> Vec<SocketAddr> {
         let own = self.directory.own();
         let others = self.directory.members().filter(|member| member.name != own && member.state.is_alive());
         others.map(|member| member.address).filter(|at| !is_client(at.ip())).collect()
@@ -155,11 +155,11 @@ impl View {
             ("GET", ["api", "services"]) => HttpResponse::json(&json!([])),
             ("POST", ["api", path @ ..]) => {
                 let Some(command) = command_of(path, request) else {
-                    return Outcome::Respond(refused(501, MISSING));
+                    return Outcome::Respond(refused(501, UNSUPPORTED));
                 };
                 return Outcome::Carry { command: Box::new(command), response: HttpResponse::empty(204) };
             }
-            (_, ["api", ..]) => refused(501, MISSING),
+            (_, ["api", ..]) => refused(501, UNSUPPORTED),
             _ => refused(404, "there is nothing here; the page is at /"),
         };
         Outcome::Respond(response)
@@ -206,11 +206,11 @@ impl View {
         }
         self.handlers.timeout(now);
         self.page.timeout(now).into_iter().for_each(|request| out.outside(request));
-        self.settle(now, out);
+        self.flush(now, out);
     }
 
     /// Flushes the outputs that any input may have produced.
-    pub(super) fn settle(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+    pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         while let Some(output) = self.handlers.next_output() {
             // These overlays have no queries, so handlers never respond.
             if let HandlerOutput::Work { token, work } = output {

@@ -1,8 +1,8 @@
-//! The gossip daemon beside Serf: joining, detecting a dead member, spreading an event, and the bytes that all this costs.
+//! Benchmarks the gossip daemon against Serf: join time, failure detection time, event latency and bandwidth.
 //!
-//! All members run on this machine, in a network namespace of their own, where member `i` has the address `127.0.0.(i + 1)`. So the counter of the
-//! loopback interface has exactly the bytes that members send each other. What a member knows is read from its log, which both programs write at
-//! once.
+//! All members run on this machine in a dedicated network namespace, where member `i` has the address
+//! `127.0.0.(i + 1)`. The loopback interface therefore counts exactly the bytes that members send each other.
+//! Each member's view is read from its log output, which both programs write unbuffered.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -19,29 +19,29 @@ use ovid_testbed::bench::report::{Progress, Report, spread};
 use ovid_testbed::bench::{Setup, require, wait_for};
 use serde_json::json;
 
-/// What is measured.
+/// Benchmark parameters.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub members: Vec<usize>,
-    /// How many members are killed, one after the other.
+    /// How many members to kill, one at a time.
     pub kills: usize,
-    /// How many events are published.
+    /// How many events to publish.
     pub events: usize,
-    /// How long the bytes of idle members are counted, and false deaths are watched for.
+    /// How long to measure the idle cluster's bandwidth and false positives.
     pub idle: Duration,
-    /// The program of Serf, to be measured as well.
+    /// The Serf executable, if Serf is to be measured too.
     pub serf: Option<PathBuf>,
 }
 
-/// One of the programs.
+/// The implementation under test.
 #[derive(Clone, Debug)]
 enum Program {
     Ovid(PathBuf),
     Serf(PathBuf),
 }
 
-/// The members of one overlay, with their logs.
-struct Overlay {
+/// The member processes of one cluster, with their log files.
+struct TestCluster {
     program: Program,
     folder: Folder,
     members: Vec<Option<Member>>,
@@ -53,35 +53,35 @@ struct Member {
     text: String,
 }
 
-/// One run.
+/// The measurements of one run.
 #[derive(Debug, Default)]
 struct Sample {
     joined: f64,
-    bytes_a_second: f64,
+    bytes_per_second: f64,
     detected: Vec<f64>,
     spread: Vec<f64>,
     false_deaths: usize,
 }
 
-/// The longest wait for anything.
-const LIMIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
-/// Members start one after another.
-const START_PAUSE: Duration = Duration::from_millis(10);
-/// Serf exchanges the whole state every 30 s for the first time; that is not counted.
-const SETTLING: Duration = Duration::from_secs(35);
-/// A new key of an overlay, in base64.
+/// The timeout for every wait.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The delay between starting one member and the next.
+const START_INTERVAL: Duration = Duration::from_millis(10);
+/// Serf's first push/pull state sync happens after 30 s. Wait for it, so that it is not counted.
+const WARM_UP: Duration = Duration::from_secs(35);
+/// The cluster's encryption key, in base64.
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
 
-/// Measures overlays of each size, with ours first.
+/// Measures each cluster size, first with ovid and then with Serf.
 pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = [
         "members",
         "program",
         "joined s",
-        "B/s a member",
-        "killed one known dead by all, s",
-        "event at all, ms",
+        "B/s per member",
+        "failure detected by all, s",
+        "event received by all, ms",
         "false deaths",
     ];
     let facts = json!({"members": options.members, "kills": options.kills, "events": options.events});
@@ -95,8 +95,8 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     programs.extend(options.serf.clone().map(Program::Serf));
     let progress = Progress::new(options.members.len() * programs.len());
     for &members in &options.members {
-        require(members >= options.kills + 2, "at least two members have to be left after the last kill")?;
-        require(members < 250, "at most 249 members have addresses of their own here")?;
+        require(members >= options.kills + 2, "at least two members must survive the last kill")?;
+        require(members < 250, "the benchmark supports at most 249 members")?;
         for program in &programs {
             progress.say(format!("{members} members, {}", program.name()));
             let sample = measure(program, members, options)?;
@@ -104,14 +104,14 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
                 members.to_string(),
                 program.name().to_owned(),
                 format!("{:.2}", sample.joined),
-                format!("{:.0}", sample.bytes_a_second),
+                format!("{:.0}", sample.bytes_per_second),
                 spread(&sample.detected, 1),
                 spread(&sample.spread, 0),
                 sample.false_deaths.to_string(),
             ]);
             report.samples.push(json!({
                 "members": members, "program": program.name(), "joined_s": sample.joined,
-                "bytes_a_second": sample.bytes_a_second, "detected_s": sample.detected,
+                "bytes_a_second": sample.bytes_per_second, "detected_s": sample.detected,
                 "spread_ms": sample.spread, "false_deaths": sample.false_deaths,
             }));
             progress.step();
@@ -119,49 +119,49 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     }
     let idle = options.idle.as_secs();
     report.note(format!(
-        "joined: from the start of the second member until the first one lists all; B/s: IP bytes that each member sends while \
-         nothing happens, over {idle} s, in which false deaths are counted, too; an event: from the start of the command that publishes it"
+        "joined: from the start of the second member until the first one lists all; B/s: IP bytes sent by each \
+         idle member over {idle} s, during which false deaths are also counted; event: from the start of the publishing command"
     ));
     Ok(())
 }
 
 fn measure(program: &Program, count: usize, options: &Options) -> anyhow::Result<Sample> {
-    let mut overlay = Overlay::new(program, count)?;
+    let mut cluster = TestCluster::new(program, count)?;
     let mut sample = Sample::default();
-    overlay.start(0)?;
+    cluster.start(0)?;
     thread::sleep(Duration::from_secs(1));
     let begun = Instant::now();
     for member in 1..count {
-        overlay.start(member)?;
-        thread::sleep(START_PAUSE);
+        cluster.start(member)?;
+        thread::sleep(START_INTERVAL);
     }
-    overlay.wait("members", |overlay| {
-        let (sign, own) = overlay.program.joined();
-        Ok(overlay.count(0, sign)? + own >= count)
+    cluster.wait("members", |cluster| {
+        let (pattern, own) = cluster.program.joined();
+        Ok(cluster.count(0, pattern)? + own >= count)
     })?;
     sample.joined = begun.elapsed().as_secs_f64();
-    thread::sleep(SETTLING);
+    thread::sleep(WARM_UP);
     let (bytes, begun) = (bytes_sent()?, Instant::now());
     thread::sleep(options.idle);
     let members = u32::try_from(count).expect("few");
-    sample.bytes_a_second =
+    sample.bytes_per_second =
         f64::from(u32::try_from(bytes_sent()? - bytes)?) / begun.elapsed().as_secs_f64() / f64::from(members);
     for member in 0..count {
-        sample.false_deaths += overlay.count(member, overlay.program.failed())?;
+        sample.false_deaths += cluster.count(member, cluster.program.failed())?;
     }
     for event in 0..options.events {
         let name = format!("event{event}");
         let begun = Instant::now();
-        overlay.publish(&name)?;
-        let sign = overlay.program.event(&name);
-        overlay.wait("event", |overlay| overlay.all(&sign))?;
+        cluster.publish(&name)?;
+        let pattern = cluster.program.event(&name);
+        cluster.wait("event", |cluster| cluster.all(&pattern))?;
         sample.spread.push(begun.elapsed().as_secs_f64() * 1e3);
     }
     for victim in (count - options.kills..count).rev() {
         let begun = Instant::now();
-        overlay.members[victim] = None;
-        let sign = format!("{}m{victim}", overlay.program.failed());
-        overlay.wait("death", |overlay| overlay.all(&sign))?;
+        cluster.members[victim] = None;
+        let pattern = format!("{}m{victim}", cluster.program.failed());
+        cluster.wait("death", |cluster| cluster.all(&pattern))?;
         sample.detected.push(begun.elapsed().as_secs_f64());
         thread::sleep(Duration::from_secs(2));
     }
@@ -176,7 +176,7 @@ impl Program {
         }
     }
 
-    /// The command that starts a member. All but the first one join through that.
+    /// The command that starts a member. All other members join through member 0.
     fn member(&self, member: usize, folder: &Path) -> Command {
         let (ip, name) = (ip_of(member), format!("m{member}"));
         let join = (member > 0).then(|| ["--join".to_owned(), ip_of(0)]);
@@ -227,7 +227,7 @@ impl Program {
         }
     }
 
-    /// What the log says of each member that joins, and how many members it does not mention.
+    /// The log text that marks a join, and the number of members whose join is not logged.
     fn joined(&self) -> (&'static str, usize) {
         match self {
             Self::Ovid(_) => ("member joined name=m", 1),
@@ -235,7 +235,7 @@ impl Program {
         }
     }
 
-    /// What the log says before the name of a member that has failed.
+    /// The log text that precedes the name of a failed member.
     fn failed(&self) -> &'static str {
         match self {
             Self::Ovid(_) => "member failed name=",
@@ -251,7 +251,7 @@ impl Program {
     }
 }
 
-impl Overlay {
+impl TestCluster {
     fn new(program: &Program, count: usize) -> anyhow::Result<Self> {
         let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-gossip")?;
         Ok(Self { program: program.clone(), folder, members: (0..count).map(|_| None).collect() })
@@ -269,22 +269,25 @@ impl Overlay {
 
     fn publish(&self, name: &str) -> anyhow::Result<()> {
         let output = self.program.publish(name).output()?;
-        require(output.status.success(), format!("no event: {}", String::from_utf8_lossy(&output.stderr)))
+        require(
+            output.status.success(),
+            format!("cannot publish the event: {}", String::from_utf8_lossy(&output.stderr)),
+        )
     }
 
-    /// How often the log of a member has a text.
-    fn count(&mut self, member: usize, sign: &str) -> anyhow::Result<usize> {
+    /// How many times `pattern` appears in a member's log.
+    fn count(&mut self, member: usize, pattern: &str) -> anyhow::Result<usize> {
         let Some(member) = &mut self.members[member] else { return Ok(0) };
         let mut new = Vec::new();
         member.log.read_to_end(&mut new)?;
         member.text.push_str(&String::from_utf8_lossy(&new));
-        Ok(member.text.matches(sign).count())
+        Ok(member.text.matches(pattern).count())
     }
 
-    /// Whether the logs of all running members have a text, which ends there.
-    fn all(&mut self, sign: &str) -> anyhow::Result<bool> {
+    /// Whether `pattern` appears in the log of every running member.
+    fn all(&mut self, pattern: &str) -> anyhow::Result<bool> {
         for member in 0..self.members.len() {
-            if self.members[member].is_some() && self.count(member, sign)? == 0 {
+            if self.members[member].is_some() && self.count(member, pattern)? == 0 {
                 return Ok(false);
             }
         }
@@ -297,6 +300,6 @@ impl Overlay {
         mut holds: impl FnMut(&mut Self) -> anyhow::Result<bool>,
     ) -> anyhow::Result<()> {
         let what = format!("all members of {} to notice the {what}", self.program.name());
-        wait_for(&what, LIMIT, POLL, || holds(self))
+        wait_for(&what, WAIT_TIMEOUT, POLL_INTERVAL, || holds(self))
     }
 }

@@ -1,12 +1,17 @@
-//! Fault injection into an overlay of real gossip daemons, while programs on their hosts register services and publish events.
+//! Injects faults into a cluster of real gossip daemons while client programs on their hosts register
+//! services and publish events.
 //!
-//! Several daemons fail at the same time: they are killed, frozen, cut off and moved to other addresses ([`faults`]).
+//! Several daemons fail at the same time: they are killed, frozen, partitioned and moved to other addresses
+//! ([`faults`]).
 //!
-//! **What is checked.**
-//! - *agreement*: [`SETTLE_LIMIT`] after the last fault, all daemons know the same members and services, and that is the truth ([`agreement`]).
-//! - *the living*: no daemon misses a living member that it reaches for longer than [`findings::MISSING_MAX`].
-//! - *the dead*: a member that is gone is noticed within [`findings::NOTICE_MAX`].
-//! - *events*: an acknowledged event arrives at each member that its publisher reaches for [`findings::DUE_AFTER`], and nowhere twice.
+//! **Checks.**
+//! - *Agreement*: within [`SETTLE_LIMIT`] of the last fault, every daemon lists exactly the members and
+//!   services that exist ([`agreement`]).
+//! - *Accuracy*: no daemon treats a live, reachable member as dead or unknown for longer than
+//!   [`findings::MISSING_MAX`].
+//! - *Completeness*: a failed member is detected within [`findings::NOTICE_MAX`].
+//! - *Events*: an acknowledged event is delivered to every member that stays reachable from its publisher for
+//!   [`findings::DUE_AFTER`], and no member delivers it twice.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -36,103 +41,104 @@ use self::agreement::{Known, Truth, differences};
 use self::daemons::Daemons;
 use self::findings::{DUE_AFTER, Findings};
 use self::logs::LogReader;
-use self::programs::{Counts, Ledger, Programs};
+use self::programs::{Counts, Programs, WorkloadState};
 
 /// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The number of injected faults of each kind.
     pub faults: Vec<(FaultKind, u64)>,
-    /// How long programs were active.
+    /// How long the client programs ran.
     pub elapsed: Duration,
     pub counts: Counts,
-    /// How long after the last fault all daemons agreed.
+    /// The time from the last fault until all daemons agreed.
     pub agreed: Option<Duration>,
     pub findings: Findings,
 }
 
-/// When all daemons have to agree after the last fault. Members that have lost each other greet each other after 15 s at the latest.
+/// The daemons must agree within this time after the last fault. Members that have lost contact try to
+/// reconnect at least every 15 s.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(30);
-/// The time limit for the start of all daemons.
-const START_LIMIT: Duration = Duration::from_secs(60);
-/// The time limit for an answer.
-const ANSWER_LIMIT: Duration = Duration::from_secs(2);
-const STEP: Duration = Duration::from_millis(200);
-/// Gives the programs other random numbers than the faults.
+/// The timeout for all daemons to start and discover each other.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Mixed into the seed so that the client programs and the faults use different random streams.
 const PROGRAMS_SEED: u64 = 0x6055_1b00;
 
-/// Runs an overlay under faults. An error means that the run has no result.
+/// Runs a cluster under fault injection. An error means that the run was inconclusive.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     create_folder(&options.folder)?;
     let journal = Arc::new(Journal::create(&options.folder)?);
-    let ledger = Arc::new(Ledger::new(options.servers));
-    let mut daemons = Members::new(options, &journal, Daemons::new(options.seed, &ledger))?;
+    let workload = Arc::new(WorkloadState::new(options.servers));
+    let mut daemons = Members::new(options, &journal, Daemons::new(options.seed, &workload))?;
     let hosts = Arc::clone(daemons.hosts());
     let logs = LogReader::start(&journal, daemons.logs())?;
-    progress(Duration::ZERO, "the daemons start");
+    progress(Duration::ZERO, "starting the daemons");
     daemons.start_all()?;
-    let (_, missing) = settle(&daemons, &ledger, START_LIMIT)?;
+    let (_, missing) = settle(&daemons, &workload, START_TIMEOUT)?;
     if let Some(first) = missing.first() {
-        bail!("the daemons have not found each other within {} s: {first}", START_LIMIT.as_secs());
+        bail!("the daemons did not discover each other within {} s: {first}", START_TIMEOUT.as_secs());
     }
     let begun = Instant::now();
     let seed = Rng::new(options.seed ^ PROGRAMS_SEED);
-    let programs = Programs::start(&hosts, &journal, &ledger, (seed, options.rate))?;
+    let programs = Programs::start(&hosts, &journal, &workload, (seed, options.rate))?;
     let plan = faults::plan(options.seed, options.servers, &options.kinds, options.duration);
     let faults = daemons.inject_all(&plan, &options.kinds, progress);
     let programs = programs.finish();
     let (faults, elapsed) = (faults?, begun.elapsed());
     programs?;
-    progress(options.duration, "all daemons run again, and have to agree");
-    let (agreed, differences) = settle(&daemons, &ledger, SETTLE_LIMIT)?;
-    // The last events have their time as well.
+    progress(options.duration, "all daemons are running again; waiting for them to agree");
+    let (agreed, differences) = settle(&daemons, &workload, SETTLE_LIMIT)?;
+    // Give the last events time to be delivered.
     thread::sleep(DUE_AFTER.saturating_sub(agreed.unwrap_or(DUE_AFTER)));
     logs.close()?;
     let end = journal.now();
-    // The daemons are killed, and write no longer.
+    // Kill the daemons so that they stop writing.
     drop(daemons);
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
-    let mut findings = Findings::new(options.servers, &records, &ledger.events(), end);
+    let mut findings = Findings::new(options.servers, &records, &workload.events(), end);
     let late = |what| format!("{} s after the last fault: {what}", SETTLE_LIMIT.as_secs());
     findings.violations.extend(differences.into_iter().map(late));
-    Ok(Report { faults, elapsed, counts: ledger.counts(), agreed, findings })
+    Ok(Report { faults, elapsed, counts: workload.counts(), agreed, findings })
 }
 
-/// Waits until all daemons know the truth. Returns how long that took, or the differences that are left after the time limit.
+/// Waits until every daemon's view matches the expected state. Returns the time taken, or the differences
+/// that remain after `limit`.
 fn settle(
     daemons: &Members<Daemons>,
-    ledger: &Ledger,
+    workload: &WorkloadState,
     limit: Duration,
 ) -> anyhow::Result<(Option<Duration>, Vec<String>)> {
     let begun = Instant::now();
     loop {
         daemons.check()?;
         let hosts = daemons.hosts();
-        let truth = |member| Truth { address: hosts.address(member), offers: ledger.offers(member) };
+        let truth = |member| Truth { address: hosts.address(member), offers: workload.offers(member) };
         let truth: Vec<Truth> = (0..hosts.count()).map(truth).collect();
-        let differences = differences(&truth, &ask_all(hosts));
+        let differences = differences(&truth, &fetch_views(hosts));
         if differences.is_empty() {
             return Ok((Some(begun.elapsed()), differences));
         }
         if begun.elapsed() > limit {
             return Ok((None, differences));
         }
-        thread::sleep(STEP);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-/// What each daemon knows now.
-fn ask_all(hosts: &Hosts) -> Vec<Option<Known>> {
-    on_each(hosts.count(), |member| ask(hosts, member)).into_iter().map(Result::ok).collect()
+/// Fetches every daemon's current view.
+fn fetch_views(hosts: &Hosts) -> Vec<Option<Known>> {
+    on_each(hosts.count(), |member| fetch_view(hosts, member)).into_iter().map(Result::ok).collect()
 }
 
-fn ask(hosts: &Hosts, member: usize) -> anyhow::Result<Known> {
+fn fetch_view(hosts: &Hosts, member: usize) -> anyhow::Result<Known> {
     hosts.enter(member)?;
     let at = hosts.http(member);
     Ok(Known { members: get(at, "/api/members")?, services: get(at, "/api/services")? })
 }
 
 fn get<T: DeserializeOwned>(at: std::net::SocketAddr, path: &str) -> anyhow::Result<T> {
-    let answer = request(at, "GET", path, Bytes::new(), ANSWER_LIMIT)?;
+    let answer = request(at, "GET", path, Bytes::new(), REQUEST_TIMEOUT)?;
     Ok(serde_json::from_slice(&answer)?)
 }

@@ -1,5 +1,5 @@
-//! How a key-value store is divided among shards: where its messages have their keys, and which answer belongs to which
-//! request.
+//! Sharding support for the key-value store: extracts the key from each request, and matches responses to
+//! requests.
 
 use ovid_agent::hash::scramble;
 use ovid_agent::rng::Rng;
@@ -7,7 +7,7 @@ use ovid_agent::{ErasedAgent, Outcome, Routed, WireError};
 use ovid_log::shard::Divisible;
 
 use super::Kvs;
-use super::client::{Client, Patience};
+use super::client::{Client, RetryPolicy};
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
 
 impl Divisible for Kvs {
@@ -16,7 +16,7 @@ impl Divisible for Kvs {
     }
 
     fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
-        route_of_beginning(bytes)
+        route_from_prefix(bytes)
     }
 
     fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
@@ -36,7 +36,7 @@ impl Divisible for Kvs {
     }
 
     fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
-        Some(<dyn ErasedAgent>::of(Client::new(rng, Patience::default(), &["kvs".to_owned()])))
+        Some(<dyn ErasedAgent>::of(Client::new(rng, RetryPolicy::default(), &["kvs".to_owned()])))
     }
 
     fn first_shards(&self) -> u32 {
@@ -46,7 +46,7 @@ impl Divisible for Kvs {
 
 fn route(message: &KvsMessage) -> Routed<&str> {
     match message {
-        // All clients open their sessions at the first shard, so that these have different numbers.
+        // All sessions are opened at the first shard, so that session ids are unique.
         KvsMessage::Open { nonce } => Routed::Request { key: None, call: opening(*nonce) },
         KvsMessage::Opened { session } => {
             Routed::Answer { call: opening(session.nonce), outcome: Outcome::Final }
@@ -66,9 +66,10 @@ fn route(message: &KvsMessage) -> Routed<&str> {
     }
 }
 
-/// Reads the beginning of a request or of a final answer, as this program writes them. Any other JSON has to be decoded,
-/// which costs a front more than all else that it does.
-fn route_of_beginning(bytes: &[u8]) -> Option<Routed<&str>> {
+/// The fast path for routing: parses only the start of a request or final response, in the exact form that
+/// this program writes. Any other JSON needs a full decode, which costs more than the rest of a front's work
+/// combined.
+fn route_from_prefix(bytes: &[u8]) -> Option<Routed<&str>> {
     if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
         let (call, rest) = take_call(rest)?;
         let rest = rest.strip_prefix(br#","operation":{""#)?;
@@ -97,7 +98,8 @@ fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
-/// The number of a request to open a session. If it is refused, the answer has these numbers.
+/// The call id of a request to open a session. A rejection of that request carries index 0 and sequence
+/// number 0.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
 }
@@ -120,7 +122,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_beginning_of_a_message_has_the_route_of_the_whole(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
+        fn the_fast_path_routes_like_a_full_decode(index: u64, nonce: u64, number: u64, key in "(?s).{0,12}", cut: prop::sample::Index) {
             let (session, text) = (ClientSession { index, nonce }, || key.clone());
             let is_plain = !key.contains(|letter: char| letter < ' ' || letter == '"' || letter == '\\');
             let ask = |operation| (KvsMessage::Ask(Ask { session, number, operation }), is_plain);
@@ -137,15 +139,15 @@ mod tests {
                 (KvsMessage::Opened { session }, false),
             ] {
                 let bytes = serde_json::to_vec(&message).expect("JSON");
-                prop_assert_eq!(route_of_beginning(&bytes), is_quick.then(|| route(&message)));
-                let of_part = route_of_beginning(&bytes[..cut.index(bytes.len())]);
+                prop_assert_eq!(route_from_prefix(&bytes), is_quick.then(|| route(&message)));
+                let of_part = route_from_prefix(&bytes[..cut.index(bytes.len())]);
                 prop_assert!(of_part.is_none_or(|routed| routed == route(&message)));
             }
         }
     }
 
     #[test]
-    fn a_request_and_its_answer_have_one_number_and_others_have_another() {
+    fn only_a_request_and_its_response_share_a_call_id() {
         let session = ClientSession { index: 3, nonce: 7 };
         let get = |number, key: &str| {
             KvsMessage::Ask(Ask { session, number, operation: Operation::Get { key: key.into() } })

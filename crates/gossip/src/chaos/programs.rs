@@ -1,4 +1,4 @@
-//! Programs that use the daemons: one on each host, which registers services, removes them and publishes events.
+//! The workload: one client program per host, which registers and deregisters services and publishes events.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,9 +21,9 @@ use super::findings::Published;
 use super::logs::EVENT;
 use crate::daemon::model::Status;
 
-/// What the programs have done, as far as they know.
+/// Records what the client programs have done, for comparison with the daemons' views.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct WorkloadState {
     hosts: Vec<Mutex<Registered>>,
     events: Mutex<Vec<Published>>,
     next_event: AtomicU64,
@@ -34,7 +34,7 @@ pub struct Ledger {
 #[derive(Debug, Default)]
 struct Registered {
     offers: Offers,
-    /// How often the data of the host was deleted.
+    /// How many times the host's data was wiped.
     wipes: u64,
 }
 
@@ -43,7 +43,7 @@ struct Registered {
 pub struct Counts {
     pub registered: u64,
     pub removed: u64,
-    /// Requests without an answer, which may have had an effect.
+    /// Requests that got no response and may have taken effect.
     pub unknown: u64,
     /// Requests that could not be sent.
     pub unsent: u64,
@@ -59,26 +59,27 @@ struct Program {
     member: usize,
     hosts: Arc<Hosts>,
     journal: Arc<Journal>,
-    ledger: Arc<Ledger>,
+    workload: Arc<WorkloadState>,
     rng: Rng,
-    /// The services that may be changed. Those whose last change has an unknown outcome are left alone.
+    /// The services that may still be modified. A service whose last change has an unknown outcome is left
+    /// alone.
     ids: BTreeSet<String>,
-    ids_made: u64,
+    ids_created: u64,
 }
 
-/// The time limit for an answer. Those of frozen daemons do not come.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
-/// The most services of a program that may be changed.
+/// A frozen daemon never responds, so requests need a timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum number of modifiable services per program.
 const SERVICES_MAX: usize = 6;
-/// The services of all hosts have one of these names.
+/// Every service has one of these names.
 const NAMES: [&str; 4] = ["web", "db", "cache", "mail"];
 
-impl Ledger {
+impl WorkloadState {
     pub fn new(members: usize) -> Self {
         Self { hosts: (0..members).map(|_| Mutex::default()).collect(), ..Self::default() }
     }
 
-    /// The services of a host, as its program knows them.
+    /// The possible states of a host's services, according to its client program.
     pub fn offers(&self, member: usize) -> Offers {
         self.registered(member).offers.clone()
     }
@@ -91,7 +92,7 @@ impl Ledger {
         *self.count()
     }
 
-    /// The data of a host was deleted, with its services. Its daemon does not run.
+    /// Records that a host's data, including its services, was wiped while its daemon was down.
     pub fn wipe(&self, member: usize) {
         let mut registered = self.registered(member);
         registered.wipes += 1;
@@ -106,7 +107,8 @@ impl Ledger {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes a service by a request. Returns whether it is known what is true now.
+    /// Sends a request that changes a service and records the outcome. Returns whether the service's state is
+    /// now certain.
     fn change<T>(
         &self,
         member: usize,
@@ -121,7 +123,7 @@ impl Ledger {
         let possible = registered.offers.entry(id.to_owned()).or_insert_with(|| vec![None]);
         match result {
             Ok(_) if !is_wiped => *possible = vec![new],
-            // The request was answered before or after the data was deleted.
+            // The request may have been handled before or after the wipe.
             Ok(_) => *possible = vec![None, new],
             Err(HttpError::NoAnswer(_)) => {
                 possible.push(new);
@@ -134,11 +136,11 @@ impl Ledger {
 }
 
 impl Programs {
-    /// Starts a program on each host, with so many requests a second on average.
+    /// Starts a program on each host, sending `rate` requests per second on average.
     pub fn start(
         hosts: &Arc<Hosts>,
         journal: &Arc<Journal>,
-        ledger: &Arc<Ledger>,
+        workload: &Arc<WorkloadState>,
         (mut rng, rate): (Rng, u32),
     ) -> anyhow::Result<Self> {
         let mut workers = Workers::default();
@@ -147,10 +149,10 @@ impl Programs {
                 member,
                 hosts: Arc::clone(hosts),
                 journal: Arc::clone(journal),
-                ledger: Arc::clone(ledger),
+                workload: Arc::clone(workload),
                 rng: rng.fork(),
                 ids: BTreeSet::new(),
-                ids_made: 0,
+                ids_created: 0,
             };
             workers
                 .spawn(&format!("program {}", name_of(member)), move |ending| program.run(rate, ending))?;
@@ -158,7 +160,7 @@ impl Programs {
         Ok(Self { workers })
     }
 
-    /// Lets all programs end after their last request.
+    /// Stops all programs once their current requests have finished.
     pub fn finish(self) -> anyhow::Result<()> {
         self.workers.finish()
     }
@@ -175,11 +177,11 @@ impl Program {
             };
             match result {
                 Ok(()) => {}
-                Err(HttpError::NoConnection(_)) => self.ledger.count().unsent += 1,
-                Err(HttpError::NoAnswer(_)) => self.ledger.count().unknown += 1,
-                // A daemon under faults still accepts what is right.
+                Err(HttpError::NoConnection(_)) => self.workload.count().unsent += 1,
+                Err(HttpError::NoAnswer(_)) => self.workload.count().unknown += 1,
+                // Even under faults, a daemon must accept valid requests.
                 Err(HttpError::Refused { status, text }) => {
-                    bail!("{} has refused a request with status {status}: {text}", name_of(self.member))
+                    bail!("{} rejected a request with status {status}: {text}", name_of(self.member))
                 }
             }
             let pause = self.rng.duration(Duration::ZERO, 2 * Duration::from_secs(1) / rate);
@@ -189,38 +191,38 @@ impl Program {
     }
 
     fn request(&self, method: &str, path: &str, body: impl Into<Bytes>) -> Result<Bytes, HttpError> {
-        request(self.hosts.http(self.member), method, path, body.into(), ANSWER_LIMIT)
+        request(self.hosts.http(self.member), method, path, body.into(), REQUEST_TIMEOUT)
     }
 
     fn publish(&self) -> Result<(), HttpError> {
-        let event = self.ledger.next_event.fetch_add(1, Ordering::Relaxed);
+        let event = self.workload.next_event.fetch_add(1, Ordering::Relaxed);
         let (sent, life) = (self.journal.now(), self.hosts.life(self.member));
         self.request("POST", &format!("/api/event/{EVENT}{event}"), format!("event {event}"))?;
         let published = Published { event, by: self.member, life, sent, acknowledged: self.journal.now() };
-        // If the daemon was restarted meanwhile, the life that has the event is not known.
+        // If the daemon restarted in the meantime, we cannot tell which life accepted the event.
         if self.hosts.life(self.member) == life {
-            self.ledger.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
+            self.workload.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
         }
         Ok(())
     }
 
-    /// Registers a new service, or changes one.
+    /// Registers a new service or updates an existing one.
     fn register(&mut self) -> Result<(), HttpError> {
         let mut ids: Vec<String> = self.ids.iter().cloned().collect();
         if ids.len() < SERVICES_MAX {
-            self.ids_made += 1;
-            ids.push(format!("service{}", self.ids_made));
+            self.ids_created += 1;
+            ids.push(format!("service{}", self.ids_created));
         }
         let id = self.rng.pick(&ids).cloned().expect("at least one");
         let (mut check, health) = self.check();
-        // Under its former id a check would keep its state until the next result.
+        // Use a new id, because a check with the old id would keep its status until its next result.
         check["CheckID"] = format!("check{}", self.rng.number()).into();
         let port = u16::try_from(self.rng.between(1..=65_535)).expect("a port");
         let name = self.rng.pick(&NAMES).copied().unwrap_or_default();
         let service = json!({ "ID": id, "Name": name, "Port": port, "Check": check });
         let path = "/v1/agent/service/register?replace-existing-checks=true";
         let request = || self.request("PUT", path, service.to_string());
-        let is_known = self.ledger.change(self.member, &id, Some(Offer { port, health }), request)?;
+        let is_known = self.workload.change(self.member, &id, Some(Offer { port, health }), request)?;
         self.note(id, is_known, |counts| &mut counts.registered);
         Ok(())
     }
@@ -229,13 +231,13 @@ impl Program {
         let ids: Vec<String> = self.ids.iter().cloned().collect();
         let Some(id) = self.rng.pick(&ids).cloned() else { return Ok(()) };
         let request = || self.request("PUT", &format!("/v1/agent/service/deregister/{id}"), "");
-        let is_known = self.ledger.change(self.member, &id, None, request)?;
+        let is_known = self.workload.change(self.member, &id, None, request)?;
         self.note(id, is_known, |counts| &mut counts.removed);
         Ok(())
     }
 
     fn note(&mut self, id: String, is_known: bool, count: fn(&mut Counts) -> &mut u64) {
-        let mut counts = self.ledger.count();
+        let mut counts = self.workload.count();
         if is_known {
             *count(&mut counts) += 1;
             self.ids.insert(id);
@@ -245,13 +247,14 @@ impl Program {
         }
     }
 
-    /// A check of a service, and the health that it has after a while.
+    /// Picks a random check. Returns its definition and the status that it eventually reaches.
     fn check(&mut self) -> (Value, Status) {
         match self.rng.below(4) {
             0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
-            // Its program never reports.
+            // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
-            // The first daemon never moves, and runs in the end. With namespaces each host has one there.
+            // The first daemon never moves and is running at the end. With namespaces, every host has its own
+            // daemon at that address.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }
@@ -264,10 +267,10 @@ mod tests {
 
     #[test]
     fn a_change_without_an_answer_leaves_several_possibilities() {
-        let ledger = Ledger::new(1);
+        let workload = WorkloadState::new(1);
         let offer = |port| Some(Offer { port, health: Status::Passing });
-        let change = |new, result| ledger.change(0, "web", new, || result);
-        let offers = || ledger.offers(0)["web"].clone();
+        let change = |new, result| workload.change(0, "web", new, || result);
+        let offers = || workload.offers(0)["web"].clone();
         let no_answer = || Err(HttpError::NoAnswer(anyhow::anyhow!("none")));
         assert!(change(offer(1), Ok(())).expect("answered"));
         assert_eq!(offers(), [offer(1)]);
@@ -275,10 +278,10 @@ mod tests {
         assert_eq!(offers(), [offer(1), offer(2)]);
         assert!(change(None, Err(HttpError::NoConnection(std::io::Error::other("none")))).is_err());
         assert_eq!(offers(), [offer(1), offer(2)]);
-        ledger.wipe(0);
+        workload.wipe(0);
         assert_eq!(offers(), [None]);
-        let wiped = ledger.change(0, "web", offer(3), || {
-            ledger.wipe(0);
+        let wiped = workload.change(0, "web", offer(3), || {
+            workload.wipe(0);
             Ok(())
         });
         assert!(!wiped.expect("answered"));

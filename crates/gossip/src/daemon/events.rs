@@ -1,10 +1,10 @@
-//! Events and queries of users.
+//! User events and queries.
 //!
-//! **Events** reach each member once, those of one member in their order. An event is an item of its publisher, so all the care that is taken of
-//! items is taken of events. A member has a fixed number of places for them and reuses the oldest, so the last ones are still there for those
-//! that join later.
+//! **Events** are delivered to each member once, in order per publisher. An event is stored as an item of its
+//! publisher, so it gets the same gossip and anti-entropy as any item. Each member has a fixed number of
+//! event slots and reuses the oldest, so late joiners still receive recent events.
 //!
-//! **Queries** are spread in the same way. Members send their answers directly to the one that asks, until its deadline.
+//! **Queries** spread in the same way. Members respond directly to the originator until the query's deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,45 +19,45 @@ use thiserror::Error;
 use super::cluster::{Cluster, MemberId};
 use super::model::{Event, Member, Query};
 
-/// What one member has published and asked.
+/// The events and queries that this member has originated.
 #[derive(Debug)]
 pub(super) struct Events {
     rng: Rng,
-    /// The greatest number of an event that is known (Lamport time).
+    /// The Lamport clock: the highest event number seen.
     number: u64,
-    /// The last own events: when each was published, and its bytes.
+    /// The time and size of recently published events, for rate limiting.
     published: VecDeque<(Time, usize)>,
-    /// The events that are still there: the place of each, and its bytes.
-    places: VecDeque<(u64, usize)>,
-    /// How many events and queries there were, which gives each its place.
+    /// The slot and size of each retained event, oldest first.
+    slots: VecDeque<(u64, usize)>,
+    /// The total numbers of events and queries, which determine the next slot.
     events: u64,
     asked: u64,
-    questions: BTreeMap<u128, Question>,
+    open_queries: BTreeMap<u128, OpenQuery>,
 }
 
-/// A query of this member that others may still answer.
+/// A query from this member that is still accepting responses.
 #[derive(Debug)]
-struct Question {
+struct OpenQuery {
     deadline: Time,
     acknowledged: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
 }
 
-/// Which members a query concerns, and for how long it can be answered.
+/// Which members a query targets, and its timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
-    /// The names of members; all if there are none.
+    /// The target members. Empty means all.
     pub(super) names: Vec<String>,
-    /// Tags with regular expressions for their values.
+    /// Tag names with the regular expressions that their values must match.
     pub(super) tags: BTreeMap<String, String>,
-    /// The usual time depends on the number of members.
+    /// The timeout. The default depends on the cluster size.
     pub(super) time_max: Option<Duration>,
 }
 
-/// What a member answers.
+/// A member's reply to a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
-    /// It has the query.
+    /// The member has received the query.
     Acknowledged,
     Answered(Bytes),
 }
@@ -65,17 +65,17 @@ pub(super) enum Reply {
 /// Why an event cannot be published now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum EventError {
-    #[error("the name and the payload of an event have at most {EVENT_BYTES_MAX} bytes, these have {0}")]
+    #[error("the event's name and payload have {0} bytes, but the limit is {EVENT_BYTES_MAX}")]
     TooLong(usize),
-    #[error("at most {PLACES} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
+    #[error("at most {SLOTS} events and {RECENT_BYTES_MAX} bytes of events can be published in {} s", RECENT.as_secs())]
     Busy,
     #[error("at most {QUERIES} queries can wait for answers")]
-    Asking,
+    TooManyQueries,
 }
 
-/// An event or a query as it travels.
+/// The wire form of an event or query.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Published {
+struct WireEvent {
     id: (u64, u64),
     number: u64,
     name: String,
@@ -85,35 +85,35 @@ struct Published {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Asked {
-    published: Published,
+struct WireQuery {
+    published: WireEvent,
     names: Vec<String>,
     tags: BTreeMap<String, String>,
     time_max_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Answer {
+struct WireResponse {
     id: (u64, u64),
     payload: Option<Bytes>,
 }
 
-encoded! { struct Published { id, number, name, payload, filters, handle_each } }
-encoded! { struct Asked { published, names, tags, time_max_ms } }
-encoded! { struct Answer { id, payload } }
+encoded! { struct WireEvent { id, number, name, payload, filters, handle_each } }
+encoded! { struct WireQuery { published, names, tags, time_max_ms } }
+encoded! { struct WireResponse { id, payload } }
 
-/// The beginning of the keys of items with events and with queries.
+/// The key prefixes of the items that hold events and queries.
 pub(super) const EVENT: &str = "event/";
 pub(super) const QUERY: &str = "query/";
-/// How many events of a member are kept for those that join later.
-const PLACES: usize = 256;
+/// How many events each member retains for late joiners.
+const SLOTS: usize = 256;
 const EVENT_BYTES_MAX: usize = 64 << 10;
-/// An event is not replaced before all members had time to get it.
+/// An event is retained for at least this long, so that all members have time to receive it.
 const RECENT: Duration = Duration::from_secs(2);
 const RECENT_BYTES_MAX: usize = 768 << 10;
-/// The most bytes of all events that are kept: less than half of what a member may tell.
-const PLACES_BYTES_MAX: usize = 900 << 10;
-/// Queries are short-lived, so few places are enough.
+/// The maximum total size of retained events: less than half of a member's item limit.
+const SLOTS_BYTES_MAX: usize = 900 << 10;
+/// Queries are short-lived, so a few slots are enough.
 const QUERIES: usize = 16;
 
 impl Events {
@@ -122,17 +122,17 @@ impl Events {
             rng,
             number: 0,
             published: VecDeque::new(),
-            places: VecDeque::new(),
+            slots: VecDeque::new(),
             events: 0,
             asked: 0,
-            questions: BTreeMap::new(),
+            open_queries: BTreeMap::new(),
         }
     }
 
-    fn published(&mut self, event: Event) -> Published {
+    fn published(&mut self, event: Event) -> WireEvent {
         self.number = self.number.saturating_add(1);
         let id = if event.id == 0 { (self.rng.number(), self.rng.number()) } else { halves(event.id) };
-        Published {
+        WireEvent {
             id,
             number: self.number,
             name: event.name,
@@ -142,7 +142,7 @@ impl Events {
         }
     }
 
-    /// Publishes an event. It comes back as an item, like those of others.
+    /// Publishes an event. It is delivered locally as an item, like any other member's event.
     pub(super) fn publish(
         &mut self,
         now: Time,
@@ -157,32 +157,32 @@ impl Events {
             self.published.pop_front();
         }
         let recent: usize = self.published.iter().map(|(_, bytes)| bytes).sum();
-        if self.published.len() >= PLACES || recent + bytes > RECENT_BYTES_MAX {
+        if self.published.len() >= SLOTS || recent + bytes > RECENT_BYTES_MAX {
             return Err(EventError::Busy);
         }
         let value = self.published(event).encoded();
         self.published.push_back((now, value.len()));
-        let key = |place: u64| format!("{EVENT}{place}");
-        let place = self.events % PLACES as u64;
+        let key = |slot: u64| format!("{EVENT}{slot}");
+        let slot = self.events % SLOTS as u64;
         self.events += 1;
-        self.places.retain(|(other, _)| *other != place);
-        // Older events make room, so that there is always some for services and checks.
-        while self.places.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > PLACES_BYTES_MAX {
-            let Some((oldest, _)) = self.places.pop_front() else { break };
+        self.slots.retain(|(other, _)| *other != slot);
+        // Evict old events so that space always remains for services and checks.
+        while self.slots.iter().map(|(_, bytes)| bytes).sum::<usize>() + value.len() > SLOTS_BYTES_MAX {
+            let Some((oldest, _)) = self.slots.pop_front() else { break };
             cluster.remove(now, &key(oldest));
         }
-        self.places.push_back((place, value.len()));
-        cluster.set(now, &key(place), value).map_err(|_| EventError::Busy)
+        self.slots.push_back((slot, value.len()));
+        cluster.set(now, &key(slot), value).map_err(|_| EventError::Busy)
     }
 
-    /// Reads an event that a member has published.
+    /// Decodes a member's event and advances the Lamport clock.
     pub(super) fn read(&mut self, from: &str, value: &Bytes) -> Option<Event> {
-        let published: Published = Reader::new(value).read_all().ok()?;
+        let published: WireEvent = Reader::new(value).read_all().ok()?;
         self.number = self.number.max(published.number);
         Some(event_of(published, from))
     }
 
-    /// Asks all members in the scope. Returns the id of the query.
+    /// Sends a query to all members in `scope` and returns its id.
     pub(super) fn ask(
         &mut self,
         now: Time,
@@ -195,25 +195,25 @@ impl Events {
         if bytes > EVENT_BYTES_MAX {
             return Err(EventError::TooLong(bytes));
         }
-        if self.questions.len() >= QUERIES {
-            return Err(EventError::Asking);
+        if self.open_queries.len() >= QUERIES {
+            return Err(EventError::TooManyQueries);
         }
-        let time_max = scope.time_max.unwrap_or_else(|| usual_time(cluster.alive()));
+        let time_max = scope.time_max.unwrap_or_else(|| default_timeout(cluster.alive()));
         let event = Event { name: name.to_owned(), payload, ..Event::default() };
         let published = self.published(event);
         let id = whole(published.id);
         let time_max_ms = u64::try_from(time_max.as_millis()).unwrap_or(u64::MAX);
-        let asked = Asked { published, names: scope.names, tags: scope.tags, time_max_ms };
+        let asked = WireQuery { published, names: scope.names, tags: scope.tags, time_max_ms };
         self.asked += 1;
         let key = format!("{QUERY}{}", self.asked % QUERIES as u64);
         cluster.set(now, &key, asked.encoded()).map_err(|_| EventError::Busy)?;
-        let question =
-            Question { deadline: now + time_max, acknowledged: BTreeSet::new(), answered: BTreeSet::new() };
-        self.questions.insert(id, question);
+        let query =
+            OpenQuery { deadline: now + time_max, acknowledged: BTreeSet::new(), answered: BTreeSet::new() };
+        self.open_queries.insert(id, query);
         Ok(id)
     }
 
-    /// Reads a query. `None` if it does not concern this member. Otherwise also returns until when to answer.
+    /// Decodes a query and returns it with its deadline, or `None` if it does not target this member.
     pub(super) fn read_query(
         &mut self,
         now: Time,
@@ -221,59 +221,59 @@ impl Events {
         value: &Bytes,
         own: &Member,
     ) -> Option<(Query, Time)> {
-        let Asked { published, names, tags, time_max_ms } = Reader::new(value).read_all().ok()?;
+        let WireQuery { published, names, tags, time_max_ms } = Reader::new(value).read_all().ok()?;
         self.number = self.number.max(published.number);
         let matches = |(tag, pattern): (&String, &String)| {
             Regex::new(&format!("^(?:{pattern})$"))
                 .is_ok_and(|pattern| own.tags.get(tag).is_some_and(|tag| pattern.is_match(tag)))
         };
-        let concerns = (names.is_empty() || names.contains(&own.name)) && tags.iter().all(matches);
-        if !concerns {
+        let is_targeted = (names.is_empty() || names.contains(&own.name)) && tags.iter().all(matches);
+        if !is_targeted {
             return None;
         }
         let Event { id, name, payload, from, number, .. } = event_of(published, from);
         Some((Query { id, name, payload, from, number }, now + Duration::from_millis(time_max_ms)))
     }
 
-    /// The message with which this member answers; without a payload it only says that it has the query.
+    /// Encodes a response to a query. Without a payload, it is an acknowledgement.
     pub(super) fn answer(query: u128, payload: Option<Bytes>) -> Bytes {
-        Answer { id: halves(query), payload }.encoded().into()
+        WireResponse { id: halves(query), payload }.encoded().into()
     }
 
-    /// Takes an answer of another member. Each may acknowledge and answer once.
+    /// Handles a member's reply. Each member may acknowledge once and respond once.
     pub(super) fn answered(&mut self, now: Time, from: MemberId, message: &Bytes) -> Option<(u128, Reply)> {
-        let Answer { id, payload } = Reader::new(message).read_all().ok()?;
-        let question = self.questions.get_mut(&whole(id)).filter(|question| now <= question.deadline)?;
+        let WireResponse { id, payload } = Reader::new(message).read_all().ok()?;
+        let query = self.open_queries.get_mut(&whole(id)).filter(|query| now <= query.deadline)?;
         let is_first = match payload {
-            None => question.acknowledged.insert(from),
-            Some(_) => question.answered.insert(from),
+            None => query.acknowledged.insert(from),
+            Some(_) => query.answered.insert(from),
         };
         let reply = payload.map_or(Reply::Acknowledged, Reply::Answered);
         is_first.then(|| (whole(id), reply))
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.questions.values().map(|question| question.deadline).min()
+        self.open_queries.values().map(|query| query.deadline).min()
     }
 
-    /// Takes the queries that are over, with the numbers of acknowledgements and answers.
-    pub(super) fn over(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
-        let over = self.questions.iter().filter(|(_, question)| question.deadline <= now);
-        let over =
-            over.map(|(id, question)| (*id, question.acknowledged.len(), question.answered.len())).collect();
-        self.questions.retain(|_, question| question.deadline > now);
-        over
+    /// Removes the expired queries. Returns each id with its number of acknowledgements and responses.
+    pub(super) fn take_expired(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
+        let expired = self.open_queries.iter().filter(|(_, query)| query.deadline <= now);
+        let expired =
+            expired.map(|(id, query)| (*id, query.acknowledged.len(), query.answered.len())).collect();
+        self.open_queries.retain(|_, query| query.deadline > now);
+        expired
     }
 }
 
-/// As Serf has it, so that its users see the same.
-fn usual_time(members: usize) -> Duration {
+/// The default query timeout, computed as in Serf.
+fn default_timeout(members: usize) -> Duration {
     let steps = members.max(1).ilog10() + 1;
     Duration::from_millis(200) * 16 * steps
 }
 
-fn event_of(published: Published, from: &str) -> Event {
-    let Published { id, number, name, payload, filters, handle_each, .. } = published;
+fn event_of(published: WireEvent, from: &str) -> Event {
+    let WireEvent { id, number, name, payload, filters, handle_each, .. } = published;
     let (node_filter, service_filter, tag_filter) = filters;
     Event {
         id: whole(id),

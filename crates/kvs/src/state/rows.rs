@@ -1,7 +1,8 @@
-//! The state of a store as rows: tracks which have changed, and restores a store from them.
+//! Stores the state as rows, the key-value pairs of an incremental snapshot: tracks which rows have changed,
+//! and restores the state from rows.
 //!
-//! The row of a key holds its value unchanged. The row of a client holds its state as JSON. One more row lists the
-//! missing records, and one holds what a store knows as a shard. Everything else in the state is derived from these.
+//! A key's row holds its raw value, and a client's row holds its session as JSON. One more row lists the
+//! missing records, and another holds the shard metadata. The rest of the state is derived from these rows.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use ovid_agent::{Index, Row};
 
 use super::State;
 
-/// The changes since the last request for rows.
+/// The changes since the last call of [`State::take_rows`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changed {
     keys: BTreeSet<String>,
@@ -20,26 +21,26 @@ pub(super) struct Changed {
 }
 
 impl State {
-    /// The rows that have changed since the last call or the last restore; all rows if there was neither.
+    /// The rows changed since the last call or restore. If there was neither, returns all rows.
     pub(crate) fn take_rows(&mut self) -> Vec<Row> {
         let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
             keys: self.entries.keys().cloned().collect(),
             clients: self.clients.keys().copied().collect(),
             missing: !self.missing.is_empty(),
-            shards: self.divided.is_some() || self.guests.is_some_and(|forgotten| forgotten > 0),
+            shards: self.divided.is_some() || self.evicted_max.is_some_and(|evicted| evicted > 0),
         });
         let keys = changed.keys.iter().map(|key| self.row_of_key(key));
         let clients = changed.clients.iter().map(|index| self.row_of_client(*index));
         let missing = changed.missing.then(|| Row { key: MISSING.into(), value: Some(json(&self.missing)) });
-        let shards = (self.divided, self.guests.unwrap_or_default());
+        let shards = (self.divided, self.evicted_max.unwrap_or_default());
         let shards = changed.shards.then(|| Row { key: SHARDS.into(), value: Some(json(&shards)) });
         keys.chain(clients).chain(missing).chain(shards).collect()
     }
 
     /// Clears the state before it is restored from rows.
     pub(crate) fn begin_restoring(&mut self) {
-        let guests = self.guests.map(|_| 0);
-        *self = Self { guests, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
+        let evicted_max = self.evicted_max.map(|_| 0);
+        *self = Self { evicted_max, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
     }
 
     /// Restores a row. Returns whether it is valid.
@@ -51,42 +52,42 @@ impl State {
             _ if row.key == MISSING => {
                 serde_json::from_slice(value).ok().map(|missing| self.missing = missing)
             }
-            _ if row.key == SHARDS => serde_json::from_slice(value).ok().map(|(divided, forgotten)| {
+            _ if row.key == SHARDS => serde_json::from_slice(value).ok().map(|(divided, evicted)| {
                 self.divided = divided;
-                self.guests = self.guests.map(|_| forgotten);
+                self.evicted_max = self.evicted_max.map(|_| evicted);
             }),
             _ => None,
         };
         taken.is_some()
     }
 
-    /// All rows are restored. They cover the records up to `last`.
+    /// Finishes a restore whose rows cover the records up to `last`.
     pub(crate) fn end_restoring(&mut self, last: Index) {
         self.applied = last;
     }
 
-    /// Notes that a key was set or deleted.
+    /// Marks a key's row as changed.
     pub(super) fn key_changed(&mut self, key: &str) {
         if let Some(changed) = self.changed.as_mut().filter(|changed| !changed.keys.contains(key)) {
             changed.keys.insert(key.to_owned());
         }
     }
 
-    /// Notes that the state of a client has changed.
+    /// Marks a client's row as changed.
     pub(super) fn client_changed(&mut self, index: u64) {
         if let Some(changed) = &mut self.changed {
             changed.clients.insert(index);
         }
     }
 
-    /// Notes that more records are missing.
+    /// Marks the row of missing records as changed.
     pub(super) fn missing_changed(&mut self) {
         if let Some(changed) = &mut self.changed {
             changed.missing = true;
         }
     }
 
-    /// Notes that the row about shards has changed.
+    /// Marks the shard metadata row as changed.
     pub(super) fn shards_changed(&mut self) {
         if let Some(changed) = &mut self.changed {
             changed.shards = true;
@@ -111,7 +112,7 @@ impl State {
 
     fn restore_client(&mut self, name: &[u8], value: &[u8]) -> Option<()> {
         let index = u64::from_be_bytes(name.try_into().ok()?);
-        let client: super::Remembered = serde_json::from_slice(value).ok()?;
+        let client: super::SessionState = serde_json::from_slice(value).ok()?;
         self.by_use.insert((client.used, index));
         self.clients.insert(index, client);
         Some(())
@@ -122,13 +123,13 @@ fn json(value: &impl serde::Serialize) -> Bytes {
     serde_json::to_vec(value).expect("numbers and texts only").into()
 }
 
-/// The first byte in the row of a key.
+/// The prefix of a key's row.
 const KEY: u8 = b'k';
-/// The first byte in the row of a client. The index of the session follows.
+/// The prefix of a client's row, which is followed by the session index.
 const CLIENT: u8 = b'c';
 /// The row that lists the missing records.
 const MISSING: &[u8] = b"missing";
-/// The row with the number of shards, and the greatest number of a forgotten session of another store.
+/// The row with the initial shard count and the highest evicted session index.
 const SHARDS: &[u8] = b"shards";
 
 #[cfg(test)]
@@ -141,7 +142,7 @@ mod tests {
     use super::super::super::message::{Ask, ClientSession, KvsMessage, Operation};
     use super::*;
 
-    /// A step of a test: a record of a client about a key, a missing record, or a request for rows.
+    /// One step of the property test: a record, a gap in the log, or a call of `take_rows`.
     #[derive(Clone, Debug)]
     enum Step {
         Open,
@@ -196,20 +197,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, guests: bool) {
+        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, evicted_max: bool) {
             let new = || {
                 let mut state = State::new(3);
-                if guests {
-                    state.accept_guests();
+                if evicted_max {
+                    state.accept_foreign_sessions();
                 }
                 state
             };
             let mut state = new();
             let mut kept = StoredRows::default();
             let (mut index, mut sessions) = (0, Vec::new());
-            for (place, step) in steps.iter().enumerate() {
-                if place == from {
-                    // Another store, restored from the rows, replaces this one.
+            for (position, step) in steps.iter().enumerate() {
+                if position == from {
+                    // Replace the store with a new store restored from the rows.
                     kept.take(state.take_rows());
                     let applied = state.applied();
                     state = kept.restored(new(), applied);

@@ -1,14 +1,14 @@
-//! Checks by gRPC: the call `grpc.health.v1.Health/Check`, which servers of gRPC offer.
+//! gRPC health checks, using the standard `grpc.health.v1.Health/Check` call.
 //!
-//! A call is a request by HTTP/2. A message has a byte for its compression and four for its length before it, and the status of the call follows the
-//! answer in a trailer.
+//! A call is an HTTP/2 request. Each message is prefixed with a compression flag (1 byte) and its length (4
+//! bytes). The call's status follows the response in a trailer.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use ovid_agent::grid::hosts;
 use ovid_agent::{Fetch, HttpResponse};
 use prost::{Enumeration, Message};
 
-use super::output::{Finding, beginning};
+use super::output::{RunResult, truncated};
 use crate::daemon::model::Status;
 
 #[derive(Clone, PartialEq, Message)]
@@ -32,12 +32,13 @@ enum State {
     NoSuchService = 3,
 }
 
-/// The length of what stands before a message.
-const HEADING_BYTES: usize = 5;
+/// The length of a message's prefix.
+const PREFIX_BYTES: usize = 5;
 const NOT_FOUND: &str = "5";
 const UNIMPLEMENTED: &str = "12";
 
-/// The call for `target`, which is `host:port` or `host:port/service`. An error says what is wrong with it.
+/// Builds the call for `target`, which is `host:port` or `host:port/service`. The error explains an invalid
+/// target.
 pub(super) fn request(target: &str, encrypted: bool) -> Result<Fetch, String> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
     hosts::socket_of(address)
@@ -53,18 +54,18 @@ pub(super) fn request(target: &str, encrypted: bool) -> Result<Fetch, String> {
 }
 
 fn framed(message: &impl Message) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HEADING_BYTES + message.encoded_len());
+    let mut bytes = BytesMut::with_capacity(PREFIX_BYTES + message.encoded_len());
     bytes.put_u8(0);
     bytes.put_u32(u32::try_from(message.encoded_len()).expect("the name of a service is short"));
     message.encode(&mut bytes).expect("there is room");
     bytes.freeze()
 }
 
-/// A service that serves is passing, and any other critical.
-pub(super) fn finding(response: &HttpResponse) -> Finding {
+/// Maps `SERVING` to passing and every other response to critical.
+pub(super) fn result_of(response: &HttpResponse) -> RunResult {
     let why = match response.header("grpc-status") {
         Some("0") => {
-            let answer = response.body.get(HEADING_BYTES..).map(HealthCheckResponse::decode);
+            let answer = response.body.get(PREFIX_BYTES..).map(HealthCheckResponse::decode);
             match answer.and_then(Result::ok).map(|answer| answer.status()) {
                 Some(State::Up) => return (Status::Passing, "serving".to_owned()),
                 Some(State::Down) => "not serving".to_owned(),
@@ -72,15 +73,15 @@ pub(super) fn finding(response: &HttpResponse) -> Finding {
             }
         }
         Some(NOT_FOUND) => "the server does not know this service".to_owned(),
-        Some(UNIMPLEMENTED) => "the server has no health checks (grpc.health.v1.Health)".to_owned(),
+        Some(UNIMPLEMENTED) => "the server does not implement grpc.health.v1.Health".to_owned(),
         Some(status) => {
             let message = response.header("grpc-message").unwrap_or_default();
             let message = percent_encoding::percent_decode_str(message).decode_utf8_lossy();
             format!("the call failed with status {status}: {message}")
         }
-        None => format!("this is no server of gRPC: it answered with status {}", response.status),
+        None => format!("not a gRPC server: it responded with HTTP status {}", response.status),
     };
-    (Status::Critical, beginning(why))
+    (Status::Critical, truncated(why))
 }
 
 #[cfg(test)]
@@ -101,7 +102,7 @@ mod tests {
     #[test]
     fn only_a_service_that_serves_is_passing() {
         let answer = |status: &str, body: &'static [u8]| {
-            finding(&HttpResponse::new("application/grpc", body).with_header("grpc-status", status))
+            result_of(&HttpResponse::new("application/grpc", body).with_header("grpc-status", status))
         };
         assert_eq!(answer("0", b"\0\0\0\0\x02\x08\x01"), (Status::Passing, "serving".to_owned()));
         assert_eq!(answer("0", b"\0\0\0\0\x02\x08\x02"), (Status::Critical, "not serving".to_owned()));
@@ -115,10 +116,10 @@ mod tests {
         ] {
             assert_eq!(answer(status, body).0, Status::Critical, "{status} {body:?}");
         }
-        let web = finding(&HttpResponse::text("hello"));
+        let web = result_of(&HttpResponse::text("hello"));
         assert_eq!(
             web,
-            (Status::Critical, "this is no server of gRPC: it answered with status 200".to_owned())
+            (Status::Critical, "not a gRPC server: it responded with HTTP status 200".to_owned())
         );
     }
 }

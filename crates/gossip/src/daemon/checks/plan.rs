@@ -1,4 +1,4 @@
-//! How a check is made, read from its definition once, when it is registered.
+//! The validated form of a check definition, built once at registration.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::daemon::model::{Probe, Tls};
 #[derive(Clone, Debug)]
 pub(super) enum Plan {
     Ttl(Duration),
-    Run { pace: Pace, task: Task },
+    Run { schedule: Schedule, task: Task },
 }
 
 /// What one run does.
@@ -26,59 +26,59 @@ pub(super) enum Task {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    /// From the end of a run to the next one.
+pub(super) struct Schedule {
+    /// The time from the end of one run to the start of the next.
     pub(super) interval: Duration,
     pub(super) timeout: Duration,
 }
 
 /// Shorter intervals are rounded up to this.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// A year. Nobody means more, and a sum of times must not overflow.
+/// Durations are capped at a year so that adding them cannot overflow.
 const TIME_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// The limits of definitions without one.
+/// Default timeouts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Plan {
-    /// An error names the field that is wrong.
+    /// Validates a probe definition. The error names the invalid field.
     pub(super) fn of(probe: &Probe) -> Result<Self, CheckError> {
         Ok(match probe {
-            Probe::Ttl { ttl } if ttl.is_zero() => return Err(wrong("TTL", "it has to be above 0")),
+            Probe::Ttl { ttl } if ttl.is_zero() => return Err(invalid("TTL", "must be greater than 0")),
             Probe::Ttl { ttl } => Self::Ttl((*ttl).min(TIME_MAX)),
             Probe::Script { command, interval, timeout } => {
                 if command.first().is_none_or(String::is_empty) {
-                    return Err(wrong("Args", "there is none"));
+                    return Err(invalid("Args", "must not be empty"));
                 }
-                let pace = Pace::of(*interval, *timeout, COMMAND_TIMEOUT)?;
+                let schedule = Schedule::of(*interval, *timeout, COMMAND_TIMEOUT)?;
                 let mut command = HostCommand::new(command);
-                (command.time_max, command.output_bytes_max) = (Some(pace.timeout), OUTPUT_BYTES_MAX);
-                Self::Run { pace, task: Task::Command(command) }
+                (command.time_max, command.output_bytes_max) = (Some(schedule.timeout), OUTPUT_BYTES_MAX);
+                Self::Run { schedule, task: Task::Command(command) }
             }
             Probe::Http { url, method, headers, body, interval, timeout, tls, no_redirects } => {
                 let request =
-                    http::request(url, method, headers).map_err(|(field, why)| wrong(field, why))?;
+                    http::request(url, method, headers).map_err(|(field, why)| invalid(field, why))?;
                 let request = Fetch { body: body.clone().into(), ..request };
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
-                let request = Box::new(sent(request, pace, tls));
-                Self::Run { pace, task: Task::Http { request, no_redirects: *no_redirects } }
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let request = Box::new(with_limits(request, schedule, tls));
+                Self::Run { schedule, task: Task::Http { request, no_redirects: *no_redirects } }
             }
             Probe::Grpc { target, interval, timeout, tls } => {
-                let request = grpc::request(target, tls.is_some()).map_err(|why| wrong("GRPC", why))?;
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                let request = grpc::request(target, tls.is_some()).map_err(|why| invalid("GRPC", why))?;
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
                 let tls = tls.clone().unwrap_or_default();
-                Self::Run { pace, task: Task::Grpc(Box::new(sent(request, pace, &tls))) }
+                Self::Run { schedule, task: Task::Grpc(Box::new(with_limits(request, schedule, &tls))) }
             }
             Probe::Tcp { address, interval, timeout } => {
                 let to = hosts::socket_of(address).filter(|to| to.port() > 0);
-                let to = to.ok_or_else(|| wrong("TCP", format!("expected host:port, not {address:?}")))?;
-                let pace = Pace::of(*interval, *timeout, NETWORK_TIMEOUT)?;
-                Self::Run { pace, task: Task::Connect(to) }
+                let to = to.ok_or_else(|| invalid("TCP", format!("expected host:port, not {address:?}")))?;
+                let schedule = Schedule::of(*interval, *timeout, NETWORK_TIMEOUT)?;
+                Self::Run { schedule, task: Task::Connect(to) }
             }
         })
     }
 
-    /// How long a report of a program is valid; `None` for a check that runs by itself.
+    /// The TTL, or `None` if this is not a TTL check.
     pub(super) fn ttl(&self) -> Option<Duration> {
         match self {
             Self::Ttl(ttl) => Some(*ttl),
@@ -89,31 +89,31 @@ impl Plan {
     pub(super) fn interval(&self) -> Duration {
         match self {
             Self::Ttl(ttl) => *ttl,
-            Self::Run { pace, .. } => pace.interval,
+            Self::Run { schedule, .. } => schedule.interval,
         }
     }
 }
 
-impl Pace {
-    fn of(interval: Duration, timeout: Duration, usual_timeout: Duration) -> Result<Self, CheckError> {
+impl Schedule {
+    fn of(interval: Duration, timeout: Duration, default_timeout: Duration) -> Result<Self, CheckError> {
         if interval.is_zero() {
-            return Err(wrong("Interval", "it has to be above 0"));
+            return Err(invalid("Interval", "must be greater than 0"));
         }
-        let timeout = if timeout.is_zero() { usual_timeout } else { timeout };
+        let timeout = if timeout.is_zero() { default_timeout } else { timeout };
         Ok(Self { interval: interval.clamp(INTERVAL_MIN, TIME_MAX), timeout: timeout.min(TIME_MAX) })
     }
 }
 
-/// A request with its limit and the certificate that it accepts.
-fn sent(request: Fetch, pace: Pace, tls: &Tls) -> Fetch {
+/// Applies the timeout and the TLS verification settings to a request.
+fn with_limits(request: Fetch, schedule: Schedule, tls: &Tls) -> Fetch {
     let certificate = match tls {
         Tls { any_certificate: true, .. } => ServerCertificate::Any,
         Tls { server_name, .. } if server_name.is_empty() => ServerCertificate::OfHost,
         Tls { server_name, .. } => ServerCertificate::OfName(server_name.clone()),
     };
-    Fetch { certificate, time_max: pace.timeout, ..request }
+    Fetch { certificate, time_max: schedule.timeout, ..request }
 }
 
-fn wrong(field: &'static str, why: impl Into<String>) -> CheckError {
+fn invalid(field: &'static str, why: impl Into<String>) -> CheckError {
     CheckError::Field { field, why: why.into() }
 }

@@ -1,25 +1,27 @@
-//! An ordered map whose clones share memory until they differ (copy on write).
+//! A copy-on-write ordered map: clones share memory until they diverge.
 //!
-//! A simulation of 10,000 members has as many tables with as many entries, of which nearly all are equal. The entries lie in sorted leaves.
-//! A change copies one leaf, if another map has it, too.
+//! A simulation of 10,000 members has 10,000 tables of 10,000 entries each, and the tables are nearly
+//! identical. Entries are stored in sorted leaves. A write copies only the affected leaf, and only if another
+//! map shares it.
 
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub(super) struct CowMap<K, V> {
-    /// None of them is empty.
+    /// No leaf is empty.
     leaves: Vec<Leaf<K, V>>,
     len: usize,
 }
 
 #[derive(Clone, Debug)]
 struct Leaf<K, V> {
-    /// At most the first key of this leaf, and above all keys of the leaf before. Searching needs no other memory.
+    /// A lower bound for this leaf's keys, above all keys of the previous leaf. Stored inline so that a
+    /// search does not dereference `entries`.
     floor: K,
     entries: Arc<Vec<(K, V)>>,
 }
 
-/// The most entries of a leaf.
+/// The maximum number of entries per leaf.
 const LEAF_MAX: usize = 32;
 
 impl<K, V> Default for CowMap<K, V> {
@@ -34,23 +36,23 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 
     pub(super) fn get(&self, key: K) -> Option<&V> {
-        let (leaf, place) = self.find(key).ok()?;
-        Some(&self.leaves[leaf].entries[place].1)
+        let (leaf, index) = self.find(key).ok()?;
+        Some(&self.leaves[leaf].entries[index].1)
     }
 
     pub(super) fn get_mut(&mut self, key: K) -> Option<&mut V> {
-        let (leaf, place) = self.find(key).ok()?;
-        Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[place].1)
+        let (leaf, index) = self.find(key).ok()?;
+        Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[index].1)
     }
 
-    /// Returns the former value.
+    /// Returns the previous value.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let (at, place) = match self.find(key) {
-            Ok((leaf, place)) => {
-                let former = &mut Arc::make_mut(&mut self.leaves[leaf].entries)[place].1;
-                return Some(std::mem::replace(former, value));
+        let (at, index) = match self.find(key) {
+            Ok((leaf, index)) => {
+                let previous = &mut Arc::make_mut(&mut self.leaves[leaf].entries)[index].1;
+                return Some(std::mem::replace(previous, value));
             }
-            Err(place) => place,
+            Err(index) => index,
         };
         self.len += 1;
         if self.leaves.is_empty() {
@@ -59,7 +61,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         let Leaf { floor, entries } = &mut self.leaves[at];
         *floor = key.min(*floor);
         let leaf = Arc::make_mut(entries);
-        leaf.insert(place, (key, value));
+        leaf.insert(index, (key, value));
         if leaf.len() > LEAF_MAX {
             let upper = leaf.split_off(LEAF_MAX / 2);
             self.leaves.insert(at + 1, Leaf { floor: upper[0].0, entries: Arc::new(upper) });
@@ -68,10 +70,10 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
     }
 
     pub(super) fn remove(&mut self, key: K) -> Option<V> {
-        let (at, place) = self.find(key).ok()?;
+        let (at, index) = self.find(key).ok()?;
         self.len -= 1;
         let leaf = Arc::make_mut(&mut self.leaves[at].entries);
-        let (_, value) = leaf.remove(place);
+        let (_, value) = leaf.remove(index);
         let len = leaf.len();
         if len == 0 {
             self.leaves.remove(at);
@@ -86,29 +88,29 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         self.leaves.iter().flat_map(|leaf| leaf.entries.iter()).map(|(key, value)| (*key, value))
     }
 
-    /// The entries behind `key`, and then those before it.
+    /// Iterates in ring order: the entries after `key`, then the entries before it.
     pub(super) fn ring_after(&self, key: K) -> impl Iterator<Item = (K, &V)> {
-        let (leaf, place) = match self.find(key) {
-            Ok((leaf, place)) => (leaf, place + 1),
-            Err(place) => place,
+        let (leaf, index) = match self.find(key) {
+            Ok((leaf, index)) => (leaf, index + 1),
+            Err(index) => index,
         };
-        let first = self.leaves.get(leaf).map_or(&[][..], |leaf| &leaf.entries[place..]);
-        let behind = self.leaves.iter().skip(leaf + 1).flat_map(|leaf| leaf.entries.iter());
+        let first = self.leaves.get(leaf).map_or(&[][..], |leaf| &leaf.entries[index..]);
+        let successors = self.leaves.iter().skip(leaf + 1).flat_map(|leaf| leaf.entries.iter());
         let before = self
             .leaves
             .iter()
             .flat_map(|leaf| leaf.entries.iter())
             .take_while(move |(other, _)| *other < key);
-        first.iter().chain(behind).chain(before).map(|(key, value)| (*key, value))
+        first.iter().chain(successors).chain(before).map(|(key, value)| (*key, value))
     }
 
-    /// The leaf and the place in it: of the key, or where it would be.
+    /// Returns the leaf and index of `key`, or of its insertion point.
     fn find(&self, key: K) -> Result<(usize, usize), (usize, usize)> {
         let leaf = self.leaves.partition_point(|leaf| leaf.floor <= key).saturating_sub(1);
         let Some(found) = self.leaves.get(leaf) else { return Err((0, 0)) };
         match found.entries.binary_search_by_key(&key, |(key, _)| *key) {
-            Ok(place) => Ok((leaf, place)),
-            Err(place) => Err((leaf, place)),
+            Ok(index) => Ok((leaf, index)),
+            Err(index) => Err((leaf, index)),
         }
     }
 }
@@ -123,19 +125,19 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_does_what_a_map_does_and_clones_do_not_change(
+        fn behaves_like_a_btree_map_and_clones_are_isolated(
             changes in prop::collection::vec((0u16..300, prop::option::weighted(0.7, any::<u8>())), 0..900),
             at in 0u16..300,
         ) {
             let (mut map, mut model) = (CowMap::default(), BTreeMap::new());
             let mut clones = Vec::new();
             for (step, (key, value)) in changes.into_iter().enumerate() {
-                let former = if let Some(value) = value {
+                let previous = if let Some(value) = value {
                     (map.insert(key, value), model.insert(key, value))
                 } else {
                     (map.remove(key), model.remove(&key))
                 };
-                prop_assert_eq!(former.0, former.1);
+                prop_assert_eq!(previous.0, previous.1);
                 if let Some(value) = map.get_mut(at) {
                     *value ^= 1;
                     model.entry(at).and_modify(|value| *value ^= 1);

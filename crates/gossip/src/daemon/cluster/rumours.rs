@@ -1,7 +1,7 @@
-//! What is being spread. Each member sends news to a few others, which do the same.
+//! The queue of updates to gossip. Each member forwards an update to a few others, which do the same.
 //!
-//! The queue names what is new, not how it is written: a packet always carries the newest state. A member that a rumour misses learns of it
-//! soon after, when digests are compared.
+//! The queue records which members have changed, not encoded messages, so a packet always carries the latest
+//! state. A member that misses a rumour catches up soon afterwards through anti-entropy.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,36 +14,37 @@ use super::MemberId;
 #[derive(Debug, Default)]
 pub(super) struct Rumours {
     rumours: BTreeMap<MemberId, Rumour>,
-    /// Where the next packet begins, so that each rumour has its turn.
+    /// Where the next packet starts in the queue, so that rumours are sent round-robin.
     cursor: MemberId,
-    /// When the next packets are due that carry only rumours.
-    pub(super) wave_at: Option<Time>,
-    /// How many waves there were.
-    pub(super) waves: usize,
-    /// No wave begins before this.
-    rests_until: Time,
+    /// When the next gossip round is due. A round sends packets that carry only rumours.
+    pub(super) round_at: Option<Time>,
+    /// The number of gossip rounds so far.
+    pub(super) rounds: usize,
+    /// The earliest time for the next round.
+    next_round_min: Time,
     /// Whether the last packet had no room for all rumours.
     was_full: bool,
 }
 
-/// News about one member.
+/// The pending updates about one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rumour {
-    /// Its state, and how often to send that.
+    /// The remaining transmissions of the member's state.
     pub(super) state: u8,
-    /// Its items after this version, and how often to send them.
+    /// Items after this version are gossiped. `items` is the number of remaining transmissions.
     pub(super) items_from: u64,
     pub(super) items: u8,
 }
 
-/// How often each member sends a rumour: to the next two in the ring, and to four at random. Hardly any member is missed by all of them.
-const TIMES: u8 = 6;
-/// Rumours that arrive together leave together.
-const GATHER: Duration = Duration::from_millis(4);
-/// The time between two waves that have the same rumours.
-const WAVE: Duration = Duration::from_millis(100);
-/// The shortest time between two waves. When much happens at once, packets are full instead of many.
-const REST: Duration = Duration::from_millis(20);
+/// How many times each member transmits a rumour: to its two ring successors and to four random members. This
+/// reaches almost every member.
+const TRANSMISSIONS: u8 = 6;
+/// A short delay that batches rumours arriving at about the same time.
+const BATCH_DELAY: Duration = Duration::from_millis(4);
+/// The interval between gossip rounds that retransmit the same rumours.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(100);
+/// The minimum interval between rounds. Under load, this gives fewer and fuller packets.
+const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(20);
 
 impl Rumours {
     pub(super) fn is_empty(&self) -> bool {
@@ -52,39 +53,39 @@ impl Rumours {
 
     /// Spreads the state of a member.
     pub(super) fn add_state(&mut self, now: Time, member: MemberId) {
-        self.rumours.entry(member).or_default().state = TIMES;
-        self.hurry(now);
+        self.rumours.entry(member).or_default().state = TRANSMISSIONS;
+        self.schedule_soon(now);
     }
 
     /// Spreads a member's items that are newer than `from`.
     pub(super) fn add_items(&mut self, now: Time, member: MemberId, from: u64) {
         let rumour = self.rumours.entry(member).or_default();
         rumour.items_from = if rumour.items == 0 { from } else { rumour.items_from.min(from) };
-        rumour.items = TIMES;
-        self.hurry(now);
+        rumour.items = TRANSMISSIONS;
+        self.schedule_soon(now);
     }
 
     pub(super) fn forget(&mut self, member: MemberId) {
         self.rumours.remove(&member);
     }
 
-    fn hurry(&mut self, now: Time) {
-        let soon = (now + GATHER).max(self.rests_until);
-        self.wave_at = Some(self.wave_at.map_or(soon, |at| at.min(soon)));
+    fn schedule_soon(&mut self, now: Time) {
+        let soon = (now + BATCH_DELAY).max(self.next_round_min);
+        self.round_at = Some(self.round_at.map_or(soon, |at| at.min(soon)));
     }
 
-    /// Plans the next wave, after one was sent.
-    pub(super) fn plan(&mut self, now: Time) {
-        self.rests_until = now + REST;
-        let pause = if self.was_full { REST } else { WAVE };
-        self.wave_at = (!self.is_empty()).then(|| now + pause);
+    /// Schedules the next round after a round was sent.
+    pub(super) fn schedule_next(&mut self, now: Time) {
+        self.next_round_min = now + ROUND_INTERVAL_MIN;
+        let pause = if self.was_full { ROUND_INTERVAL_MIN } else { GOSSIP_INTERVAL };
+        self.round_at = (!self.is_empty()).then(|| now + pause);
     }
 
-    /// Offers each rumour once, and first of all that about `own`, with which this member defends itself. `write` returns what it has used;
-    /// that is sent less often from now on.
+    /// Passes each rumour to `write` once, starting with the rumour about `own`, which may be a refutation.
+    /// `write` returns the parts that it wrote, and their remaining transmissions are decremented.
     pub(super) fn offer(&mut self, own: MemberId, mut write: impl FnMut(MemberId, &Rumour) -> Written) {
-        let behind = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
-        let others = behind.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);
+        let successors = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
+        let others = successors.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);
         let others = others.filter(|member| *member != own).take(OFFERS_MAX);
         let order: Vec<MemberId> = std::iter::once(own).chain(others).collect();
         self.was_full = false;
@@ -105,16 +106,16 @@ impl Rumours {
     }
 }
 
-/// What a packet has taken of a rumour.
+/// Which parts of a rumour were written to a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Written {
     Parts {
         state: bool,
         items: bool,
     },
-    /// There is no room left.
+    /// The packet is full.
     Full,
 }
 
-/// More do not fit into one packet.
+/// No packet has room for more rumours than this.
 const OFFERS_MAX: usize = 64;

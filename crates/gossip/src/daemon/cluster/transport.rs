@@ -1,4 +1,4 @@
-//! Packets: sealing and opening them, the addresses of members, and the numbers that have arrived from each.
+//! The packet layer: seals and opens packets, and tracks each peer's address and received sequence numbers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
 use super::MemberId;
-use super::keys::{Key, Keyring, Opened, Receiver, SEAL_BYTES, Sealer, Way, Window};
+use super::keys::{Key, Keyring, Opened, Receiver, ReplayWindow, SEAL_BYTES, Sealer, Way};
 use super::packet::Part;
 
 /// A packet for the host to send.
@@ -19,12 +19,12 @@ pub enum Transmission {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Longer than a datagram may be, or for a host whose name has to be looked up: over a connection.
+    /// Sent over TCP, because it is too large for a datagram or the host name must be resolved.
     Stream {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// For everyone on the local network.
+    /// Sent to everyone on the local network.
     Multicast {
         bytes: Bytes,
     },
@@ -35,27 +35,28 @@ pub(super) struct Transport {
     own: MemberId,
     keyring: Keyring,
     sealer: Sealer,
-    talks: BTreeMap<MemberId, Talk>,
+    peers: BTreeMap<MemberId, PeerState>,
     greetings: usize,
     pub(super) transmissions: VecDeque<Transmission>,
     pub(super) counters: PacketCounters,
 }
 
-/// What is known about the packets of one member.
+/// The transport state for one peer.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Talk {
-    datagrams: Window,
-    streams: Window,
-    /// When the last packet arrived, and the address of the last datagram.
+pub(super) struct PeerState {
+    datagrams: ReplayWindow,
+    streams: ReplayWindow,
+    /// When the last packet arrived. `address` is the source of the last datagram.
     pub(super) last: Time,
     pub(super) address: Option<SocketAddr>,
-    /// When the member was last told that it has to introduce or to defend itself.
-    pub(super) told_at: Option<Time>,
-    /// The key of its last packet.
+    /// When the peer was last prompted to introduce itself or to refute.
+    pub(super) prompted_at: Option<Time>,
+    /// The key that sealed the peer's last packet.
     key: Key,
-    /// Whether the next packet to it is sealed with that.
+    /// Whether outgoing packets currently use the peer's key instead of our primary key. Alternates per
+    /// packet.
     uses_theirs: bool,
-    /// How many packets arrived in the second that began then.
+    /// The start of the current one-second rate limit window. `packets` counts the packets received in it.
     second: Time,
     packets: u32,
 }
@@ -65,21 +66,22 @@ pub struct PacketCounters {
     pub sent: u64,
     pub bytes_sent: u64,
     pub received: u64,
-    /// Not sealed with a key of the overlay, or not for this member.
+    /// Packets that were not sealed with a cluster key, or were for another member.
     pub refused: u64,
-    /// Arrived a second time.
+    /// Duplicated or replayed packets.
     pub repeated: u64,
-    /// More than a member may send in a second.
+    /// Packets dropped by the per-member rate limit.
     pub excessive: u64,
 }
 
-/// The contents of a datagram that fits into one packet on all usual networks.
+/// The largest payload that avoids IP fragmentation on common networks.
 pub(super) const CONTENTS_MAX: usize = 1_400 - SEAL_BYTES;
-/// Up to this many datagrams an answer needs no connection. If one is lost, the next exchange repairs it.
+/// A response of up to this many datagrams is sent over UDP. If one is lost, the next exchange repairs the
+/// loss.
 const DATAGRAMS_MAX: usize = 8;
-/// Parts are sent together up to this length on a connection.
+/// Over TCP, parts are batched into packets of up to this size.
 const STREAM_BYTES: usize = 256 << 10;
-/// More packets than this in a second are dropped, so that one member cannot keep this one busy.
+/// The rate limit in packets per second and member, so that one member cannot overload this one.
 const PACKETS_MAX: u32 = 5_000;
 
 impl Transport {
@@ -89,7 +91,7 @@ impl Transport {
             own,
             keyring,
             sealer,
-            talks: BTreeMap::new(),
+            peers: BTreeMap::new(),
             greetings: 0,
             transmissions: VecDeque::new(),
             counters: PacketCounters::default(),
@@ -105,7 +107,7 @@ impl Transport {
         self.keyring = keyring;
     }
 
-    /// Opens a packet. `None` if there is nothing to do about it.
+    /// Opens a packet. Returns `None` if the packet should be ignored.
     pub(super) fn open<'p>(
         &mut self,
         now: Time,
@@ -123,67 +125,68 @@ impl Transport {
         if opened.receiver == Receiver::Anyone {
             return Some(opened);
         }
-        let talk = self.talks.entry(opened.sender).or_insert_with(|| Talk::new(now, opened.key));
-        if now.since(talk.second) >= Duration::from_secs(1) {
-            (talk.second, talk.packets) = (now, 0);
+        let peer_state = self.peers.entry(opened.sender).or_insert_with(|| PeerState::new(now, opened.key));
+        if now.since(peer_state.second) >= Duration::from_secs(1) {
+            (peer_state.second, peer_state.packets) = (now, 0);
         }
-        talk.packets += 1;
-        if talk.packets > PACKETS_MAX {
+        peer_state.packets += 1;
+        if peer_state.packets > PACKETS_MAX {
             self.counters.excessive += 1;
             return None;
         }
-        let window = if opened.way == Way::Datagram { &mut talk.datagrams } else { &mut talk.streams };
+        let window =
+            if opened.way == Way::Datagram { &mut peer_state.datagrams } else { &mut peer_state.streams };
         if !window.accept(opened.number) {
             self.counters.repeated += 1;
             return None;
         }
-        (talk.last, talk.key) = (now, opened.key);
+        (peer_state.last, peer_state.key) = (now, opened.key);
         if opened.way == Way::Datagram {
-            talk.address = Some(from);
+            peer_state.address = Some(from);
         }
         Some(opened)
     }
 
-    pub(super) fn talk(&self, member: MemberId) -> Option<&Talk> {
-        self.talks.get(&member)
+    pub(super) fn peer_state(&self, member: MemberId) -> Option<&PeerState> {
+        self.peers.get(&member)
     }
 
-    /// Whether to tell the member something that it should know, at most once in a while.
-    pub(super) fn may_tell(&mut self, now: Time, member: MemberId) -> bool {
-        let Some(talk) = self.talks.get_mut(&member) else { return false };
-        let may = talk.told_at.is_none_or(|at| now.since(at) >= TELL_INTERVAL);
+    /// Rate-limits prompts to a member. Returns whether one may be sent now.
+    pub(super) fn may_prompt(&mut self, now: Time, member: MemberId) -> bool {
+        let Some(peer_state) = self.peers.get_mut(&member) else { return false };
+        let may = peer_state.prompted_at.is_none_or(|at| now.since(at) >= PROMPT_INTERVAL);
         if may {
-            talk.told_at = Some(now);
+            peer_state.prompted_at = Some(now);
         }
         may
     }
 
-    /// Forgets from where a member sends, since it has moved or is no longer known. The numbers of its packets stay, so that old ones
-    /// cannot bring it back.
+    /// Forgets a member's source address, because it has moved or was removed. Its replay windows are kept,
+    /// so that old packets cannot resurrect it.
     pub(super) fn forget_address(&mut self, member: MemberId) {
-        if let Some(talk) = self.talks.get_mut(&member) {
-            talk.address = None;
+        if let Some(peer_state) = self.peers.get_mut(&member) {
+            peer_state.address = None;
         }
     }
 
-    /// Forgets members that have sent nothing for so long.
+    /// Forgets the peers that have sent nothing for `time`.
     pub(super) fn forget_silent(&mut self, now: Time, time: Duration) {
-        self.talks.retain(|_, talk| now.since(talk.last) < time);
+        self.peers.retain(|_, peer_state| now.since(peer_state.last) < time);
     }
 
-    /// The key for a packet to a member. One that was away while keys were changed knows only the former one, so it gets every other packet
-    /// with the key that it uses itself.
+    /// Picks the key for a packet to `member`. A member that missed a key rotation knows only the old key, so
+    /// every second packet uses the key that the member last used.
     fn key_for(&mut self, member: MemberId) -> Key {
         let first = self.keyring.first();
-        let Some(talk) = self.talks.get_mut(&member) else { return first };
-        if talk.key == first || !self.keyring.keys().contains(&talk.key) {
+        let Some(peer_state) = self.peers.get_mut(&member) else { return first };
+        if peer_state.key == first || !self.keyring.keys().contains(&peer_state.key) {
             return first;
         }
-        talk.uses_theirs = !talk.uses_theirs;
-        if talk.uses_theirs { talk.key } else { first }
+        peer_state.uses_theirs = !peer_state.uses_theirs;
+        if peer_state.uses_theirs { peer_state.key } else { first }
     }
 
-    /// The number that the next datagram gets.
+    /// The sequence number of the next datagram.
     pub(super) fn next_datagram(&self) -> u64 {
         self.sealer.next_datagram()
     }
@@ -193,10 +196,10 @@ impl Transport {
         self.send_by(Way::Datagram, to, at, contents);
     }
 
-    /// Sends a greeting to the member at this address, which is not known yet.
+    /// Sends a `Hello` to an address whose member id is unknown, or by multicast if `at` is `None`.
     pub(super) fn greet(&mut self, at: Option<SocketAddr>, way: Way, greeting: u32) {
         let contents = Part::Hello { greeting }.encoded();
-        // Nobody knows which keys there are at that address.
+        // We do not know which keys the receiver has, so cycle through ours.
         let keys = self.keyring.keys();
         let key = keys[self.greetings % keys.len()];
         self.greetings += 1;
@@ -208,7 +211,7 @@ impl Transport {
         });
     }
 
-    /// Sends parts of any length: in datagrams if there is little, otherwise over a connection to the address `at`.
+    /// Sends parts of any size to `at`: over UDP if they are small, otherwise over TCP.
     pub(super) fn send(&mut self, to: MemberId, at: SocketAddr, parts: &[Part]) {
         let parts: Vec<Vec<u8>> = parts.iter().map(Encoded::encoded).collect();
         let longest = parts.iter().map(Vec::len).max().unwrap_or(0);
@@ -252,21 +255,21 @@ impl Transport {
     }
 }
 
-impl Talk {
+impl PeerState {
     fn new(now: Time, key: Key) -> Self {
         Self {
             key,
             uses_theirs: false,
-            datagrams: Window::default(),
-            streams: Window::default(),
+            datagrams: ReplayWindow::default(),
+            streams: ReplayWindow::default(),
             last: now,
             address: None,
-            told_at: None,
+            prompted_at: None,
             second: now,
             packets: 0,
         }
     }
 }
 
-/// The shortest time between two requests to a member to introduce or to defend itself.
-const TELL_INTERVAL: Duration = Duration::from_millis(300);
+/// The minimum interval between prompts for a member to introduce itself or to refute.
+const PROMPT_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,4 +1,4 @@
-//! This member's own services and checks: reading and changing them.
+//! The `/v1/agent` endpoints, which read and change this member's services and checks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use super::super::model::{CheckDefinition, Command, Probe, Status};
 use super::super::prometheus;
 use super::catalog::{list, map};
 use super::fields::{FieldError, Fields};
-use super::shapes::{AgentMember, Check, HealthEntry, Service, node_id};
+use super::responses::{AgentMember, Check, HealthEntry, Service, node_id};
 use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
 
-/// How many services and checks a member can have.
+/// The maximum number of services and checks per member.
 const SERVICES_MAX: usize = 4096;
 const CHECKS_MAX: usize = 4096;
 
-/// Answers a question about this member. `None` if there is no such address.
+/// Handles a read under `/v1/agent`. Returns `None` if there is no such endpoint.
 pub(super) fn answer(
     directory: &Directory,
     request: &HttpRequest,
@@ -64,7 +64,7 @@ pub(super) fn answer(
     })
 }
 
-/// Changes something about this member. `None` if there is no such address.
+/// Handles a write under `/v1/agent`. Returns `None` if there is no such endpoint.
 pub(super) fn change(
     settings: &Settings,
     directory: &Directory,
@@ -76,7 +76,7 @@ pub(super) fn change(
     Some(match path {
         ["service", "register"] => register_service(settings, directory, request),
         ["service", "deregister", ..] => Ok(match directory.service(directory.own(), &id) {
-            Some(_) => carry(Command::Deregister { service: id }),
+            Some(_) => execute(Command::Deregister { service: id }),
             None => Outcome::Respond(done()),
         }),
         ["service", "maintenance", ..] => match directory.service(directory.own(), &id) {
@@ -86,7 +86,7 @@ pub(super) fn change(
         ["maintenance"] => maintenance(directory, request, String::new()),
         ["check", "register"] => register_check(settings, directory, request),
         ["check", "deregister", ..] => Ok(match directory.check(directory.own(), &id) {
-            Some(_) => carry(Command::DeregisterCheck { check: id }),
+            Some(_) => execute(Command::DeregisterCheck { check: id }),
             None => Outcome::Respond(done()),
         }),
         ["check", "pass", ..] => report(directory, id, Status::Passing, note(request)),
@@ -94,10 +94,10 @@ pub(super) fn change(
         ["check", "fail", ..] => report(directory, id, Status::Critical, note(request)),
         ["check", "update", ..] => update(directory, request, id),
         ["join", ..] if request.param("wan").is_some_and(|wan| !matches!(&*wan, "0" | "false")) => {
-            Err(refused(501, "overlays are not joined with each other; without `wan` this joins members"))
+            Err(refused(501, "WAN federation is not supported; omit `wan` to join a member"))
         }
-        ["join", ..] => Ok(carry(Command::Join { contact: id })),
-        ["leave"] => Ok(carry(Command::Leave)),
+        ["join", ..] => Ok(execute(Command::Join { contact: id })),
+        ["leave"] => Ok(execute(Command::Leave)),
         ["force-leave", ..] => force_leave(directory, request, id),
         _ => return None,
     })
@@ -121,7 +121,7 @@ fn description(directory: &Directory) -> Value {
     })
 }
 
-/// The state of services as a status of HTTP: for load balancers, which look at nothing else.
+/// Reports service health as an HTTP status code, for load balancers that look only at the code.
 fn health(
     directory: &Directory,
     request: &HttpRequest,
@@ -163,17 +163,17 @@ fn register_service(
     request: &HttpRequest,
 ) -> Result<Outcome, HttpResponse> {
     let value = body(request)?;
-    let mut definition = definition::service("", &value).map_err(|error| of_field(&error))?;
+    let mut definition = definition::service("", &value).map_err(|error| field_error(&error))?;
     for check in &definition.checks {
         allow(settings, check)?;
     }
     let own = directory.own();
     let is_new = directory.service(own, &definition.service.id).is_none();
     if is_new && directory.services_of(own).count() >= SERVICES_MAX {
-        return Err(refused(429, format!("this member has {SERVICES_MAX} services already")));
+        return Err(refused(429, format!("this member already has the maximum of {SERVICES_MAX} services")));
     }
-    room_for(directory, &definition.checks)?;
-    // Checks that others have must not be taken from them.
+    check_capacity(directory, &definition.checks)?;
+    // A service must not take over another service's check.
     for check in &definition.checks {
         let taken = directory.check(own, &check.id).filter(|known| known.service != check.service);
         if let Some(taken) = taken {
@@ -181,12 +181,12 @@ fn register_service(
         }
     }
     let replaces_checks = flag(request, "replace-existing-checks")?;
-    // A service that registers again stays in maintenance.
+    // A service that re-registers stays in maintenance mode.
     let maintenance = directory.check(own, &maintenance_id(&definition.service.id));
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
         definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
     }
-    Ok(carry(definition.register(replaces_checks)))
+    Ok(execute(definition.register(replaces_checks)))
 }
 
 fn register_check(
@@ -195,26 +195,26 @@ fn register_check(
     request: &HttpRequest,
 ) -> Result<Outcome, HttpResponse> {
     let value = body(request)?;
-    let check = definition::check("", &value).map_err(|error| of_field(&error))?;
+    let check = definition::check("", &value).map_err(|error| field_error(&error))?;
     allow(settings, &check)?;
     if !check.service.is_empty() && directory.service(directory.own(), &check.service).is_none() {
         return Err(refused(400, format!("ServiceID: this member has no service {:?}", check.service)));
     }
-    room_for(directory, std::slice::from_ref(&check))?;
-    Ok(carry(Command::RegisterCheck { check }))
+    check_capacity(directory, std::slice::from_ref(&check))?;
+    Ok(execute(Command::RegisterCheck { check }))
 }
 
 fn allow(settings: &Settings, check: &CheckDefinition) -> Result<(), HttpResponse> {
     if matches!(check.probe, Probe::Script { .. }) && !settings.allows_scripts {
         return Err(refused(
             403,
-            "clients may not register checks that run commands here; the daemon's own files may",
+            "clients may not register checks that run commands; use a service file or --remote-scripts",
         ));
     }
     Ok(())
 }
 
-fn room_for(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
+fn check_capacity(directory: &Directory, checks: &[CheckDefinition]) -> Result<(), HttpResponse> {
     let own = directory.own();
     let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
     if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
@@ -237,7 +237,7 @@ fn update(directory: &Directory, request: &HttpRequest, id: String) -> Result<Ou
             fields.text("Output")?,
         ))
     };
-    let (status, output) = read().map_err(|error: FieldError| of_field(&error))?;
+    let (status, output) = read().map_err(|error: FieldError| field_error(&error))?;
     report(directory, id, status, output)
 }
 
@@ -248,36 +248,36 @@ fn report(
     output: String,
 ) -> Result<Outcome, HttpResponse> {
     match directory.check(directory.own(), &check) {
-        Some(known) if known.kind == "ttl" => Ok(carry(Command::Report { check, status, output })),
+        Some(known) if known.kind == "ttl" => Ok(execute(Command::Report { check, status, output })),
         Some(known) => {
             let why =
-                format!("the check {check:?} is made by {}, so programs do not report its state", known.kind);
+                format!("check {check:?} has type {}, not TTL, so its status cannot be set", known.kind);
             Err(refused(400, why))
         }
         None => Err(refused(404, format!("this member has no check {check:?}"))),
     }
 }
 
-/// Begins or ends maintenance of a service, or of the whole member if `service` is empty.
+/// Enables or disables maintenance mode for a service, or for the whole member if `service` is empty.
 fn maintenance(
     directory: &Directory,
     request: &HttpRequest,
     service: String,
 ) -> Result<Outcome, HttpResponse> {
     if request.param("enable").is_none_or(|enable| enable.is_empty()) {
-        return Err(refused(400, "enable is missing: true begins maintenance, and false ends it"));
+        return Err(refused(400, "enable is missing: pass true to start maintenance or false to end it"));
     }
     if flag(request, "enable")? {
         let reason = request.param("reason").filter(|reason| !reason.is_empty());
         let reason = reason.unwrap_or_else(|| "Maintenance, without a reason given.".to_owned());
-        return Ok(carry(Command::RegisterCheck { check: maintenance_check(service, reason) }));
+        return Ok(execute(Command::RegisterCheck { check: maintenance_check(service, reason) }));
     }
     let check = maintenance_id(&service);
     let is_on = directory.check(directory.own(), &check).is_some();
-    Ok(if is_on { carry(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
+    Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
 }
 
-/// Maintenance is a check that is critical until it is removed.
+/// Maintenance mode is a check that stays critical until it is removed.
 fn maintenance_check(service: String, reason: String) -> CheckDefinition {
     let what = if service.is_empty() { "Node" } else { "Service" };
     CheckDefinition {
@@ -299,7 +299,7 @@ fn maintenance_id(service: &str) -> String {
     }
 }
 
-/// Far longer than a daemon runs.
+/// Effectively infinite.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 fn force_leave(
@@ -311,12 +311,12 @@ fn force_leave(
         return Err(refused(404, format!("there is no member {member:?}")));
     }
     if member == directory.own() {
-        return Err(refused(400, "this is the member itself; it leaves by /v1/agent/leave"));
+        return Err(refused(400, "a member cannot force-leave itself; use /v1/agent/leave"));
     }
-    Ok(carry(Command::ForceLeave { member, prune: flag(request, "prune")? }))
+    Ok(execute(Command::ForceLeave { member, prune: flag(request, "prune")? }))
 }
 
-fn carry(command: Command) -> Outcome {
+fn execute(command: Command) -> Outcome {
     Outcome::Carry { command: Box::new(command), response: done() }
 }
 
@@ -324,6 +324,6 @@ fn unknown_service(id: &str) -> HttpResponse {
     refused(404, format!("this member has no service {id:?}"))
 }
 
-fn of_field(error: &FieldError) -> HttpResponse {
+fn field_error(error: &FieldError) -> HttpResponse {
     refused(400, error.to_string())
 }

@@ -1,4 +1,4 @@
-//! Events: publishing them, and the last ones that concern this member.
+//! The `/v1/event` endpoints, which fire events and list recent events.
 
 use ovid_agent::rng::Rng;
 use ovid_agent::{HttpRequest, HttpResponse};
@@ -6,9 +6,9 @@ use regex_lite::Regex;
 
 use super::super::directory::Directory;
 use super::super::model::{Command, Event};
-use super::{Outcome, refused, shapes};
+use super::{Outcome, refused, responses};
 
-/// Publishes an event. Its payload is the body as it is.
+/// Publishes an event with the raw request body as its payload.
 pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result<Outcome, HttpResponse> {
     if name.is_empty() {
         return Err(refused(400, "an event needs a name"));
@@ -23,11 +23,11 @@ pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result
         tag_filter,
         ..Event::default()
     };
-    let response = HttpResponse::json(&shapes::Event::of(&event));
+    let response = HttpResponse::json(&responses::Event::of(&event));
     Ok(Outcome::Carry { command: Box::new(Command::Publish { event }), response })
 }
 
-/// The last events that concern this member, the newest last.
+/// Lists the recent events whose filters match this member, oldest first.
 pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
     let name = request.param("name").filter(|name| !name.is_empty());
     let filters = filters(request)?;
@@ -36,20 +36,20 @@ pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpR
         name.as_ref().is_none_or(|name| *name == event.name)
             && filters.iter().zip(known).all(|(wanted, known)| wanted.is_empty() || wanted == known)
     });
-    super::catalog::list(request, wanted.map(shapes::Event::of))
+    super::catalog::list(request, wanted.map(responses::Event::of))
 }
 
-/// The regular expressions for names of members, services and tags.
+/// Parses the `node`, `service` and `tag` filters, which are regular expressions.
 fn filters(request: &HttpRequest) -> Result<[String; 3], HttpResponse> {
     let filters = ["node", "service", "tag"].map(|name| (name, request.param(name).unwrap_or_default()));
     for (name, filter) in &filters {
         if let Err(error) = Regex::new(filter) {
-            return Err(refused(400, format!("{name} is no regular expression: {error}")));
+            return Err(refused(400, format!("{name} is not a valid regular expression: {error}")));
         }
     }
     let filters = filters.map(|(_, filter)| filter);
     if !filters[2].is_empty() && filters[1].is_empty() {
-        return Err(refused(400, "a filter for tags needs one for services as well"));
+        return Err(refused(400, "a tag filter requires a service filter"));
     }
     Ok(filters)
 }

@@ -1,4 +1,5 @@
-//! Any order of changes leads to the same directory, and a client that waits for an index misses nothing.
+//! Property test: the directory does not depend on the order of changes, and a blocking query misses no
+//! change.
 
 use std::collections::BTreeMap;
 
@@ -37,15 +38,15 @@ fn change() -> impl Strategy<Value = Change> {
     })
 }
 
-/// What there is in the end, without any index.
+/// A reference model that holds only the final state, without indexes.
 #[derive(Default)]
-struct Plain {
+struct Model {
     members: BTreeMap<&'static str, Member>,
     services: BTreeMap<(&'static str, &'static str), Service>,
     checks: BTreeMap<(&'static str, &'static str), Check>,
 }
 
-impl Plain {
+impl Model {
     fn apply(&mut self, directory: &mut Directory, change: &Change) {
         match *change {
             Change::Member(name, state) => {
@@ -79,7 +80,7 @@ impl Plain {
         }
     }
 
-    /// The same in one go, with what members own before the members.
+    /// Builds a directory from the final state, adding services and checks before their members.
     fn build(&self) -> Directory {
         let mut directory = Directory::new("a", "dc1");
         for ((member, id), check) in &self.checks {
@@ -104,7 +105,7 @@ fn set<T>(
     }
 }
 
-/// What clients see of each topic.
+/// The client-visible contents of each topic.
 fn seen(directory: &Directory) -> Vec<(Topic, String)> {
     let clients_view = |member: &Member| match member.state {
         MemberState::Suspected => Member { state: MemberState::Alive, ..member.clone() },
@@ -147,14 +148,14 @@ fn seen(directory: &Directory) -> Vec<(Topic, String)> {
 
 proptest! {
     #[test]
-    fn every_change_that_clients_see_has_an_index_and_any_order_gives_the_same(
+    fn visible_changes_advance_the_index_and_order_does_not_matter(
         changes in prop::collection::vec(change(), 1..60),
     ) {
-        let (mut directory, mut plain) = (Directory::new("a", "dc1"), Plain::default());
+        let (mut directory, mut model) = (Directory::new("a", "dc1"), Model::default());
         let mut before = seen(&directory);
         for change in &changes {
             let indexes: Vec<u64> = before.iter().map(|(topic, _)| directory.index_of(topic)).collect();
-            plain.apply(&mut directory, change);
+            model.apply(&mut directory, change);
             let after = seen(&directory);
             for ((topic, new), ((_, old), index)) in after.iter().zip(before.iter().zip(indexes)) {
                 let new_index = directory.index_of(topic);
@@ -163,6 +164,6 @@ proptest! {
             }
             before = after;
         }
-        prop_assert_eq!(before, seen(&plain.build()));
+        prop_assert_eq!(before, seen(&model.build()));
     }
 }

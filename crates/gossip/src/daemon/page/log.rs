@@ -1,4 +1,4 @@
-//! What has happened, as the page tells it: a log of the overlay, and one of each member.
+//! The page's activity logs: one for the cluster and one for each member.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -16,12 +16,12 @@ pub(super) struct Entry {
     pub(super) at_ms: u64,
     pub(super) member: String,
     #[serde(flatten)]
-    pub(super) what: What,
+    pub(super) what: Activity,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "what", rename_all = "lowercase")]
-pub(super) enum What {
+pub(super) enum Activity {
     Joined,
     State {
         state: MemberState,
@@ -41,30 +41,31 @@ pub(super) enum What {
     },
     Check {
         check: String,
-        /// The name of the service, or an empty text if the check concerns the whole member.
+        /// The service name. Empty for a member-level check.
         service: String,
         status: Status,
         output: String,
     },
     Event {
         name: String,
-        /// `None` if it is no text.
+        /// `None` if the payload is not UTF-8.
         payload: Option<String>,
         bytes: usize,
     },
 }
 
-/// The newest entries. A flood of changes does not push out the events of users, so there are `MAX` of each.
+/// The newest entries. User events and other changes each have `MAX` slots, so that a flood of changes cannot
+/// evict the events.
 #[derive(Debug)]
 pub(super) struct Log<const MAX: usize = 100> {
     events: VecDeque<Arc<Entry>>,
     changes: VecDeque<Arc<Entry>>,
 }
 
-/// The most characters of a check's output or an event's payload in an entry.
+/// The maximum length of a check output or event payload in an entry, in characters.
 const TEXT_CHARS_MAX: usize = 400;
 
-impl What {
+impl Activity {
     pub(super) fn event(event: &Event) -> Self {
         let payload = std::str::from_utf8(&event.payload).ok().map(shorten);
         Self::Event { name: event.name.clone(), payload, bytes: event.payload.len() }
@@ -79,7 +80,7 @@ impl<const MAX: usize> Default for Log<MAX> {
 
 impl<const MAX: usize> Log<MAX> {
     pub(super) fn push(&mut self, entry: Arc<Entry>) {
-        let is_event = matches!(entry.what, What::Event { .. });
+        let is_event = matches!(entry.what, Activity::Event { .. });
         let entries = if is_event { &mut self.events } else { &mut self.changes };
         if entries.len() >= MAX {
             entries.pop_front();
@@ -87,7 +88,7 @@ impl<const MAX: usize> Log<MAX> {
         entries.push_back(entry);
     }
 
-    /// The entries with greater numbers than this, in order.
+    /// The entries numbered above `number`, in order.
     pub(super) fn after(&self, number: u64) -> Vec<&Entry> {
         let newer = |entries: &VecDeque<Arc<Entry>>| entries.partition_point(|entry| entry.number <= number);
         let events = self.events.range(newer(&self.events)..);
@@ -98,7 +99,7 @@ impl<const MAX: usize> Log<MAX> {
     }
 }
 
-/// The beginning of a long text.
+/// Truncates long text and adds an ellipsis.
 pub(super) fn shorten(text: &str) -> String {
     match text.char_indices().nth(TEXT_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),

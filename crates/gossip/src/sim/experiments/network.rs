@@ -1,5 +1,5 @@
-//! Thousands of members that exchange packets. They are the state machines of real daemons, with sealed packets, without the daemons' ports
-//! for clients.
+//! A simulated network of thousands of members. Each runs the real membership state machine with encrypted
+//! packets, but without the daemon's client interfaces.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -24,20 +24,20 @@ pub(super) struct Network {
     latency: Duration,
     queue: Queue<Due>,
     hosts: Vec<Host>,
-    places: BTreeMap<MemberId, usize>,
-    /// Who believes that whom is dead.
+    indexes: BTreeMap<MemberId, usize>,
+    /// Which members consider which others dead.
     pub(super) beliefs: Beliefs,
-    /// How many members have seen the newest value of the item [`NEWS`].
+    /// How many members have seen the newest value of the item [`ITEM_KEY`].
     informed: usize,
     pub(super) faults: Faults,
     pub(super) traffic: Traffic,
 }
 
 struct Host {
-    /// `None` after it was killed.
+    /// `None` once the member has been killed.
     member: Option<Cluster>,
     paused_until: Time,
-    /// When its next timeout is in the queue.
+    /// The time of the member's queued timeout.
     planned: Option<Time>,
 }
 
@@ -46,54 +46,54 @@ enum Due {
     Packet { from: usize, to: usize, bytes: Bytes },
 }
 
-/// What is wrong with the network.
+/// The active network faults.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Faults {
-    /// How many packets are lost.
+    /// The packet loss probability.
     pub(super) loss: Probability,
-    /// How many of all pairs of members have a link that works in one direction only. Each pair counts twice, once for each direction.
+    /// The probability that a given direction of a link is cut. Each pair of members has two directions.
     pub(super) one_way: Probability,
-    /// Members on different sides hear nothing of each other.
+    /// Each member's side of a partition. Empty if there is no partition.
     pub(super) sides: Vec<bool>,
 }
 
-/// What all members have sent, with the headers of IP and UDP or TCP.
+/// The total traffic sent by all members, including IP and UDP or TCP headers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Traffic {
     pub(super) packets: u64,
     pub(super) bytes: u64,
 }
 
-/// The item that spreads in an experiment.
-const NEWS: &str = "news";
+/// The key of the item whose dissemination is measured.
+const ITEM_KEY: &str = "news";
 const PORT: u16 = 7946;
-/// The headers of IPv4 with UDP, and with TCP.
+/// The IPv4 header plus the UDP or TCP header, in bytes.
 const UDP_HEADERS: u64 = 28;
 const TCP_HEADERS: u64 = 40;
-/// The contents of a packet on a connection.
+/// The payload of one TCP segment.
 const SEGMENT: u64 = 1_448;
-/// Packets that open and close a connection, and acknowledge.
-const SEGMENTS_MORE: u64 = 7;
-/// A lost packet of a connection is sent again after this time.
-const SENT_AGAIN: Duration = Duration::from_millis(200);
-/// Members have begun in the course of this time, so they do not act at the same moments.
-const STARTS: Duration = Duration::from_secs(1);
+/// The extra segments for a connection's handshake, acknowledgements and teardown.
+const OVERHEAD_SEGMENTS: u64 = 7;
+/// The retransmission timeout for a lost TCP segment.
+const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(200);
+/// Member start times are spread over this period, so that their timers are not synchronised.
+const START_SPREAD: Duration = Duration::from_secs(1);
 
 impl Network {
-    /// Members that know each other.
+    /// Creates a network whose members already know each other.
     pub(super) fn new(setup: &Setup, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let keys = Keyring::new(Key::new([7; 32]), []);
-        let start = Time::ZERO + STARTS;
+        let start = Time::ZERO + START_SPREAD;
         let members = (0..setup.members).map(|index| {
             let record =
                 Record { name: index.to_string().into(), rack: "".into(), address: address_of(index) };
-            let begins = start + rng.duration(Duration::ZERO, STARTS);
+            let begins = start + rng.duration(Duration::ZERO, START_SPREAD);
             Cluster::new(ClusterSettings::new(record, keys.clone()), 1_700_000_000_000, rng.fork(), begins)
         });
         let mut members: Vec<Cluster> = members.collect();
         Cluster::introduce(&mut members);
-        let places = members.iter().enumerate().map(|(index, member)| (member.own(), index)).collect();
+        let indexes = members.iter().enumerate().map(|(index, member)| (member.own(), index)).collect();
         let host = |member| Host { member: Some(member), paused_until: Time::ZERO, planned: None };
         let mut network = Self {
             now: start,
@@ -101,7 +101,7 @@ impl Network {
             latency: setup.latency,
             queue: Queue::default(),
             hosts: members.into_iter().map(host).collect(),
-            places,
+            indexes,
             beliefs: Beliefs::new(setup.members),
             informed: 0,
             faults: Faults::default(),
@@ -117,14 +117,14 @@ impl Network {
         self.now
     }
 
-    /// Members that were not killed.
-    pub(super) fn living(&self) -> Vec<usize> {
+    /// The members that have not been killed.
+    pub(super) fn live(&self) -> Vec<usize> {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].member.is_some()).collect()
     }
 
-    pub(super) fn any_living(&mut self) -> usize {
-        let living = self.living();
-        *self.rng.pick(&living).expect("experiments kill a few")
+    pub(super) fn any_live(&mut self) -> usize {
+        let live = self.live();
+        *self.rng.pick(&live).expect("experiments kill a few")
     }
 
     pub(super) fn kill(&mut self, index: usize) {
@@ -132,29 +132,29 @@ impl Network {
         self.beliefs.killed(index);
     }
 
-    /// A member does not run for a while. What arrives meanwhile waits.
+    /// Pauses a member for `time`. Incoming packets are queued until it resumes.
     pub(super) fn pause(&mut self, index: usize, time: Duration) {
         self.hosts[index].paused_until = self.now + time;
     }
 
-    /// A member changes an item.
+    /// Makes a member publish a new value.
     pub(super) fn publish(&mut self, index: usize, value: Vec<u8>) {
         self.informed = 0;
         let member = self.hosts[index].member.as_mut().expect("it was not killed");
-        member.set(self.now, NEWS, value).expect("it is short");
+        member.set(self.now, ITEM_KEY, value).expect("it is short");
         self.collect(index);
     }
 
-    /// Whether all living members have the last change of an item.
+    /// Whether all live members have received the last published value.
     pub(super) fn all_informed(&self) -> bool {
-        self.informed >= self.beliefs.living()
+        self.informed >= self.beliefs.live()
     }
 
     pub(super) fn run(&mut self, time: Duration) {
         self.run_until(time, |_| false);
     }
 
-    /// Runs until the condition holds, but not longer than `time`. Returns how long it took.
+    /// Runs until the condition holds, for at most `time`. Returns how long it took.
     pub(super) fn run_until(&mut self, time: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (start, end) = (self.now, self.now + time);
         while !holds(self) {
@@ -173,7 +173,7 @@ impl Network {
 
     fn timeout(&mut self, index: usize) {
         let host = &mut self.hosts[index];
-        // Otherwise an earlier one has replaced it.
+        // Ignore a timeout that an earlier timeout has superseded.
         if host.planned != Some(self.now) {
             return;
         }
@@ -208,7 +208,7 @@ impl Network {
         }
     }
 
-    /// Takes what a member sends and reports.
+    /// Drains a member's transmissions and events.
     fn collect(&mut self, index: usize) {
         while let Some(member) = &mut self.hosts[index].member
             && let Some(transmission) = member.next_transmission()
@@ -225,9 +225,9 @@ impl Network {
             match event {
                 ClusterEvent::Member(id) => {
                     let is_dead = member.member(id).is_some_and(|view| view.state == MemberState::Failed);
-                    self.beliefs.set(self.now, index, self.places[&id], is_dead);
+                    self.beliefs.set(self.now, index, self.indexes[&id], is_dead);
                 }
-                ClusterEvent::Item { key, .. } if &*key == NEWS => self.informed += 1,
+                ClusterEvent::Item { key, .. } if &*key == ITEM_KEY => self.informed += 1,
                 _ => {}
             }
         }
@@ -243,16 +243,17 @@ impl Network {
         }
     }
 
-    /// A connection needs both directions. It is opened anew for each transmission, and packets that are lost arrive later.
+    /// Models TCP: both directions must work, each transmission opens a new connection, and packet loss adds
+    /// delay.
     fn send_by_stream(&mut self, from: usize, to: usize, bytes: Bytes) {
-        let segments = bytes.len() as u64 / SEGMENT + 1 + SEGMENTS_MORE;
+        let segments = bytes.len() as u64 / SEGMENT + 1 + OVERHEAD_SEGMENTS;
         self.traffic.packets += segments;
         self.traffic.bytes += bytes.len() as u64 + segments * TCP_HEADERS;
         if self.is_cut(from, to) || self.is_cut(to, from) {
             return;
         }
         let lost = (0..segments).filter(|_| self.rng.chance(self.faults.loss)).count();
-        let delay = self.latency * 3 + SENT_AGAIN * u32::try_from(lost.min(10)).expect("few");
+        let delay = self.latency * 3 + RETRANSMIT_TIMEOUT * u32::try_from(lost.min(10)).expect("few");
         self.queue.push(self.now + delay, Due::Packet { from, to, bytes });
     }
 

@@ -1,4 +1,4 @@
-//! An agent with ports through which users drive another agent: one for lines, one for HTTP.
+//! A gateway agent that lets users drive another agent through a line-based port or an HTTP port.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -11,21 +11,21 @@ use ovid_agent::{
     NetworkRequest, Outbox, PortId, Setup, Stream, Text,
 };
 
-/// The port for lines. Each line is a command, and gets one line as its answer.
+/// The line-based port. Each line is a command and gets a one-line response.
 pub(super) const LINES_PORT: u16 = 7000;
-/// The port for HTTP. The body of each request is a command, and that of the response its answer.
+/// The HTTP port. The request body is a command, and the response body is its result.
 pub(super) const HTTP_PORT: u16 = 7001;
-/// How long a user of HTTP may wait for an answer.
+/// The timeout for HTTP requests.
 const HTTP_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The agent `gate`. Its route `app` leads to the other agent, which answers all commands in order.
+/// The `gate` agent. Its `app` route leads to the target agent, which responds to commands in order.
 pub(super) struct Gate {
     ip: IpAddr,
-    /// Who has asked and got no answer, in order.
-    askers: VecDeque<Asker>,
+    /// The requesters that are waiting for a response, oldest first.
+    requesters: VecDeque<Requester>,
 }
 
-enum Asker {
+enum Requester {
     Line(Conn),
     Http(Exchange),
 }
@@ -33,22 +33,22 @@ enum Asker {
 impl Configure for Gate {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         setup.need_route("app")?;
-        Ok(Self { ip: setup.need_attr("at")?, askers: VecDeque::new() })
+        Ok(Self { ip: setup.need_attr("at")?, requesters: VecDeque::new() })
     }
 }
 
 impl Gate {
-    fn ask(&mut self, asker: Asker, command: &[u8], out: &mut Outbox<Text>) {
-        self.askers.push_back(asker);
+    fn ask(&mut self, requester: Requester, command: &[u8], out: &mut Outbox<Text>) {
+        self.requesters.push_back(requester);
         out.send("app", Text(String::from_utf8_lossy(command).into_owned()));
     }
 
     fn answer(&mut self, answer: String, out: &mut Outbox<Text>) {
-        match self.askers.pop_front() {
-            Some(Asker::Line(conn)) => {
+        match self.requesters.pop_front() {
+            Some(Requester::Line(conn)) => {
                 out.outside(NetworkRequest::Frames { conn, bytes: Bytes::from(answer + "\n") });
             }
-            Some(Asker::Http(exchange)) => out.respond(exchange, HttpResponse::text(answer)),
+            Some(Requester::Http(exchange)) => out.respond(exchange, HttpResponse::text(answer)),
             None => {}
         }
     }
@@ -68,10 +68,10 @@ impl Agent for Gate {
                 out.outside(NetworkRequest::Serve { port: PortId(2), at, http });
             }
             Input::Outside(NetworkEvent::Lines { conn, lines }) => {
-                lines.for_each(|line| self.ask(Asker::Line(conn), line, out));
+                lines.for_each(|line| self.ask(Requester::Line(conn), line, out));
             }
             Input::Outside(NetworkEvent::HttpRequest { exchange, request, .. }) => {
-                self.ask(Asker::Http(exchange), &request.body, out);
+                self.ask(Requester::Http(exchange), &request.body, out);
             }
             Input::Message { message: Text(answer), .. } => self.answer(answer, out),
             _ => {}

@@ -1,29 +1,29 @@
-//! What clients have subscribed to.
+//! Client subscriptions.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use ovid_agent::time::Time;
 
-use super::answers::PACKET_BYTES_MAX;
-use super::{LocalClients, Mistake, TEXT_BYTES_MAX};
+use super::replies::PACKET_BYTES_MAX;
+use super::{LocalClients, Rejection, TEXT_BYTES_MAX};
 use crate::daemon::gossiperl::channel::parts;
 use crate::daemon::gossiperl::cipher::KeyId;
 use crate::daemon::gossiperl::message::{
     DigestSubscribe, DigestSubscribeAck, DigestSubscription, DigestUnsubscribe, DigestUnsubscribeAck,
 };
 
-/// Types that one client can subscribe to.
+/// The maximum number of message types per client.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 impl LocalClients {
-    /// A client may subscribe before its first digest.
+    /// Adds subscriptions. A client may subscribe before it sends its first digest.
     pub(super) fn subscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestSubscribe) {
         let DigestSubscribe { name, id, event_types, secret, .. } = digest;
         let address = self.clients.get(&name).map_or(from, |client| client.address);
         let entity = "digestSubscribe";
-        if let Err(mistake) = self.register(now, address, key, &name, &secret) {
-            return self.refuse(now, from, key, &Mistake { entity, reply_id: &id, ..mistake });
+        if let Err(rejection) = self.register(now, address, key, &name, &secret) {
+            return self.reject(now, from, key, &Rejection { entity, reply_id: &id, ..rejection });
         }
         let Some(client) = self.clients.get_mut(&name) else {
             return;
@@ -32,11 +32,11 @@ impl LocalClients {
         let added = event_types.iter().filter(|kind| !client.subscriptions.contains(*kind)).count();
         if !is_valid || client.subscriptions.len() + added > SUBSCRIPTIONS_MAX {
             let why = "a client subscribes to at most 1000 types of up to 255 bytes";
-            return self.refuse(
+            return self.reject(
                 now,
                 from,
                 key,
-                &Mistake { entity, name: &name, reply_id: &id, code: 400, why },
+                &Rejection { entity, name: &name, reply_id: &id, code: 400, why },
             );
         }
         client.subscriptions.extend(event_types.iter().cloned());
@@ -47,15 +47,15 @@ impl LocalClients {
         }
     }
 
-    /// A client that is not known has no subscriptions, which is what it asks for.
+    /// Removes subscriptions. This also succeeds for an unknown client, which has none.
     pub(super) fn unsubscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestUnsubscribe) {
         let DigestUnsubscribe { name, id, event_types, secret, .. } = digest;
         let mut address = from;
         if let Some(client) = self.clients.get_mut(&name) {
             if client.secret != secret {
                 let (entity, why) = ("digestUnsubscribe", "the secret is wrong");
-                let mistake = Mistake { entity, name: &name, reply_id: &id, code: 401, why };
-                return self.refuse(now, from, key, &mistake);
+                let rejection = Rejection { entity, name: &name, reply_id: &id, code: 401, why };
+                return self.reject(now, from, key, &rejection);
             }
             address = client.address;
             for kind in &event_types {
@@ -70,12 +70,12 @@ impl LocalClients {
         }
     }
 
-    /// All types that a client has subscribed to.
+    /// Every type that at least one client subscribes to.
     pub(in crate::daemon::gossiperl) fn subscribed(&self) -> BTreeSet<&str> {
         self.clients.values().flat_map(|client| &client.subscriptions).map(String::as_str).collect()
     }
 
-    /// The subscriptions of clients.
+    /// Lists the subscriptions of all local clients.
     pub fn subscriptions(&self, now: Time) -> Vec<DigestSubscription> {
         let heartbeat = self.channel.unix_seconds(now);
         let of_client = |(name, kinds): (&String, &BTreeSet<String>)| -> Vec<_> {

@@ -1,25 +1,26 @@
-//! What clients get: answers to their digests, events, published messages, errors.
+//! The messages sent to clients: digest acks, events, published messages and errors.
 
 use std::net::SocketAddr;
 
 use ovid_agent::time::Time;
 
-use super::{Client, ERROR_EVERY, Happened, LocalClients, Mistake, TEXT_BYTES_MAX};
-use crate::daemon::gossiperl::channel::{Mark, parts};
+use super::{Client, ERROR_INTERVAL, Happened, LocalClients, Rejection, TEXT_BYTES_MAX};
+use crate::daemon::gossiperl::channel::{MessageHash, parts};
 use crate::daemon::gossiperl::cipher::KeyId;
 use crate::daemon::gossiperl::liveness::{Change, State};
 use crate::daemon::gossiperl::message::{
     DigestAck, DigestError, DigestEvent, DigestForwardedAck, DigestMember, Message, Published,
 };
 
-/// The clients for Java read no more of a datagram.
+/// The Java client truncates datagrams to this size.
 pub(super) const PACKET_BYTES_MAX: usize = 1_024;
-/// An answer names so many clients, the one that asks first. No client needs the others.
-const NAMED_MAX: usize = 50;
+/// The maximum number of clients listed in an ack, starting with the requester. No client needs the full
+/// list.
+const LISTED_CLIENTS_MAX: usize = 50;
 const ERRORS_MAX: usize = 1_000;
 
 impl LocalClients {
-    /// Answers a digest.
+    /// Sends the ack for a digest.
     pub(super) fn acknowledge(&mut self, now: Time, to: SocketAddr, key: KeyId, name: &str, reply_id: &str) {
         let settings = &self.channel.settings;
         let heartbeat = self.channel.unix_seconds(now);
@@ -39,7 +40,7 @@ impl LocalClients {
         };
         let first = self.clients.range(name.to_owned()..);
         let clients = first.chain(self.clients.range(..name.to_owned())).filter_map(reachable);
-        let members = [own].into_iter().chain(clients.take(NAMED_MAX)).collect();
+        let members = [own].into_iter().chain(clients.take(LISTED_CLIENTS_MAX)).collect();
         let name = settings.member_name.clone();
         for membership in parts(members, PACKET_BYTES_MAX, 48 + name.len() + reply_id.len()) {
             let ack = DigestAck { name: name.clone(), heartbeat, reply_id: reply_id.to_owned(), membership };
@@ -47,24 +48,24 @@ impl LocalClients {
         }
     }
 
-    /// Sends an error, though not too often.
-    pub(super) fn refuse(&mut self, now: Time, to: SocketAddr, key: KeyId, mistake: &Mistake<'_>) {
-        let Mistake { entity, name, reply_id, code, why } = *mistake;
-        let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_EVERY);
+    /// Sends an error, subject to a rate limit.
+    pub(super) fn reject(&mut self, now: Time, to: SocketAddr, key: KeyId, rejection: &Rejection<'_>) {
+        let Rejection { entity, name, reply_id, code, why } = *rejection;
+        let has_one = self.errors.get(&to).is_some_and(|at| now.since(*at) < ERROR_INTERVAL);
         if has_one || self.errors.len() >= ERRORS_MAX {
             return;
         }
         self.errors.insert(to, now);
         self.checks.start(now);
         if self.channel.should_warn() {
-            log::warn!("gossiperl: refused a {entity} of the client {name:.60?} at {to}: {why}");
+            log::warn!("gossiperl: rejected a {entity} from the client {name:.60?} at {to}: {why}");
         }
         let error = DigestError {
             name: self.channel.settings.member_name.clone(),
             heartbeat: self.channel.unix_seconds(now),
             error_code: code,
             error_entity: entity.to_owned(),
-            // What is too long is left out, so that the error reaches its client.
+            // Omit oversized fields so that the error still fits in a datagram.
             error_entity_name: Some(name)
                 .filter(|name| name.len() <= TEXT_BYTES_MAX)
                 .unwrap_or_default()
@@ -75,27 +76,27 @@ impl LocalClients {
         self.channel.send_to_client(now, to, key, &error.into());
     }
 
-    /// Handles a message that a client publishes. Returns it if it has not come before.
+    /// Handles a message that a client publishes. Returns the message unless it is a duplicate.
     pub(super) fn published(
         &mut self,
         now: Time,
         from: SocketAddr,
         key: KeyId,
         message: Published,
-        mark: Mark,
+        hash: MessageHash,
     ) -> Option<Published> {
         if message.kind.len() > TEXT_BYTES_MAX || message.id.len() > TEXT_BYTES_MAX {
             let why = "types and ids have up to 255 bytes";
-            let mistake =
-                Mistake { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
-            self.refuse(now, from, key, &mistake);
+            let rejection =
+                Rejection { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
+            self.reject(now, from, key, &rejection);
             return None;
         }
-        // The field for a secret stays empty: the publisher may be any program of this host.
+        // Leave the secret empty, because the publisher may be any local program.
         let (name, reply_id) = (self.channel.settings.member_name.clone(), message.id.clone());
         let ack = DigestForwardedAck { name, reply_id, secret: String::new() };
         self.channel.send_to_client(now, from, key, &ack.into());
-        if self.channel.is_repeated(mark) {
+        if self.channel.is_duplicate(hash) {
             return None;
         }
         self.deliver(now, &message, Some(from));
@@ -105,7 +106,7 @@ impl LocalClients {
         Some(message)
     }
 
-    /// Sends a published message to all clients that have subscribed to its type, except for the publisher.
+    /// Sends a published message to all subscribers of its type except the publisher.
     pub(in crate::daemon::gossiperl) fn deliver(
         &mut self,
         now: Time,
@@ -116,7 +117,7 @@ impl LocalClients {
             if !client.subscriptions.contains(&message.kind) || Some(client.address) == publisher {
                 continue;
             }
-            // A client that is away gets it later.
+            // An unreachable client gets the message when it returns.
             let sent = client.liveness.is_reachable().then_some(now);
             let lost = client.deliveries.push(message.clone(), sent);
             if lost > 0 && self.channel.should_warn() {
@@ -129,7 +130,7 @@ impl LocalClients {
         }
     }
 
-    /// Sends messages again that are not acknowledged.
+    /// Retransmits unacknowledged messages.
     pub(super) fn redeliver(&mut self, now: Time) {
         for client in self.clients.values_mut().filter(|client| client.liveness.is_reachable()) {
             for message in client.deliveries.due(now, &self.channel.settings) {
@@ -139,7 +140,7 @@ impl LocalClients {
         }
     }
 
-    /// Sends an event about a member to all clients that have subscribed to its type.
+    /// Sends a membership event to the clients that subscribe to its type.
     pub(super) fn notify(&mut self, now: Time, member: &str, change: Change) {
         let event = DigestEvent {
             event_type: change.name().to_owned(),

@@ -1,7 +1,8 @@
-//! Exchanging what one of two members lacks.
+//! Anti-entropy: two members exchange the state that one of them lacks.
 //!
-//! Whose digest differs for a while asks: `Buckets` names the digests of 64 parts of the table, `Summary` lists the members in those that
-//! differ, and then each side sends what is newer on its side, or wants it.
+//! A member whose digest has differed from its peers' for a while sends `Buckets`, the digests of the table's
+//! 64 buckets. The peer replies with a `Summary` of its members in the differing buckets. Each side then
+//! pushes the entries for which it is newer, and requests the rest.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,18 +10,18 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 
 use super::digest::bucket_of;
-use super::packet::{BUCKETS, Item, Line, Part};
+use super::packet::{BUCKETS, Item, Part, SummaryEntry};
 use super::{Cluster, ClusterEvent, MemberId};
 
-/// News is under way everywhere, so digests differ for a moment after each change.
+/// Digests differ briefly after every change while the rumour spreads. Wait this long before syncing.
 const GRACE: Duration = Duration::from_millis(250);
-/// The shortest time between two exchanges that one member begins.
+/// The minimum interval between exchanges started by one member.
 pub(super) const INTERVAL: Duration = Duration::from_millis(400);
-/// How many members a request may name.
+/// The maximum number of members in one request.
 const WANTED_MAX: usize = 20_000;
 
 impl Cluster {
-    /// A member has told the digest of its table.
+    /// Compares a peer's digest with ours, and starts an exchange if they have differed for long enough.
     pub(super) fn compare(&mut self, now: Time, peer: MemberId, digest: u32) {
         if digest == self.members.digests.whole() {
             self.differs_since = None;
@@ -29,50 +30,51 @@ impl Cluster {
         let since = *self.differs_since.get_or_insert(now);
         if now.since(since) >= GRACE && now.since(self.synced_at) >= INTERVAL {
             self.synced_at = now;
-            self.ask_what_differs(peer);
+            self.start_sync(peer);
         }
     }
 
-    pub(super) fn ask_what_differs(&mut self, peer: MemberId) {
+    pub(super) fn start_sync(&mut self, peer: MemberId) {
         if let Some(at) = self.address_of(peer) {
             let digests = Part::Buckets(Box::new(*self.members.digests.buckets()));
             self.transport.send(peer, at, &[digests]);
         }
     }
 
-    /// A member wants to know what differs.
+    /// Replies to a peer's bucket digests with a summary of the buckets that differ.
     pub(super) fn summarise(&mut self, peer: MemberId, theirs: &[u32; BUCKETS]) {
         let buckets = self.members.digests.differing(theirs);
         if buckets == 0 {
             return;
         }
         let members = self.members.iter().filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1);
-        let members = members.map(|(id, entry)| entry.line(id)).collect();
+        let members = members.map(|(id, entry)| entry.summary_entry(id)).collect();
         if let Some(at) = self.address_of(peer) {
             self.transport.send(peer, at, &[Part::Summary { buckets, members }]);
         }
     }
 
-    /// A member has listed what it knows in some buckets.
-    pub(super) fn settle(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<Line>) {
+    /// Compares a peer's summary with our table: pushes our newer entries and requests the peer's.
+    pub(super) fn reconcile(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<SummaryEntry>) {
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
-        for line in theirs {
-            known.push(line.member);
-            let Some(entry) = self.members.get(line.member) else {
-                wanted.push((line.member, 0));
+        for summary_entry in theirs {
+            known.push(summary_entry.member);
+            let Some(entry) = self.members.get(summary_entry.member) else {
+                wanted.push((summary_entry.member, 0));
                 continue;
             };
-            let own = entry.line(line.member);
-            let (newer, older) = ((own.incarnation, own.state), (line.incarnation, line.state));
+            let own = entry.summary_entry(summary_entry.member);
+            let (newer, older) =
+                ((own.incarnation, own.state), (summary_entry.incarnation, summary_entry.state));
             if newer > older {
-                parts.extend(self.statement(now, line.member, true));
+                parts.extend(self.member_update(now, summary_entry.member, true));
             }
-            if own.version > line.version {
-                parts.push(self.items_since(line.member, line.version));
+            if own.version > summary_entry.version {
+                parts.push(self.items_since(summary_entry.member, summary_entry.version));
             }
-            if newer < older || own.version < line.version {
-                wanted.push((line.member, own.version));
+            if newer < older || own.version < summary_entry.version {
+                wanted.push((summary_entry.member, own.version));
             }
         }
         known.sort_unstable();
@@ -81,7 +83,7 @@ impl Cluster {
             .iter()
             .filter(|(id, _)| buckets >> bucket_of(*id) & 1 == 1 && known.binary_search(id).is_err());
         for member in unknown.map(|(id, _)| id).collect::<Vec<_>>() {
-            parts.extend(self.statement(now, member, true));
+            parts.extend(self.member_update(now, member, true));
             parts.push(self.items_since(member, 0));
         }
         if !wanted.is_empty() {
@@ -93,16 +95,16 @@ impl Cluster {
         }
     }
 
-    /// A member lacks what is newer than these versions.
-    pub(super) fn answer_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
+    /// Sends a peer the changes after the versions that it requested.
+    pub(super) fn send_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (member, version) in wanted.iter().take(WANTED_MAX) {
-            // The rest is asked for again.
+            // The peer will request the rest again.
             if bytes > ANSWER_BYTES_MAX {
                 break;
             }
             bytes += self.members.get(*member).map_or(0, |entry| entry.items.bytes());
-            parts.extend(self.statement(now, *member, true));
+            parts.extend(self.member_update(now, *member, true));
             if self.members.get(*member).is_some_and(|entry| entry.items.version > *version) {
                 parts.push(self.items_since(*member, *version));
             }
@@ -120,8 +122,8 @@ impl Cluster {
         Part::Items { member, from, to: entry.items.version, items }
     }
 
-    /// Changes of a member's items have arrived.
-    pub(super) fn take_items(
+    /// Applies a delta of a member's items.
+    pub(super) fn apply_items(
         &mut self,
         now: Time,
         peer: MemberId,
@@ -132,7 +134,7 @@ impl Cluster {
         if member == self.own {
             return;
         }
-        // Rumours arrive several times.
+        // Rumours are usually received more than once.
         if self.members.get(member).is_some_and(|entry| entry.items.version >= to) {
             return;
         }
@@ -141,14 +143,14 @@ impl Cluster {
             Some((known, Arc::make_mut(&mut entry.items).apply(from, to, items)?))
         });
         match changes {
-            // The member itself is unknown as well.
+            // The member itself is unknown too.
             None => self.want(now, peer, member, 0),
             Some(None) => {
                 let known = self.members.get(member).map_or(0, |entry| entry.items.version);
                 self.want(now, peer, member, known);
             }
             Some(Some((known, keys))) => {
-                let is_old = known == 0 && now.since(self.started_at) < HISTORY;
+                let is_old = known == 0 && now.since(self.started_at) < HISTORY_WINDOW;
                 for key in keys {
                     let value = self.members.get(member).and_then(|entry| entry.items.get(&key)).cloned();
                     self.push_event(ClusterEvent::Item { member, key, value, is_old });
@@ -160,10 +162,11 @@ impl Cluster {
         }
     }
 
-    /// Asks a member for what it knows about another one. Several may have offered the same, so one is asked at a time.
+    /// Requests `member`'s items from `peer`. Several peers may have advertised the same version, so only one
+    /// is asked at a time.
     pub(super) fn want(&mut self, now: Time, peer: MemberId, member: MemberId, version: u64) {
         let asked = self.wanted.get(&member);
-        if asked.is_some_and(|at| now.since(*at) < ASKED_AGAIN) {
+        if asked.is_some_and(|at| now.since(*at) < REQUEST_RETRY_INTERVAL) {
             return;
         }
         self.wanted.insert(member, now);
@@ -173,9 +176,9 @@ impl Cluster {
     }
 }
 
-/// An answer is not much longer than this.
+/// The soft limit on the size of a response.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// What arrives of a member for the first time so soon after the start of this one is from before it.
-const HISTORY: Duration = Duration::from_secs(10);
-/// When another member is asked for the same.
-const ASKED_AGAIN: Duration = Duration::from_millis(150);
+/// If a member's items first arrive within this time of our start, they are treated as history.
+const HISTORY_WINDOW: Duration = Duration::from_secs(10);
+/// How long to wait before requesting the same items again.
+const REQUEST_RETRY_INTERVAL: Duration = Duration::from_millis(150);

@@ -1,8 +1,8 @@
-//! Keys that move to another shard, and the sessions that go with them.
+//! Migrates keys to another shard, together with the client sessions.
 //!
-//! **Invariant.** A store that remembers a client knows a number at least as great as that of each request of the client
-//! that has changed one of its keys, here or in the shards that had the key before. So a client that either store has
-//! forgotten is forgotten afterwards.
+//! **Invariant.** If a shard has a session, the session's sequence number is at least that of every request
+//! from the session that has written one of the shard's keys, including writes at the keys' previous shards.
+//! A session that either shard has evicted must therefore be evicted after the migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -10,23 +10,23 @@ use std::ops::Bound;
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 
-use super::{Answer, Remembered, State};
+use super::{Answer, SessionState, State};
 
-/// What one shard sends another. It stands in the log of the receiver.
+/// A batch that one shard sends to another. It is stored in the receiver's log.
 struct Exported {
     entries: Vec<(String, String)>,
     clients: BTreeMap<u64, Client>,
-    /// Sessions up to this one are forgotten, unless they are in `clients`.
-    forgotten: u64,
+    /// Sessions up to this index count as evicted, unless they are in `clients`.
+    evicted: u64,
 }
 
 struct Client {
     nonce: u64,
-    /// The number of its last change, and whether the answer was `Done` rather than `Nothing`.
+    /// The sequence number of the last write, and whether its response was `Done` instead of `Nothing`.
     last: Option<(u64, bool)>,
 }
 
-encoded! { struct Exported { entries, clients, forgotten } }
+encoded! { struct Exported { entries, clients, evicted } }
 encoded! { struct Client { nonce as Fixed, last } }
 
 impl State {
@@ -38,32 +38,32 @@ impl State {
     pub(crate) fn export(&self, keys: &[&str]) -> Vec<u8> {
         let entry = |key: &&str| Some(((*key).to_owned(), self.entries.get(*key)?.clone()));
         let client = |index| {
-            let Remembered { nonce, last, .. } = &self.clients[&index];
+            let SessionState { nonce, last, .. } = &self.clients[&index];
             let last = last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done));
             (index, Client { nonce: *nonce, last })
         };
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
-        // The first shard has opened every session, so those that it does not have are forgotten.
-        let forgotten = newest.fold(self.guests.unwrap_or(self.applied.0), u64::max);
-        Exported { entries: keys.iter().filter_map(entry).collect(), clients, forgotten }.encoded()
+        // The first shard opens every session, so any session that it no longer has was evicted.
+        let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
+        Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
     }
 
     pub(crate) fn import(&mut self, bytes: &[u8]) -> Result<(), WireError> {
-        let Exported { entries, clients, forgotten } = Reader::copying(bytes).read_all()?;
+        let Exported { entries, clients, evicted } = Reader::copying(bytes).read_all()?;
         for (key, value) in entries {
             self.key_changed(&key);
             self.entries.insert(key, value);
         }
-        let own = self.clients.range(..=forgotten).map(|(index, _)| *index);
+        let own = self.clients.range(..=evicted).map(|(index, _)| *index);
         let lost: Vec<u64> = own.filter(|index| !clients.contains_key(index)).collect();
         for (index, client) in &clients {
             self.merge(*index, client);
         }
         for index in lost {
-            self.forget(index);
+            self.evict(index);
         }
-        self.guests = self.guests.map(|own| own.max(forgotten));
+        self.evicted_max = self.evicted_max.map(|own| own.max(evicted));
         self.shards_changed();
         self.evict_clients();
         Ok(())
@@ -79,8 +79,8 @@ impl State {
             theirs.last.map(|(number, done)| (number, if done { Answer::Done } else { Answer::Nothing }));
         match self.clients.get_mut(&index) {
             Some(own) if own.nonce == theirs.nonce && own.last < last => own.last = last,
-            None if self.guests.is_some_and(|forgotten| index > forgotten) => {
-                self.clients.insert(index, Remembered { nonce: theirs.nonce, used: self.applied.0, last });
+            None if self.evicted_max.is_some_and(|evicted| index > evicted) => {
+                self.clients.insert(index, SessionState { nonce: theirs.nonce, used: self.applied.0, last });
                 self.by_use.insert((self.applied.0, index));
             }
             _ => return,
@@ -89,5 +89,6 @@ impl State {
     }
 }
 
-/// At most 30 bytes each. Clients that were silent for longer have to open new sessions.
+/// The maximum number of sessions in a batch, at up to 30 bytes each. Less recently used clients must open
+/// new sessions.
 const CLIENTS_EXPORTED_MAX: usize = 10_000;

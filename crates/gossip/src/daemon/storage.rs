@@ -1,7 +1,8 @@
-//! What the daemon keeps over a restart: the services that clients have registered, the keys, and addresses of members. Each is a text with a value.
+//! The daemon's persistent state, as a key-value map: the services that clients have registered, encryption
+//! keys and member addresses.
 //!
-//! A change is a record of the agent's log, and takes effect when the record is committed. The values are also the rows of the log, so that it
-//! does not grow for ever.
+//! Each change is a record in the agent's log and takes effect when the record is committed. The entries are
+//! also the rows (key-value pairs) of the log's snapshot, which allows the log to be compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +11,13 @@ use ovid_agent::Row;
 use ovid_log::values::{self, Change};
 
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct Storage {
     values: BTreeMap<String, Bytes>,
-    /// What has changed since the rows were taken. Nothing is collected unless the log stores rows.
+    /// The keys changed since the last call of `take_rows`. `None` if the log does not store rows.
     changed: Option<BTreeSet<String>>,
 }
 
-impl Kept {
+impl Storage {
     pub(super) fn new(log_keeps_rows: bool) -> Self {
         Self { values: BTreeMap::new(), changed: log_keeps_rows.then(BTreeSet::new) }
     }
@@ -25,12 +26,12 @@ impl Kept {
         self.values.get(key)
     }
 
-    /// The values whose keys begin with `prefix`, with the rest of the key.
+    /// The entries whose keys start with `prefix`, with the prefix stripped.
     pub(super) fn under<'k>(&'k self, prefix: &'k str) -> impl Iterator<Item = (&'k str, &'k Bytes)> {
         values::under(&self.values, prefix)
     }
 
-    /// Takes a record that is committed. `None` if it is none of these.
+    /// Applies a committed record. Returns `None` if the record is not a [`Change`].
     pub(super) fn apply(&mut self, record: &[u8]) -> Option<Change> {
         let change = Change::read(record)?;
         for (key, value) in &change.values {
@@ -46,7 +47,7 @@ impl Kept {
         }
     }
 
-    /// Takes a part of a snapshot.
+    /// Restores one chunk of a snapshot.
     pub(super) fn restore(&mut self, rows: &[Row], first: bool) {
         values::restore(&mut self.values, rows, first);
     }
@@ -69,20 +70,20 @@ mod tests {
                 |(key, value): &(&str, Option<&'static str>)| ((*key).to_owned(), value.map(Bytes::from));
             Change { token, values: values.iter().map(value).collect() }.to_record()
         };
-        let mut kept = Kept::new(true);
-        kept.apply(&change(1, &[("service/a", Some("1")), ("service/b", Some("2")), ("t", Some("3"))]));
-        kept.apply(&change(2, &[("service/b", None)]));
-        let rows = kept.take_rows();
-        assert!(kept.take_rows().is_empty(), "each change is taken once");
+        let mut storage = Storage::new(true);
+        storage.apply(&change(1, &[("service/a", Some("1")), ("service/b", Some("2")), ("t", Some("3"))]));
+        storage.apply(&change(2, &[("service/b", None)]));
+        let rows = storage.take_rows();
+        assert!(storage.take_rows().is_empty(), "each change is taken once");
         let later = change(3, &[("service/c", Some("4"))]);
-        let mut copy = Kept::new(true);
+        let mut copy = Storage::new(true);
         copy.restore(&rows, true);
-        for kept in [&mut kept, &mut copy] {
-            assert_eq!(kept.apply(&later).map(|change| change.token), Some(3));
-            assert_eq!(kept.apply(b"something else"), None);
+        for storage in [&mut storage, &mut copy] {
+            assert_eq!(storage.apply(&later).map(|change| change.token), Some(3));
+            assert_eq!(storage.apply(b"something else"), None);
         }
-        assert_eq!(kept.values, copy.values);
-        let services: Vec<&str> = kept.under("service/").map(|(key, _)| key).collect();
+        assert_eq!(storage.values, copy.values);
+        let services: Vec<&str> = storage.under("service/").map(|(key, _)| key).collect();
         assert_eq!(services, ["a", "c"]);
     }
 }

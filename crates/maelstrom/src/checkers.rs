@@ -1,10 +1,10 @@
-//! Judges what clients saw: one function for each workload of Maelstrom, from a history to a verdict.
+//! The checkers: one function per Maelstrom workload, which takes a history and returns a verdict.
 //!
-//! A checker knows the history and nothing else: no network, no clock, no files. It answers `Invalid` only if no
-//! correct service could have answered so, and `Unknown` if the history says too little. A finding names the reply
-//! that is wrong and the operations that show it.
+//! A checker sees only the history. It has no access to the network, a clock or files. It returns `Invalid`
+//! only if no correct service could have produced the history, and `Unknown` if the history is inconclusive.
+//! A finding names the incorrect reply and the operations that prove it incorrect.
 //!
-//! Where the checker of Maelstrom itself would accept or refuse the same history by mistake, the finding says so.
+//! If Maelstrom's own checker would wrongly accept or reject the same history, the finding says so.
 
 mod counter;
 mod echo;
@@ -28,38 +28,38 @@ pub use self::transactions::transactions;
 pub use self::unique_ids::unique_ids;
 use super::history::{Finding, Operation, Outcome, Validity, Verdict};
 
-/// How many mistakes of one kind are described. All are counted.
+/// The maximum number of violations of one kind that are described. All violations are counted.
 const DESCRIBED_MAX: u64 = 5;
-/// How many values of a list are written out at each end.
+/// The number of values printed at each end of a long list.
 const VALUES_MAX: usize = 4;
-/// What a finding says if Maelstrom's own checker overlooks the mistake.
-const OVERLOOKED: &str = "Maelstrom would accept this.";
+/// Appended to a finding that Maelstrom's own checker would miss.
+const MAELSTROM_ACCEPTS: &str = "Maelstrom would accept this.";
 
-/// What a checker has found so far.
+/// Accumulates the results of a checker.
 #[derive(Default)]
 struct Report {
     findings: Vec<Finding>,
-    /// The number of mistakes by kind.
-    mistakes: BTreeMap<&'static str, u64>,
-    /// Why there may be mistakes that the history does not show.
-    gaps: Vec<Finding>,
+    /// The number of violations of each kind.
+    violations: BTreeMap<&'static str, u64>,
+    /// Reasons why the history is inconclusive and may hide violations.
+    inconclusive_findings: Vec<Finding>,
     figures: Map<String, Value>,
 }
 
 impl Report {
-    /// Counts a mistake, and describes the first few of each kind.
-    fn mistake(&mut self, kind: &'static str, describe: impl FnOnce() -> Finding) {
-        let count = self.mistakes.entry(kind).or_default();
+    /// Counts a violation, and describes the first few of each kind.
+    fn violation(&mut self, kind: &'static str, describe: impl FnOnce() -> Finding) {
+        let count = self.violations.entry(kind).or_default();
         *count += 1;
         if *count <= DESCRIBED_MAX {
             self.findings.push(describe());
         }
     }
 
-    /// Notes what the history does not tell.
-    fn gap(&mut self, what: impl Into<String>, operations: Vec<usize>) {
-        if self.gaps.len() < usize::try_from(DESCRIBED_MAX).unwrap_or(usize::MAX) {
-            self.gaps.push(Finding { what: what.into(), operations });
+    /// Records a reason why the history is inconclusive.
+    fn inconclusive(&mut self, what: impl Into<String>, operations: Vec<usize>) {
+        if self.inconclusive_findings.len() < usize::try_from(DESCRIBED_MAX).unwrap_or(usize::MAX) {
+            self.inconclusive_findings.push(Finding { what: what.into(), operations });
         }
     }
 
@@ -68,22 +68,23 @@ impl Report {
     }
 
     fn verdict(mut self) -> Verdict {
-        let validity = match (self.mistakes.is_empty(), self.gaps.is_empty()) {
+        let validity = match (self.violations.is_empty(), self.inconclusive_findings.is_empty()) {
             (false, _) => Validity::Invalid,
             (true, false) => Validity::Unknown,
             (true, true) => Validity::Valid,
         };
-        if !self.mistakes.is_empty() {
-            let mistakes = self.mistakes.iter().map(|(kind, count)| ((*kind).to_owned(), (*count).into()));
-            self.figures.insert("mistakes".to_owned(), Value::Object(mistakes.collect()));
+        if !self.violations.is_empty() {
+            let violations =
+                self.violations.iter().map(|(kind, count)| ((*kind).to_owned(), (*count).into()));
+            self.figures.insert("mistakes".to_owned(), Value::Object(violations.collect()));
         }
-        self.findings.append(&mut self.gaps);
+        self.findings.append(&mut self.inconclusive_findings);
         Verdict { validity, findings: self.findings, figures: self.figures }
     }
 }
 
 impl<C, R> Operation<C, R> {
-    /// The answer, if there was one without an error.
+    /// The reply, if the operation succeeded.
     fn answer(&self) -> Option<&R> {
         match &self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -91,18 +92,18 @@ impl<C, R> Operation<C, R> {
         }
     }
 
-    /// When the operation surely was over; the end of time if it may still take effect.
-    fn over_ns(&self) -> u64 {
+    /// The time by which the operation had definitely completed, or `u64::MAX` if it may still take effect.
+    fn completed_ns(&self) -> u64 {
         if matches!(self.outcome, Outcome::Unsure(_)) { u64::MAX } else { self.ended_ns.unwrap_or(u64::MAX) }
     }
 
-    /// When the answer came, for sentences.
+    /// The time of the reply, formatted for a finding.
     fn answered(&self) -> String {
         seconds(self.ended_ns.unwrap_or(self.begun_ns))
     }
 }
 
-/// A moment of the run, such as `4.2 s`.
+/// Formats a time since the start of the run, such as `4.2 s`.
 fn seconds(ns: u64) -> String {
     let ms = ns / 1_000_000;
     let text = format!("{}.{:03}", ms / 1000, ms % 1000);
@@ -110,7 +111,7 @@ fn seconds(ns: u64) -> String {
     format!("{}{} s", short, if short.ends_with('.') { "0" } else { "" })
 }
 
-/// A list, without its middle if it is long.
+/// Formats a list, omitting the middle of a long one.
 fn list<T: Display>(values: &[T]) -> String {
     let text = |part: &[T]| part.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     if values.len() <= 2 * VALUES_MAX + 1 {
@@ -120,20 +121,20 @@ fn list<T: Display>(values: &[T]) -> String {
     format!("[{}, ... ({} values), {}]", text(first), values.len(), text(last))
 }
 
-/// A value of JSON in an order of its own, for maps. Most values are integers.
+/// A JSON value with a total order, for use as a map key. Most values are integers.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-enum Name {
+enum OrderedValue {
     Number(i64),
     Text(String),
 }
 
-impl From<&Value> for Name {
+impl From<&Value> for OrderedValue {
     fn from(value: &Value) -> Self {
         value.as_i64().map_or_else(|| Self::Text(value.to_string()), Self::Number)
     }
 }
 
-/// The quantiles that Maelstrom reports, by its names, each as `show` writes it.
+/// Computes the quantiles that Maelstrom reports, under the same names. `show` formats each value.
 pub fn quantiles<T: Copy + Ord>(mut times: Vec<T>, show: impl Fn(T) -> Value) -> Value {
     times.sort_unstable();
     let Some(last) = times.len().checked_sub(1) else { return Value::Null };

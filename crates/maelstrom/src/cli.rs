@@ -1,4 +1,5 @@
-//! `ovid maelstrom`: tests programs that speak Maelstrom's protocol. The arguments are those of Maelstrom.
+//! `ovid maelstrom`: tests programs that speak Maelstrom's protocol. It takes the same arguments as
+//! Maelstrom.
 
 mod args;
 mod host;
@@ -24,8 +25,8 @@ use crate::run::Run;
 
 #[derive(Debug, Subcommand)]
 pub enum MaelstromCommand {
-    /// Test a program under a workload, with the arguments of Maelstrom. The exit status is 0 if the result is valid, 1 if it is not, and 2 if
-    /// nobody can say
+    /// Test a program under a workload, with the same arguments as Maelstrom. The exit status is 0 if the
+    /// result is valid, 1 if it is invalid, and 2 if it is unknown
     Test(Box<TestArgs>),
 }
 
@@ -33,7 +34,8 @@ pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
     let MaelstromCommand::Test(args) = command;
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
-        // The first signal ends the nodes. The second one ends this process, should the checker take too long.
+        // The first signal stops the nodes. A second one exits this process, in case the checker takes too
+        // long.
         signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
@@ -68,7 +70,7 @@ fn test(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Validity> {
     let ended = host.run(&mut run, &mut store, stop);
     let work = host::processor_time();
     store.end_progress();
-    // Nodes end with their host.
+    // Dropping the host kills the nodes.
     drop(host);
     ended?;
     if stop.load(Ordering::Relaxed) {

@@ -1,6 +1,6 @@
 //! The error codes of Maelstrom's protocol.
 
-/// The codes that the tool itself sends.
+/// The codes that the test harness itself sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
     NoSuchNode,
@@ -26,7 +26,7 @@ impl Code {
     }
 }
 
-/// A code's name, and whether it is definite: the request surely had no effect.
+/// Returns the name of a code and whether the error is definite, meaning that the request had no effect.
 pub fn meaning(code: u64) -> (&'static str, bool) {
     match code {
         0 => ("timeout", false),

@@ -1,19 +1,19 @@
-//! What clients asked, what they were answered, and what a checker says about it.
+//! The history of client requests and replies, and the verdict of a checker.
 //!
-//! Workloads write histories; the checkers read them and know nothing else about a run. An operation's index in its
-//! history is its name in a finding. Each checker is one function in `checkers`:
+//! Workloads record histories, and checkers see nothing else of a run. Operations are ordered by start time,
+//! and a finding refers to an operation by its index. Each checker is one function in `checkers`:
 //!
 //! ```text
-//! echo(&[Operation<Value, Value>])                              each answer equals its request
+//! echo(&[Operation<Value, Value>])
 //! unique_ids(&[Operation<(), Value>])
-//! set(&[Operation<SetCall, Vec<Value>>], present: &[u32])        broadcast and g-set; `present`: nodes that run at the end
-//! counter(&[Operation<CounterCall, i64>], present: &[u32])       g-counter and pn-counter
+//! set(&[Operation<SetCall, Vec<Value>>], present: &[u32])     broadcast and g-set
+//! counter(&[Operation<CounterCall, i64>], present: &[u32])    g-counter and pn-counter
 //! kafka(&[Operation<KafkaCall, KafkaAnswer>])
 //! transactions(&[Operation<Vec<Step>, Vec<Step>>], Model, TransactionKind)
-//! registers(&[Operation<RegisterCall, RegisterAnswer>])         lin-kv
+//! registers(&[Operation<RegisterCall, RegisterAnswer>])       lin-kv
 //! ```
 //!
-//! Operations stand in the order in which they began.
+//! `present` lists the nodes that are running at the end.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +21,17 @@ use clap::ValueEnum;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// One request of a client and its result. `C` is what was asked, `R` what was answered.
+/// One client request and its result. `C` is the request type and `R` the reply type.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Operation<C, R> {
-    /// The number in the client's name: 3 is `c3`. A client has one request at a time.
+    /// The number in the client's name: 3 is `c3`. A client has at most one request in flight.
     pub client: u32,
     /// The number in the node's name: 3 is `n3`.
     pub node: u32,
     pub call: C,
-    /// Since the start of the run.
+    /// The start time, measured from the start of the run.
     pub begun_ns: u64,
-    /// `None`: no answer came until the end of the run.
+    /// `None` if the request was still pending when the run ended.
     pub ended_ns: Option<u64>,
     pub outcome: Outcome<R>,
 }
@@ -40,27 +40,28 @@ pub struct Operation<C, R> {
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome<R> {
     Ok(R),
-    /// It surely had no effect.
+    /// The operation definitely had no effect (Jepsen's `:fail`).
     Failed(String),
-    /// It may take effect at any later time: timeouts, crashes, indefinite error codes.
+    /// The operation is indeterminate and may take effect at any later time (Jepsen's `:info`). The cause is
+    /// a timeout, a crash or an indefinite error code.
     Unsure(String),
 }
 
-/// The exit status is 0, 1 or 2.
+/// The result of a check. The variants map to exit statuses 0, 1 and 2.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Validity {
     Valid,
     Invalid,
-    /// The history says too little, such as one without a single final read.
+    /// The history is inconclusive, for example because it contains no final read.
     Unknown,
 }
 
-/// One mistake, in a sentence for the user.
+/// One violation, described for the user.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Finding {
     pub what: String,
-    /// Indexes into the history: the reply that is wrong first, then the operations that show it.
+    /// Indexes into the history: first the incorrect reply, then the operations that prove it incorrect.
     pub operations: Vec<usize>,
 }
 
@@ -68,44 +69,45 @@ pub struct Finding {
 pub struct Verdict {
     pub validity: Validity,
     pub findings: Vec<Finding>,
-    /// What the checker measured, by name.
+    /// The checker's statistics, by name.
     pub figures: Map<String, Value>,
 }
 
-/// Broadcast and g-set. Values are the integers 0, 1, 2, ...; each is added once.
+/// A request of broadcast or g-set. The values are the integers 0, 1, 2, ..., and each is added once.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SetCall {
     Add(Value),
-    /// `last`: after the faults have ended and ten seconds of quiet have passed. Each node is asked until it has answered once.
+    /// `last` marks a final read, which is sent after the faults have ended and the recovery time has passed.
+    /// It is retried until each node has answered once.
     Read {
         last: bool,
     },
 }
 
-/// g-counter and pn-counter. The answer of `Add` is 0.
+/// A request of g-counter or pn-counter. The reply to `Add` is recorded as 0.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CounterCall {
     Add(i64),
-    /// `last`: as in [`SetCall::Read`].
+    /// `last` marks a final read, as in [`SetCall::Read`].
     Read {
         last: bool,
     },
 }
 
-/// Offsets are by key.
+/// A request of kafka. The maps hold one offset per key.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KafkaCall {
-    /// Each message of a key is sent once.
+    /// Appends a message. Each message is sent only once per key.
     Send { key: String, message: Value },
-    /// From these offsets on. `last`: in the reading of everything at the end, which starts at offset 0 and goes on until
-    /// the client has seen all that was acknowledged, or ten seconds have passed.
+    /// Reads messages starting at `offsets`. `last` marks a final poll. The final polls start at offset 0 and
+    /// continue until the client has seen every acknowledged message or ten seconds have passed.
     Poll { offsets: BTreeMap<String, u64>, last: bool },
-    /// The client has read the messages up to these offsets, and these included.
+    /// Records that the client has read all messages up to and including `offsets`.
     Commit { offsets: BTreeMap<String, u64> },
-    /// A client that starts afresh asks this, and polls from the offsets that it is told.
+    /// Fetches the committed offsets, from which a new consumer starts polling.
     ListCommitted { keys: Vec<String> },
 }
 
@@ -118,15 +120,17 @@ pub enum KafkaAnswer {
     Offsets(BTreeMap<String, u64>),
 }
 
-/// One step of a transaction. In a call, what is read is `Value::Null`; in an answer, that means that the key has no value.
+/// One step (micro-operation) of a transaction. In a request, the result of a read is `Value::Null`. In a
+/// reply, `Value::Null` means that the key is unset.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
-    /// `found`: an integer for registers, an array of integers for lists. A node may answer anything else: that is a finding.
+    /// `found` is an integer for a register and an array of integers for a list. The checker reports any
+    /// other type.
     Read { key: u64, found: Value },
-    /// Registers only. Each value is written once a key.
+    /// For registers only. Each value is written once per key.
     Write { key: u64, value: u64 },
-    /// Lists only. Each value is appended once a key.
+    /// For lists only. Each value is appended once per key.
     Append { key: u64, value: u64 },
 }
 
@@ -139,7 +143,7 @@ pub enum TransactionKind {
     ListAppend,
 }
 
-/// What transactions promise, from the weakest to the strongest.
+/// A consistency model for transactions, ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Model {
@@ -152,7 +156,7 @@ pub enum Model {
     StrictSerializable,
 }
 
-/// lin-kv.
+/// A request of lin-kv.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RegisterCall {
@@ -164,9 +168,10 @@ pub enum RegisterCall {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RegisterAnswer {
-    /// `None`: the node said that the key does not exist.
+    /// `None` if the node replied that the key does not exist.
     Read(Option<i64>),
     Written,
-    /// A cas that found another value, or none, is `Outcome::Failed`.
+    /// A successful cas. If the key is unset or has a different value, the outcome is `Outcome::Failed`
+    /// instead.
     Swapped,
 }

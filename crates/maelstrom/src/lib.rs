@@ -1,12 +1,13 @@
-//! The workloads of Maelstrom, for nodes that speak its protocol: one JSON object a line.
+//! Maelstrom's workloads, for nodes that speak its protocol of one JSON object per line.
 //!
-//! A [`run`] sends a workload's requests to nodes, passes their messages on through a simulated [`network`], and plays the
-//! [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the [`checkers`] judge the [`history`].
+//! A [`run`] sends a workload's requests to the nodes, routes their messages through a simulated [`network`],
+//! and provides the [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the
+//! [`checkers`] verify the [`history`].
 //!
-//! The root package has scenarios for `ovid sim`, in which agents of this project serve the workloads.
+//! The root package has scenarios for `ovid sim` in which ovid's own agents serve these workloads.
 //!
-//! **Invariants.** Nothing here starts a process, opens a file or reads a clock: [`cli`] does. The same seed and the
-//! same lines of the nodes at the same times give the same run.
+//! **Invariants.** Only [`cli`] starts processes, opens files or reads a clock. A run is deterministic, given
+//! the seed and the content and timing of the nodes' output.
 
 pub mod checkers;
 pub mod cli;

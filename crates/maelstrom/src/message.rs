@@ -1,4 +1,4 @@
-//! Messages as nodes write them: one JSON object a line, with `src`, `dest` and `body`.
+//! Maelstrom's message format: one JSON object per line, with the fields `src`, `dest` and `body`.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -11,7 +11,7 @@ use thiserror::Error;
 /// The body of a message.
 pub type Body = Map<String, Value>;
 
-/// Who sends and receives messages.
+/// The sender or recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Party {
     /// `n3`
@@ -21,7 +21,7 @@ pub enum Party {
     Service(Service),
 }
 
-/// The nodes that the tool itself plays.
+/// A service that the test harness provides to nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Service {
     LinKv,
@@ -62,7 +62,8 @@ impl fmt::Display for Party {
 /// No node, client or service has this name.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
-    "there is no {0:?}: nodes are n1, n2, ..., clients c1, c2, ..., services lin-kv, seq-kv, lww-kv and lin-tso"
+    "there is no {0:?}: nodes are n1, n2, ..., clients c1, c2, ..., services lin-kv, seq-kv, lww-kv and \
+     lin-tso"
 )]
 pub struct UnknownParty(String);
 
@@ -80,42 +81,43 @@ impl FromStr for Party {
             b'c' => Self::Client(number),
             _ => return Err(unknown()),
         };
-        // `n01` and `n+1` are other names.
+        // Reject non-canonical spellings such as `n01` and `n+1`.
         if party.to_string() == name { Ok(party) } else { Err(unknown()) }
     }
 }
 
-/// A message under way. Its line is passed on as it was written, so that no number in it loses digits.
+/// A message in flight. The line is forwarded verbatim, so large numbers keep their precision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Tells the messages of a run apart.
+    /// Unique within a run.
     pub id: u64,
     pub from: Party,
     pub to: Party,
     /// The body's `type`.
     pub kind: String,
-    /// Without the newline.
+    /// The encoded message, without the trailing newline.
     pub line: Vec<u8>,
 }
 
 impl Message {
-    /// A message of the tool itself.
+    /// Creates a message that the test harness itself sends.
     pub fn new(id: u64, from: Party, to: Party, body: Body) -> Self {
         let kind = body.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
         let line = format!(r#"{{"src":"{from}","dest":"{to}","body":{}}}"#, Value::from(body)).into_bytes();
         Self { id, from, to, kind, line }
     }
 
-    /// The body with all its fields.
+    /// Parses the complete body.
     pub fn body(&self) -> Body {
         let envelope: Envelope<'_, Body> =
-            serde_json::from_slice(&self.line).expect("the line was parsed when the message was made");
+            serde_json::from_slice(&self.line).expect("the line was parsed when the message was created");
         envelope.body
     }
 
-    /// The start of the body as it was written, for readers of a trace.
+    /// The raw text of the body, truncated for display in a trace.
     pub fn text(&self) -> String {
-        // Parsing it would take longer than passing it on. No name of a party contains this.
+        // Search for the key, since parsing would cost more than forwarding the message. No party name
+        // contains it.
         let start = memchr::memmem::find(&self.line, BODY).map_or(0, |start| start + BODY.len());
         let body = self.line[start..].strip_suffix(b"}").unwrap_or(&self.line[start..]);
         if body.len() <= TEXT_BYTES_MAX {
@@ -125,7 +127,7 @@ impl Message {
     }
 }
 
-/// What is read of every line.
+/// The fields that are parsed from every line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     pub from: String,
@@ -135,11 +137,11 @@ pub struct Head {
     pub msg_id: Option<u64>,
 }
 
-/// Reads a node's line. The error says what is wrong with it.
+/// Parses the header fields of a line from a node. The error explains why the line is invalid.
 pub fn read_head(line: &[u8]) -> Result<Head, String> {
     let envelope: Envelope<'_, BodyHead<'_>> = serde_json::from_slice(line).map_err(|error| {
         let text = error.to_string();
-        // The place is of use for syntax errors only: a line is one line.
+        // Strip the error position, which is of little use within a single line.
         text.split(" at line 1").next().unwrap_or_default().to_owned()
     })?;
     Ok(Head {
@@ -167,7 +169,7 @@ struct BodyHead<'a> {
     msg_id: Option<Value>,
 }
 
-/// Makes a body of a literal.
+/// Converts a JSON object literal into a body.
 pub fn body(value: Value) -> Body {
     match value {
         Value::Object(body) => body,
@@ -176,7 +178,7 @@ pub fn body(value: Value) -> Body {
 }
 
 const BODY: &[u8] = br#""body":"#;
-/// A trace holds at most so much of a message.
+/// The maximum length of a message's text in a trace.
 const TEXT_BYTES_MAX: usize = 500;
 
 #[cfg(test)]
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_keeps_its_numbers() {
+    fn lines_with_huge_numbers_are_accepted() {
         let line =
             br#"{"src":"n1","dest":"n2","body":{"type":"x","id":340282366920938463463374607431768211455}}"#;
         let head = read_head(line).expect("a message");
@@ -204,16 +206,16 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
-        let mistake = |line: &str| read_head(line.as_bytes()).expect_err("no message");
-        assert_eq!(mistake("hello"), "expected value");
-        assert_eq!(mistake(r#"{"src":"n1","body":{"type":"x"}}"#), "missing field `dest`");
-        assert_eq!(mistake(r#"{"src":"n1","dest":"n2","body":{}}"#), "missing field `type`");
-        assert!(mistake(r#"{"src":"n1","dest":2,"body":{"type":"x"}}"#).contains("invalid type"));
+    fn parse_errors_name_the_problem() {
+        let parse_error = |line: &str| read_head(line.as_bytes()).expect_err("no message");
+        assert_eq!(parse_error("hello"), "expected value");
+        assert_eq!(parse_error(r#"{"src":"n1","body":{"type":"x"}}"#), "missing field `dest`");
+        assert_eq!(parse_error(r#"{"src":"n1","dest":"n2","body":{}}"#), "missing field `type`");
+        assert!(parse_error(r#"{"src":"n1","dest":2,"body":{"type":"x"}}"#).contains("invalid type"));
     }
 
     #[test]
-    fn own_messages_are_read_back() {
+    fn harness_messages_round_trip() {
         let sent = body(json!({"type": "read", "msg_id": 4}));
         let message = Message::new(0, Party::Client(1), Party::Node(2), sent.clone());
         assert_eq!(message.body(), sent);

@@ -1,4 +1,4 @@
-//! Faults that begin and end at random times during the load.
+//! The nemesis, which starts and ends faults at random times while the workload runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use super::network::Cut;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// Some nodes do not reach others.
+    /// Some nodes cannot reach others.
     Partition,
-    /// Nodes are killed, and started again.
+    /// Nodes are killed and later restarted.
     Kill,
-    /// Nodes stop for a while.
+    /// Nodes are paused and later resumed.
     Pause,
-    /// A fresh node joins, then any node leaves for good.
+    /// A new node joins, and later a random node leaves permanently.
     Membership,
 }
 
-/// A change that the run has to carry out.
+/// An action that the run must carry out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Cut(Vec<Cut>),
@@ -35,9 +35,9 @@ pub enum Step {
 
 pub struct Nemesis {
     rng: Rng,
-    /// The mean time between two changes.
+    /// The mean time between two steps of a fault.
     interval: Duration,
-    /// When each fault begins or ends next, and whether it has begun.
+    /// For each fault, the time of its next step and whether it is active.
     next: BTreeMap<Fault, (Time, bool)>,
 }
 
@@ -51,7 +51,7 @@ impl Nemesis {
         self.next.values().map(|(due, _)| *due).min()
     }
 
-    /// What is due. `present`: the nodes that belong to the cluster.
+    /// Returns a step that is due, if any. `present` lists the members of the cluster.
     pub fn act(&mut self, now: Time, present: &[u32]) -> Option<Step> {
         let (&fault, &(_, has_begun)) = self.next.iter().find(|(_, (due, _))| *due <= now)?;
         self.next.insert(fault, (now + wait(self.interval, &mut self.rng), !has_begun));
@@ -61,8 +61,8 @@ impl Nemesis {
     fn begin(&mut self, fault: Fault, present: &[u32]) -> Step {
         match fault {
             Fault::Partition => Step::Cut(partition(present, &mut self.rng)),
-            Fault::Kill => Step::Kill(self.few(present)),
-            Fault::Pause => Step::Pause(self.few(present)),
+            Fault::Kill => Step::Kill(self.pick_victims(present)),
+            Fault::Pause => Step::Pause(self.pick_victims(present)),
             Fault::Membership => Step::Join,
         }
     }
@@ -76,8 +76,8 @@ impl Nemesis {
         }
     }
 
-    /// One node, or as many as a majority can do without.
-    fn few(&mut self, present: &[u32]) -> BTreeSet<u32> {
+    /// Picks either one node or the largest possible minority, at random.
+    fn pick_victims(&mut self, present: &[u32]) -> BTreeSet<u32> {
         let minority = present.len().saturating_sub(1) / 2;
         let count = if self.rng.below(2) == 0 { 1 } else { minority.max(1) };
         let mut nodes = present.to_vec();
@@ -86,12 +86,13 @@ impl Nemesis {
     }
 }
 
-/// From 0 to twice the mean.
+/// Draws a delay uniformly between 0 and twice the mean.
 fn wait(mean: Duration, rng: &mut Rng) -> Duration {
     rng.duration(Duration::ZERO, mean * 2)
 }
 
-/// One node alone, a third, a half, or a ring in which each node reaches only the nearest ones.
+/// Picks a random partition. It isolates one node, a third or half of the nodes, or forms a ring in which
+/// each node reaches only its nearest neighbours.
 fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
     let mut nodes = present.to_vec();
     rng.shuffle(&mut nodes);
@@ -110,7 +111,7 @@ fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
     vec![Cut { from: from.clone(), to: to.clone() }, Cut { from: to, to: from }]
 }
 
-/// Each node reaches a majority, itself included, and no two reach the same.
+/// Jepsen's majorities ring: each node reaches a majority, including itself, and no two majorities are equal.
 fn ring(nodes: &[u32]) -> Vec<Cut> {
     let reach = (nodes.len() / 2).div_ceil(2);
     let distance = |one: usize, other: usize| one.abs_diff(other).min(nodes.len() - one.abs_diff(other));
@@ -159,12 +160,12 @@ mod tests {
         let mut nemesis = Nemesis::new(Duration::from_secs(1), Rng::new(5), Time::ZERO, &faults);
         let (mut kills, mut now) = (Vec::new(), Time::ZERO);
         for _ in 0..40 {
-            now = nemesis.next_due().expect("it goes on");
+            now = nemesis.next_due().expect("a next step");
             match nemesis.act(now, &[1, 2, 3, 4, 5]).expect("something is due") {
                 Step::Kill(nodes) => kills.push(nodes.len()),
                 Step::Restart => kills.push(0),
                 Step::Cut(_) | Step::Heal => {}
-                step => panic!("{step:?} is no kill and no partition"),
+                step => panic!("{step:?} is neither a kill nor a partition"),
             }
         }
         assert!(

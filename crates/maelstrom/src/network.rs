@@ -1,5 +1,5 @@
-//! The network between nodes: latency, partitions, lost and repeated messages. Clients stand beside their nodes, so
-//! nothing happens to their messages: a delay there would hide mistakes.
+//! The simulated network between nodes, with latency, partitions, message loss and duplication. Client
+//! messages are delivered immediately and reliably, because delaying them would hide consistency violations.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -11,7 +11,7 @@ use ovid_agent::time::Time;
 
 use super::message::{Message, Party};
 
-/// How long a message between nodes, or between a node and a service, is under way.
+/// The latency of messages between nodes, or between a node and a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
     pub mean: Duration,
@@ -23,9 +23,9 @@ pub enum Distribution {
     /// Always the mean.
     #[default]
     Constant,
-    /// From 0 to twice the mean.
+    /// Uniform between 0 and twice the mean.
     Uniform,
-    /// Many short ones and a few long ones.
+    /// Exponential: mostly short delays, with a few long ones.
     Exponential,
 }
 
@@ -42,7 +42,7 @@ impl Latency {
     }
 }
 
-/// -ln(u) times the mean, with u in (0, 1] in steps of 2^-53.
+/// Samples `-ln(u) * mean`, where `u` is uniform in (0, 1] in steps of 2^-53.
 #[expect(clippy::cast_precision_loss, reason = "53 bits are what a float holds")]
 fn exponential(mean: Duration, rng: &mut Rng) -> Duration {
     let share = ((rng.number() >> 11) + 1) as f64 / (1u64 << 53) as f64;
@@ -56,22 +56,22 @@ pub struct Conditions {
     pub duplicate: Probability,
 }
 
-/// What was sent, as Maelstrom counts it: a repeated message counts once, a lost one, too.
+/// The number of messages sent. As in Maelstrom, a duplicated or lost message counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     pub all: u64,
-    /// Between nodes, and between nodes and services.
+    /// Messages between nodes, and between nodes and services.
     pub servers: u64,
 }
 
 pub struct Network {
     conditions: Conditions,
     rng: Rng,
-    /// Due messages first; messages due at the same time in the order in which they were sent.
-    under_way: BinaryHeap<Reverse<(Time, u64)>>,
+    /// Ordered by delivery time, with ties broken by send order.
+    in_flight: BinaryHeap<Reverse<(Time, u64)>>,
     messages: BTreeMap<u64, Message>,
     next: u64,
-    /// Partitions by number.
+    /// The active partitions, by ID.
     cuts: BTreeMap<u64, Cut>,
     pub counts: Counts,
 }
@@ -83,10 +83,10 @@ pub struct Cut {
     pub to: BTreeSet<u32>,
 }
 
-/// What happens to a message that is sent.
+/// The result of sending a message.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Sent {
-    /// It arrives now.
+    /// The message is delivered immediately.
     Arrived(Message),
     Later,
     Lost(Message),
@@ -97,7 +97,7 @@ impl Network {
         Self {
             conditions,
             rng,
-            under_way: BinaryHeap::new(),
+            in_flight: BinaryHeap::new(),
             messages: BTreeMap::new(),
             next: 0,
             cuts: BTreeMap::new(),
@@ -125,23 +125,24 @@ impl Network {
 
     fn delay(&mut self, now: Time, message: Message) {
         let due = now + self.conditions.latency.draw(&mut self.rng);
-        self.under_way.push(Reverse((due, self.next)));
+        self.in_flight.push(Reverse((due, self.next)));
         self.messages.insert(self.next, message);
         self.next += 1;
     }
 
-    /// When the next message arrives.
+    /// The delivery time of the next message.
     pub fn next_due(&self) -> Option<Time> {
-        self.under_way.peek().map(|Reverse((due, _))| *due)
+        self.in_flight.peek().map(|Reverse((due, _))| *due)
     }
 
-    /// A message that is due, and whether it arrives: a partition loses what would arrive while it lasts.
+    /// Removes the next message that is due, and returns it with a flag that says whether it is delivered. A
+    /// message is dropped if a partition is active at its delivery time.
     pub fn arrive(&mut self, now: Time) -> Option<(Message, bool)> {
         if self.next_due()? > now {
             return None;
         }
-        let Reverse((_, number)) = self.under_way.pop()?;
-        let message = self.messages.remove(&number).expect("a message under way is kept");
+        let Reverse((_, number)) = self.in_flight.pop()?;
+        let message = self.messages.remove(&number).expect("every message in flight is stored");
         let is_cut = match (message.from, message.to) {
             (Party::Node(from), Party::Node(to)) => {
                 self.cuts.values().any(|cut| cut.from.contains(&from) && cut.to.contains(&to))
@@ -159,7 +160,7 @@ impl Network {
         self.cuts.remove(&partition);
     }
 
-    /// Ends losses and repetitions. Latency stays.
+    /// Disables message loss and duplication. Latency is unchanged.
     pub fn calm(&mut self) {
         (self.conditions.loss, self.conditions.duplicate) = (Probability::NEVER, Probability::NEVER);
     }
@@ -187,7 +188,7 @@ mod tests {
     const SECOND: Time = Time::from_nanos(1_000_000_000);
 
     #[test]
-    fn latency_spares_clients() {
+    fn client_messages_have_no_latency() {
         let latency = Latency { mean: Duration::from_millis(100), ..Latency::default() };
         let mut network = network(Conditions { latency, ..Conditions::default() });
         let (node, other, client) = (Party::Node(1), Party::Node(2), Party::Client(1));
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_loses_what_would_arrive_in_it_one_way() {
+    fn a_one_way_partition_drops_messages_at_delivery_time() {
         let mut network = network(Conditions::default());
         network.cut(7, Cut { from: BTreeSet::from([1]), to: BTreeSet::from([2]) });
         network.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2)));
@@ -215,10 +216,10 @@ mod tests {
     fn messages_between_nodes_are_lost_and_repeated() {
         let mut lossy = network(Conditions { loss: Probability::ALWAYS, ..Conditions::default() });
         assert!(matches!(lossy.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2))), Sent::Lost(_)));
-        let mut echoing = network(Conditions { duplicate: Probability::ALWAYS, ..Conditions::default() });
-        echoing.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2)));
-        assert_eq!(arrived(&mut echoing, SECOND), [(0, true), (0, true)]);
-        assert_eq!(echoing.counts.all, 1);
+        let mut duplicating = network(Conditions { duplicate: Probability::ALWAYS, ..Conditions::default() });
+        duplicating.send(Time::ZERO, message(0, Party::Node(1), Party::Node(2)));
+        assert_eq!(arrived(&mut duplicating, SECOND), [(0, true), (0, true)]);
+        assert_eq!(duplicating.counts.all, 1);
     }
 
     #[test]

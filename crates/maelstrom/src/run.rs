@@ -1,7 +1,7 @@
-//! One run of a workload against nodes: who is told what, and when.
+//! One run of a workload against a set of nodes, as a sans-io state machine.
 //!
-//! A run has no process, socket or clock. Its host passes in the time and the nodes' lines, and carries out the
-//! [`Output`]s. So the nodes may be processes, or agents in simulated time.
+//! A run has no processes, sockets or clock. Its host passes in the time and the nodes' output lines, and
+//! carries out the [`Output`]s. The nodes can therefore be real processes or agents in simulated time.
 
 mod clients;
 mod delivery;
@@ -27,12 +27,12 @@ use super::workload::{Asking, Load};
 pub struct Settings {
     /// The numbers in the nodes' names.
     pub nodes: Vec<u32>,
-    /// Clients at a time.
+    /// The number of concurrent clients.
     pub concurrency: u32,
-    /// Requests a second, by all clients together; 0 for none.
+    /// Requests per second across all clients; 0 for none.
     pub rate: f64,
     pub time_limit: Duration,
-    /// Between the faults' end and the last reads.
+    /// The recovery time between the end of the faults and the final reads.
     pub quiet: Duration,
     pub conditions: Conditions,
     pub faults: BTreeSet<Fault>,
@@ -42,50 +42,50 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// What the host passes in.
+/// An input from the host.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// Without the newline.
+    /// A line of output from a node, without the newline.
     Line { node: u32, line: &'a [u8] },
-    /// A node has ended by itself. `how`: for the user, such as "exit status 1".
+    /// A node exited unexpectedly. `how` is a description for the user, such as "exit status 1".
     Ended { node: u32, how: String },
     /// The run's deadline has passed.
     Timeout,
 }
 
-/// What the host has to do, in order.
+/// An action for the host. Outputs must be carried out in order.
 #[derive(Debug, PartialEq)]
 pub enum Output {
-    /// Start a node, or start it again.
+    /// Start or restart a node.
     Start(u32),
-    /// Without the newline.
+    /// Write a line to a node. `line` does not include the newline.
     Write {
         node: u32,
         line: Vec<u8>,
     },
-    /// End a node without notice.
+    /// Kill a node without warning.
     Kill(u32),
     Pause(u32),
     Resume(u32),
-    /// For the trace.
+    /// Record an event in the trace.
     Event(Event),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Nodes are started and told who they are.
+    /// The nodes are being started and initialized.
     Starting,
-    /// Clients send requests, and faults happen.
+    /// Clients send requests while the nemesis injects faults.
     Loading {
         until: Time,
     },
-    /// The faults have ended. Clients wait for their answers.
+    /// The faults have ended, and clients are waiting for outstanding replies.
     Draining,
-    /// Nodes have time to repair what the faults did.
+    /// The nodes are given time to recover from the faults.
     Quiet {
         until: Time,
     },
-    /// Clients ask what the nodes know in the end.
+    /// Clients perform the final reads.
     Last {
         until: Time,
     },
@@ -103,23 +103,23 @@ pub struct Run {
     nemesis: Nemesis,
     phase: Phase,
     messages: u64,
-    /// What the nemesis has done and has to undo.
+    /// The active partitions and paused nodes, which must be healed and resumed later.
     partitions: Vec<u64>,
     paused: BTreeSet<u32>,
-    /// Messages for nodes that have not answered `init`.
+    /// Messages held back for nodes that have not yet answered `init`.
     early: BTreeMap<u32, Vec<Message>>,
-    /// The greatest number that a node had: names are never used again.
+    /// The highest node number so far. Node names are never reused.
     newest: u32,
     outputs: Vec<Output>,
     is_interrupted: bool,
-    /// Why the run ended early.
+    /// The reason why the run was aborted.
     trouble: Option<String>,
-    /// What users should know, each once.
+    /// Notes for the user, without duplicates.
     remarks: BTreeSet<String>,
 }
 
 impl Run {
-    /// The first input starts the nodes.
+    /// Creates a run. The nodes are started when the first input arrives.
     pub fn new(settings: Settings, load: Box<dyn Load>) -> Self {
         let mut rng = Rng::new(settings.seed);
         let network = Network::new(settings.conditions, rng.fork());
@@ -148,7 +148,7 @@ impl Run {
         }
     }
 
-    /// Applies an input, and returns what the host has to do.
+    /// Handles an input and returns the actions for the host.
     pub fn handle(&mut self, now: Time, input: Input<'_>) -> Vec<Output> {
         if self.phase == Phase::Over {
             return Vec::new();
@@ -165,8 +165,8 @@ impl Run {
         std::mem::take(&mut self.outputs)
     }
 
-    /// As [`Run::handle`] without an input, but clients send no more requests. For a host that has faults of its own, and has
-    /// ended them.
+    /// Like [`Run::handle`] with a timeout, but also ends the load phase. A host that injects its own faults
+    /// calls this after it has healed them.
     pub fn end_load(&mut self, now: Time) -> Vec<Output> {
         if let Phase::Loading { until } = &mut self.phase {
             *until = now.min(*until);
@@ -174,7 +174,7 @@ impl Run {
         self.handle(now, Input::Timeout)
     }
 
-    /// When the run wants to be called at the latest. `None`: not before the next line.
+    /// The time of the next timeout, or `None` if the run is only waiting for output from the nodes.
     pub fn deadline(&self) -> Option<Time> {
         let phase = match self.phase {
             Phase::Loading { until } => {
@@ -184,7 +184,7 @@ impl Run {
             Phase::Last { .. } | Phase::Starting | Phase::Draining | Phase::Over => None,
         };
         let asks = matches!(self.phase, Phase::Loading { .. } | Phase::Last { .. });
-        let clients = self.clients.next_due(&self.nodes, self.phase_asks(), asks);
+        let clients = self.clients.next_due(&self.nodes, self.request_phase(), asks);
         [phase, clients, self.network.next_due(), self.nodes.next_due()].into_iter().flatten().min()
     }
 
@@ -200,7 +200,7 @@ impl Run {
         self.network.counts
     }
 
-    /// The nodes that belong to the cluster.
+    /// The members of the cluster.
     pub fn present(&self) -> Vec<u32> {
         self.nodes.present()
     }
@@ -213,13 +213,13 @@ impl Run {
         &self.remarks
     }
 
-    /// Ends the run because something is wrong that no history shows.
+    /// Aborts the run because of an error that is not visible in the history.
     pub fn fail(&mut self, what: String) {
         self.trouble.get_or_insert(what);
         self.phase = Phase::Over;
     }
 
-    /// Ends the run because the user wants so.
+    /// Aborts the run at the user's request.
     pub fn interrupt(&mut self) {
         self.is_interrupted = true;
         self.phase = Phase::Over;
@@ -229,11 +229,11 @@ impl Run {
         self.is_interrupted
     }
 
-    fn phase_asks(&self) -> Asking {
+    fn request_phase(&self) -> Asking {
         if matches!(self.phase, Phase::Last { .. }) { Asking::Last } else { Asking::Usual }
     }
 
-    /// Does all that is due.
+    /// Performs all work that is due.
     fn advance(&mut self, now: Time) {
         while let Some((message, arrives)) = self.network.arrive(now) {
             if arrives {
@@ -242,10 +242,13 @@ impl Run {
                 self.note_loss(now, &message, "partition");
             }
         }
-        self.end_overdue(now);
+        self.time_out_requests(now);
         if let Some(node) = self.nodes.overdue(now) {
-            let patience = self.start_patience().as_secs();
-            self.fail(format!("n{node} did not answer {} within {patience} s", self.nodes.is_asked(node)));
+            let timeout = self.setup_timeout().as_secs();
+            self.fail(format!(
+                "n{node} did not answer {} within {timeout} s",
+                self.nodes.pending_request(node)
+            ));
         }
         if matches!(self.phase, Phase::Loading { .. }) {
             while let Some(step) = self.nemesis.act(now, &self.nodes.present()) {
@@ -254,8 +257,8 @@ impl Run {
         }
         self.enter_next_phase(now);
         match self.phase {
-            Phase::Loading { .. } => self.ask_at_rate(now),
-            Phase::Last { .. } => self.ask_last(now),
+            Phase::Loading { .. } => self.send_at_rate(now),
+            Phase::Last { .. } => self.send_final_requests(now),
             _ => {}
         }
     }
@@ -267,7 +270,9 @@ impl Run {
                 let Settings { nemesis_interval, faults, .. } = &self.settings;
                 self.nemesis = Nemesis::new(*nemesis_interval, self.rng.fork(), now, faults);
                 if self.nemesis.next_due().is_some_and(|due| due >= now + self.settings.time_limit) {
-                    self.remarks.insert("The run ended before its first fault: raise --time-limit, or lower --nemesis-interval.".to_owned());
+                    let remark = "The run ended before its first fault: raise --time-limit, or lower \
+                                  --nemesis-interval.";
+                    self.remarks.insert(remark.to_owned());
                 }
                 self.clients.start(now);
                 Phase::Loading { until: now + self.settings.time_limit }
@@ -282,7 +287,7 @@ impl Run {
             Phase::Draining if is_idle => Phase::Over,
             Phase::Quiet { until } if until <= now => {
                 self.clients.cover(&self.nodes.present());
-                Phase::Last { until: now + LAST_READS_MAX }
+                Phase::Last { until: now + FINAL_READS_TIMEOUT }
             }
             Phase::Last { until }
                 if self.clients.are_idle() && (until <= now || self.clients.have_finished()) =>
@@ -292,13 +297,13 @@ impl Run {
             _ => return,
         };
         self.phase = next;
-        // A phase may end at once, such as one of no length.
+        // The new phase may already be complete, for example if its duration is zero.
         self.enter_next_phase(now);
     }
 
     fn send(&mut self, now: Time, from: Party, to: Party, body: Body) {
         let message = Message::new(self.next_message(), from, to, body);
-        self.pass_on(now, message);
+        self.route(now, message);
     }
 
     fn next_message(&mut self) -> u64 {
@@ -310,7 +315,7 @@ impl Run {
         self.outputs.push(Output::Event(Event { at_ns: now.as_nanos(), server: party.to_string(), what }));
     }
 
-    /// Like [`Run::event`], for what happens to a message.
+    /// Like [`Run::event`], but only if messages are traced.
     fn message_event(&mut self, now: Time, party: Party, what: impl FnOnce() -> What) {
         if self.settings.traces_messages {
             self.event(now, party, what());
@@ -318,8 +323,8 @@ impl Run {
     }
 }
 
-/// How long clients go on asking at the end.
-const LAST_READS_MAX: Duration = Duration::from_secs(10);
+/// How long clients keep retrying the final reads.
+const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests;

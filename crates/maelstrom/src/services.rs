@@ -1,10 +1,11 @@
-//! The services that Maelstrom offers to nodes: three key-value stores and a source of timestamps. They differ in which
-//! of its former states a store may show:
+//! The services that Maelstrom offers to nodes: three key-value stores with different consistency, and a
+//! timestamp oracle.
 //!
-//! - `lin-kv` always shows the latest.
-//! - `seq-kv` shows each party any state that is not older than the last one that it saw. What changes the store is applied to the latest.
-//! - `lww-kv` has two replicas that are merged at random; the last write wins.
-//! - `lin-tso` counts from 0.
+//! - `lin-kv` is linearizable and always returns the latest state.
+//! - `seq-kv` is sequentially consistent. A party may read any state that is no older than the last one it
+//!   saw. Updates are applied to the latest state.
+//! - `lww-kv` has two replicas that merge at random times. The last write wins.
+//! - `lin-tso` returns increasing timestamps, starting at 0.
 
 mod eventual;
 mod sequential;
@@ -38,11 +39,11 @@ impl Services {
         }
     }
 
-    /// The answer to a request, without `in_reply_to`.
+    /// Returns the reply to a request, without `in_reply_to`.
     pub fn handle(&mut self, service: Service, from: Party, request: &Body) -> Body {
         if service == Service::LinTso {
             if request.get("type").and_then(Value::as_str) != Some("ts") {
-                return error(Code::NotSupported, "lin-tso answers ts only");
+                return error(Code::NotSupported, "lin-tso supports only ts");
             }
             self.timestamp += 1;
             return body(json!({"type": "ts_ok", "ts": self.timestamp - 1}));
@@ -65,7 +66,7 @@ impl Services {
     }
 }
 
-/// A request to a store. Any JSON value is a key.
+/// A request to a store. Any JSON value can be a key.
 struct Request {
     key: String,
     action: Action,
@@ -95,14 +96,14 @@ impl Request {
             _ => {
                 return Err(error(
                     Code::NotSupported,
-                    &format!("a store answers read, write and cas, not {kind}"),
+                    &format!("a store supports read, write and cas, not {kind}"),
                 ));
             }
         };
         Ok(Self { key: field("key")?.to_string(), action })
     }
 
-    /// The answer if the key has this value, and the value that it gets.
+    /// Applies the request to the key's `current` value. Returns the reply and the new value, if any.
     fn apply(&self, current: Option<&Value>) -> (Body, Option<Value>) {
         match (&self.action, current) {
             (Action::Read, Some(value)) => (body(json!({"type": "read_ok", "value": value})), None),
@@ -123,7 +124,7 @@ impl Request {
     }
 }
 
-/// A message that refuses a request.
+/// Builds the body of an error reply.
 pub fn error(code: Code, text: &str) -> Body {
     body(json!({"type": "error", "code": code.number(), "text": text}))
 }
@@ -173,13 +174,13 @@ mod tests {
         assert_eq!(read["value"], "number");
     }
 
-    /// Writes 0, 1, ... by node 1, while node 2 reads.
+    /// Returns the values that node 2 reads while node 1 writes 0, 1, 2, ...
     fn reads_of_another(service: Service) -> Vec<i64> {
         let mut services = services();
         let mut reads = Vec::new();
         for value in 0..200 {
             ask(&mut services, service, 1, json!({"type": "write", "key": "a", "value": value}));
-            // Sometimes it is idle for longer than old states are kept.
+            // At times the reader is idle for longer than old states are retained.
             if value % 50 < 10 {
                 let read = ask(&mut services, service, 2, json!({"type": "read", "key": "a"}));
                 reads.push(read["value"].as_i64().unwrap_or(-1));

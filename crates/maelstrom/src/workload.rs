@@ -1,7 +1,7 @@
-//! What clients ask, and how their history is judged: one workload a file.
+//! The workloads, which generate client requests and check the resulting history.
 //!
-//! A [`Workload`] has types of its own for requests and answers. A [`Recorder`] keeps its history and hides these types,
-//! so that a run can have any workload as a [`Load`].
+//! Each [`Workload`] has its own request and reply types. A [`Recorder`] records the history and erases these
+//! types, so that a run can drive any workload through the [`Load`] trait.
 
 mod broadcast;
 mod counter;
@@ -29,14 +29,14 @@ use super::codes::{self, Code};
 use super::history::{Operation, Outcome, Verdict};
 use super::message::Body;
 
-/// A client of one node. It has one request at a time.
+/// A client of one node. It has at most one request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The number in its name. After a request with an unsure outcome a new client takes its place.
+    /// The number in the client's name. After an indeterminate request, a new client replaces this one.
     pub name: u32,
-    /// Its place among the clients that run at a time, from 0.
+    /// The client's slot among the concurrent clients, starting at 0.
     pub place: u32,
-    /// The number in its node's name.
+    /// The number in the name of the client's node.
     pub node: u32,
 }
 
@@ -44,16 +44,16 @@ pub trait Workload {
     type Call: Clone + Serialize;
     type Answer: Clone + Serialize;
 
-    /// What a node is told after its `init`, if anything. `present`: the nodes that run.
+    /// The setup message to send to a node after `init`, if any. `present` lists the members of the cluster.
     fn introduction(&self, present: &[u32]) -> Option<Body> {
         let _ = present;
         None
     }
 
-    /// The next request of a client that has none. `None`: this client waits.
+    /// Generates the next request of an idle client, or `None` if the client should wait.
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<Self::Call>;
 
-    /// What the client asks directly after an answer, as a part of the same operation.
+    /// Returns a follow-up request, which is sent immediately after a reply as part of the same operation.
     fn follow(
         &mut self,
         client: Client,
@@ -64,12 +64,12 @@ pub trait Workload {
         None
     }
 
-    /// Whether there is something to ask after the faults have ended.
+    /// Whether the workload sends final requests after the faults have ended.
     fn has_last_calls(&self) -> bool {
         false
     }
 
-    /// The next request of a client after the faults have ended. `None`: this client has finished.
+    /// Generates the client's next final request, or `None` if the client has finished.
     fn last_call(&mut self, client: Client) -> Option<Self::Call> {
         let _ = client;
         None
@@ -78,31 +78,31 @@ pub trait Workload {
     /// The request's body without `msg_id`.
     fn body(&self, call: &Self::Call) -> Body;
 
-    /// Reads the body of an answer that is no error. The error says what is wrong with it.
+    /// Parses a successful reply. The error explains why the reply is invalid.
     fn answer(&self, call: &Self::Call, reply: &Answered<'_>) -> Result<Self::Answer, String>;
 
-    /// What an error with this code means, if it is as good as an answer.
+    /// Converts an error code into a successful result, if the code represents one.
     fn answer_of_code(&self, call: &Self::Call, code: u64) -> Option<Self::Answer> {
         let _ = (call, code);
         None
     }
 
-    /// Whether the request changes nothing: then it cannot have an effect later.
+    /// Whether the request is read-only. A read that times out cannot take effect later.
     fn is_read(&self, call: &Self::Call) -> bool;
 
-    /// How long clients wait.
+    /// The client's request timeout.
     fn patience(&self) -> Duration {
         Duration::from_secs(5)
     }
 
-    /// `present`: the nodes that run at the end.
+    /// Checks the history. `present` lists the nodes that are running at the end.
     fn check(&self, history: &[Operation<Self::Call, Self::Answer>], present: &[u32]) -> Verdict;
 }
 
-/// A reply that is no error.
+/// A successful reply.
 pub struct Answered<'a> {
     pub body: &'a Body,
-    /// The whole line, for numbers that do not fit into the body's.
+    /// The raw line, for numbers that are too large for `body` to represent exactly.
     pub line: &'a [u8],
 }
 
@@ -114,66 +114,67 @@ pub enum Reply<'a> {
         text: String,
     },
     Timeout,
-    /// The node did not run when the client asked.
+    /// The node was not running when the client sent the request.
     Down,
 }
 
 /// A request to send.
 #[derive(Debug)]
 pub struct Request {
-    /// Its index in the history.
+    /// The index of the operation in the history.
     pub operation: usize,
     pub body: Body,
 }
 
-/// Any workload with its history.
+/// A type-erased workload with its history.
 pub trait Load {
     fn introduction(&self, present: &[u32]) -> Option<Body>;
     fn patience(&self) -> Duration;
     fn has_last_calls(&self) -> bool;
-    /// The next request of a client that has none.
+    /// Starts the next request of an idle client.
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request>;
-    /// Ends a request. The client may ask something else at once. The error says what is wrong with the reply.
+    /// Completes a request, and may return a follow-up request. The error explains why the reply is invalid.
     fn end(&mut self, now: Time, client: Client, operation: usize, reply: &Reply<'_>) -> Result<End, String>;
     fn check(&self, present: &[u32]) -> Verdict;
-    /// How many operations of each kind there were, by the `type` of their request.
+    /// Operation counts, by the `type` of the request.
     fn tallies(&self) -> &BTreeMap<String, Tally>;
-    /// When each request was sent, and how long its answer took.
+    /// The start time and latency of each request.
     fn times(&self) -> Vec<Timed>;
-    /// One operation a line.
+    /// Writes the history, one operation per line.
     fn write(&self, out: &mut dyn Write) -> io::Result<()>;
-    /// An operation as text for users.
+    /// Describes an operation for the user.
     fn describe(&self, operation: usize) -> String;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asking {
     Usual,
-    /// After the faults have ended.
+    /// The final requests, after the faults have ended.
     Last,
 }
 
 #[derive(Debug)]
 pub struct End {
     pub is_ok: bool,
-    /// The client has to be replaced: its request may still be answered.
+    /// Whether the request may still be answered, in which case the client must be replaced.
     pub is_unsure: bool,
     pub next: Option<Request>,
 }
 
-/// Operations of one kind. As Maelstrom counts, what a client asks directly after an answer belongs to the operation before.
+/// Counts of the operations of one type. As in Maelstrom, a follow-up request is part of the preceding
+/// operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
     pub asked: u64,
     pub ok: u64,
-    /// A node refused them for a good reason: the key had no value, or another one than the client thought.
+    /// Requests that a node legitimately rejected, because the key was unset or a precondition failed.
     pub refused: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timed {
     pub begun: Time,
-    /// Of requests that were answered.
+    /// The latency, if the request succeeded.
     pub took: Option<Duration>,
     pub is_read: bool,
 }
@@ -182,7 +183,7 @@ pub struct Recorder<W: Workload> {
     workload: W,
     history: Vec<Operation<W::Call, W::Answer>>,
     tallies: BTreeMap<String, Tally>,
-    /// The kinds of the operations that have begun and not ended.
+    /// The request types of the pending operations.
     open: BTreeMap<usize, String>,
 }
 
@@ -258,7 +259,7 @@ impl<W: Workload> Load for Recorder<W> {
             tally.ok += u64::from(is_ok);
             tally.refused += u64::from(is_refusal && !is_ok);
         }
-        // A read that timed out may be answered later, too.
+        // A read that timed out has no effect, but its reply may still arrive.
         let is_unsure = matches!(outcome, Outcome::Unsure(_)) || matches!(reply, Reply::Timeout);
         let ended = &mut self.history[operation];
         ended.ended_ns = Some(now.as_nanos());
@@ -307,28 +308,31 @@ impl<W: Workload> Load for Recorder<W> {
     }
 }
 
-/// Keeps both ends of a long text.
+/// Shortens a long text by omitting its middle.
 fn shorten(text: &str) -> String {
     let letters = text.chars().count();
-    if letters <= TEXT_LETTERS_MAX {
+    if letters <= TEXT_CHARS_MAX {
         return text.to_owned();
     }
-    let half = TEXT_LETTERS_MAX / 2;
+    let half = TEXT_CHARS_MAX / 2;
     let start: String = text.chars().take(half).collect();
     let end: String = text.chars().skip(letters - half).collect();
     format!("{start} … {end}")
 }
 
-const TEXT_LETTERS_MAX: usize = 160;
+const TEXT_CHARS_MAX: usize = 160;
 
-/// The field `name` of an answer, if it has the type that `read` wants.
+/// Extracts the field `name` from a reply with `read`. `wanted` describes the expected type, for error
+/// messages.
 fn field<'a, T>(
     answered: &'a Answered<'_>,
     name: &str,
     wanted: &str,
     read: impl Fn(&'a Value) -> Option<T>,
 ) -> Result<T, String> {
-    let value =
-        answered.body.get(name).ok_or_else(|| format!("the field {name:?} is missing: it is {wanted}"))?;
+    let value = answered
+        .body
+        .get(name)
+        .ok_or_else(|| format!("the field {name:?} is missing; it must be {wanted}"))?;
     read(value).ok_or_else(|| format!("the field {name:?} must be {wanted}"))
 }

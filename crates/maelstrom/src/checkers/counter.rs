@@ -1,92 +1,100 @@
-//! g-counter and pn-counter: in the end, each node returns the sum of what was added.
+//! The checker for g-counter and pn-counter: the final read of each node returns the sum of all additions.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{OVERLOOKED, Report, list};
+use super::{MAELSTROM_ACCEPTS, Report, list};
 use crate::history::{CounterCall, Finding, Operation, Outcome, Verdict};
 
-/// The largest difference between two possible sums whose values are all computed.
+/// The widest range of possible sums that the checker enumerates.
 const SPREAD_MAX: u64 = 1 << 27;
 
-/// Checks the last reads. Each has to be the sum of all acknowledged additions and of any of the unsure ones.
-/// `present` are the nodes that run at the end; one that never answered a last read leaves the verdict open.
+/// Checks the final reads. Each must equal the sum of all acknowledged additions and any subset of the
+/// indeterminate ones. `present` lists the nodes that are running at the end. If one of them never answered a
+/// final read, the result is unknown.
 pub fn counter(history: &[Operation<CounterCall, i64>], present: &[u32]) -> Verdict {
     let mut report = Report::default();
-    let (mut sure, mut unsure) = (0_i64, BTreeMap::<i64, u64>::new());
+    let (mut acknowledged, mut indeterminate) = (0_i64, BTreeMap::<i64, u64>::new());
     for operation in history {
         let CounterCall::Add(delta) = operation.call else { continue };
         match operation.outcome {
-            Outcome::Ok(_) => sure = sure.saturating_add(delta),
-            Outcome::Unsure(_) => *unsure.entry(delta).or_default() += 1,
+            Outcome::Ok(_) => acknowledged = acknowledged.saturating_add(delta),
+            Outcome::Unsure(_) => *indeterminate.entry(delta).or_default() += 1,
             Outcome::Failed(_) => {}
         }
     }
-    unsure.remove(&0);
-    let sums = Sums::new(sure, &unsure);
+    indeterminate.remove(&0);
+    let sums = Sums::new(acknowledged, &indeterminate);
     let reads = history.iter().enumerate().filter(|(_, read)| read.call == CounterCall::Read { last: true });
-    let reads: Vec<_> = reads.filter_map(|(place, read)| Some((place, read, *read.answer()?))).collect();
-    for (place, read, value) in &reads {
+    let reads: Vec<_> = reads.filter_map(|(index, read)| Some((index, read, *read.answer()?))).collect();
+    for (index, read, value) in &reads {
         match sums.contains(*value) {
             Some(true) => {}
-            Some(false) => report.mistake("wrong", || wrong(*place, read, *value, sure, &unsure)),
-            None => report.gap("The unsure additions are too large to compute all sums.", vec![*place]),
+            Some(false) => report.violation("wrong", || {
+                describe_wrong_sum(*index, read, *value, acknowledged, &indeterminate)
+            }),
+            None => report.inconclusive(
+                "The indeterminate additions are too large to enumerate all sums.",
+                vec![*index],
+            ),
         }
     }
     if reads.is_empty() {
-        report.gap(format!("No node answered a last read. {OVERLOOKED}"), Vec::new());
+        report.inconclusive(format!("No node answered a final read. {MAELSTROM_ACCEPTS}"), Vec::new());
     } else {
         for node in present.iter().filter(|node| !reads.iter().any(|(_, read, _)| read.node == **node)) {
-            report.gap(format!("n{node} never answered the last read."), Vec::new());
+            report.inconclusive(format!("n{node} never answered the final read."), Vec::new());
         }
     }
-    report.figure("acknowledged_sum", sure);
-    report.figure("unsure_additions", unsure.values().sum::<u64>());
+    report.figure("acknowledged_sum", acknowledged);
+    report.figure("unsure_additions", indeterminate.values().sum::<u64>());
     report.figure("last_reads", reads.iter().map(|(_, _, value)| Value::from(*value)).collect::<Vec<_>>());
     report.verdict()
 }
 
-fn wrong(
-    place: usize,
+fn describe_wrong_sum(
+    index: usize,
     read: &Operation<CounterCall, i64>,
     value: i64,
-    sure: i64,
-    unsure: &BTreeMap<i64, u64>,
+    acknowledged: i64,
+    indeterminate: &BTreeMap<i64, u64>,
 ) -> Finding {
-    let unsure: Vec<String> = unsure
+    let indeterminate: Vec<String> = indeterminate
         .iter()
         .map(|(delta, count)| if *count == 1 { delta.to_string() } else { format!("{count} times {delta}") })
         .collect();
-    let rest = if unsure.is_empty() {
-        "no request was left without an answer".to_owned()
+    let rest = if indeterminate.is_empty() {
+        "no addition was indeterminate".to_owned()
     } else {
-        format!("no choice of the unanswered {} makes up the difference", list(&unsure))
+        format!("no subset of the indeterminate additions {} explains the difference", list(&indeterminate))
     };
     let what = format!(
-        "Client {} read {value} from n{} at the end, but the acknowledged additions make {sure}, and {rest}.",
+        "Client {} read {value} from n{} at the end, but the acknowledged additions sum to \
+         {acknowledged}, and {rest}.",
         read.client, read.node,
     );
-    Finding { what, operations: vec![place] }
+    Finding { what, operations: vec![index] }
 }
 
-/// All sums that can be right.
+/// The set of sums that a correct counter can return.
 struct Sums {
     lowest: i64,
     highest: i64,
-    /// One bit for each number from `lowest` on. Empty if there would be too many.
+    /// A bit set with one bit per number, starting at `lowest`. Empty if the range exceeds `SPREAD_MAX`.
     possible: Vec<u64>,
 }
 
 impl Sums {
-    fn new(sure: i64, unsure: &BTreeMap<i64, u64>) -> Self {
+    fn new(acknowledged: i64, indeterminate: &BTreeMap<i64, u64>) -> Self {
         let total = |positive: bool| {
-            let some = unsure.iter().filter(|(delta, _)| (**delta > 0) == positive);
+            let some = indeterminate.iter().filter(|(delta, _)| (**delta > 0) == positive);
             some.fold(0_i64, |sum, (delta, count)| {
                 sum.saturating_add(delta.saturating_mul(i64::try_from(*count).unwrap_or(i64::MAX)))
             })
         };
-        let (lowest, highest) = (sure.saturating_add(total(false)), sure.saturating_add(total(true)));
+        let (lowest, highest) =
+            (acknowledged.saturating_add(total(false)), acknowledged.saturating_add(total(true)));
         let spread = highest.abs_diff(lowest);
         if spread > SPREAD_MAX {
             return Self { lowest, highest, possible: Vec::new() };
@@ -94,38 +102,39 @@ impl Sums {
         let words = usize::try_from(spread / 64 + 1).expect("below the limit");
         let mut possible = vec![0; words];
         possible[0] = 1;
-        // From the lowest sum, leaving out a negative addition goes up as much as taking a positive one. A delta
-        // that came 13 times is taken in lots of 1, 2, 4 and 6, which make up every number up to 13.
-        for (delta, count) in unsure {
-            let (mut left, mut lot) = (*count, 1);
+        // Starting from the lowest sum, omitting a negative addition has the same effect as including a
+        // positive one. A delta that occurs 13 times is applied in batches of 1, 2, 4 and 6, whose subsets
+        // yield every count up to 13.
+        for (delta, count) in indeterminate {
+            let (mut left, mut batch) = (*count, 1);
             while left > 0 {
-                let taken = lot.min(left);
-                raise(&mut possible, delta.unsigned_abs() * taken);
-                (left, lot) = (left - taken, lot * 2);
+                let taken = batch.min(left);
+                add_shifted(&mut possible, delta.unsigned_abs() * taken);
+                (left, batch) = (left - taken, batch * 2);
             }
         }
         Self { lowest, highest, possible }
     }
 
-    /// Whether this number can be the sum; `None` if that is too much to compute.
+    /// Whether `value` is a possible sum, or `None` if the range was too wide to enumerate.
     fn contains(&self, value: i64) -> Option<bool> {
         if value < self.lowest || value > self.highest {
             return Some(false);
         }
-        let place = value.abs_diff(self.lowest);
-        let word = self.possible.get(usize::try_from(place / 64).ok()?)?;
-        Some(word >> (place % 64) & 1 == 1)
+        let index = value.abs_diff(self.lowest);
+        let word = self.possible.get(usize::try_from(index / 64).ok()?)?;
+        Some(word >> (index % 64) & 1 == 1)
     }
 }
 
-/// Adds to the set all its numbers plus `by`.
-fn raise(set: &mut [u64], by: u64) {
+/// For each number `n` in the bit set, inserts `n + by`.
+fn add_shifted(set: &mut [u64], by: u64) {
     let (words, bits) = (usize::try_from(by / 64).unwrap_or(usize::MAX), by % 64);
-    for place in (words..set.len()).rev() {
-        let mut raised = set[place - words] << bits;
-        if bits > 0 && place > words {
-            raised |= set[place - words - 1] >> (64 - bits);
+    for index in (words..set.len()).rev() {
+        let mut raised = set[index - words] << bits;
+        if bits > 0 && index > words {
+            raised |= set[index - words - 1] >> (64 - bits);
         }
-        set[place] |= raised;
+        set[index] |= raised;
     }
 }

@@ -1,14 +1,14 @@
-//! echo: each answer equals its request.
+//! The checker for echo: each reply equals its request.
 
 use serde_json::Value;
 
 use super::Report;
 use crate::history::{Finding, Operation, Outcome, Verdict};
 
-/// Checks that each request was answered with what it said. A request without an answer is a mistake, too.
+/// Checks that each reply echoes its request. An unanswered request is also a violation.
 pub fn echo(history: &[Operation<Value, Value>]) -> Verdict {
     let mut report = Report::default();
-    for (place, operation) in history.iter().enumerate() {
+    for (index, operation) in history.iter().enumerate() {
         let Operation { client, node, call, .. } = operation;
         let what = match &operation.outcome {
             Outcome::Ok(answer) if answer == call => continue,
@@ -23,10 +23,10 @@ pub fn echo(history: &[Operation<Value, Value>]) -> Verdict {
             }
         };
         let kind = if operation.answer().is_some() { "wrong" } else { "unanswered" };
-        report.mistake(kind, || Finding { what, operations: vec![place] });
+        report.violation(kind, || Finding { what, operations: vec![index] });
     }
     if history.is_empty() {
-        report.gap("Nothing was sent.", Vec::new());
+        report.inconclusive("Nothing was sent.", Vec::new());
     }
     report.figure("requests", history.len());
     report.verdict()

@@ -1,6 +1,6 @@
-//! lin-kv: each key is linearizable.
+//! The checker for lin-kv: each key is linearizable.
 //!
-//! The search is that of [`ovid_sim::linear`]. It is bounded; a key that exceeds the bound leaves the verdict open.
+//! The search in [`ovid_sim::linear`] is bounded. If a key exceeds the bound, the result is unknown.
 
 use std::collections::BTreeMap;
 
@@ -9,59 +9,60 @@ use ovid_sim::linear::{self, History, Model};
 use super::{Report, seconds};
 use crate::history::{Finding, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};
 
-/// How often a search may place a call: this often for a key, and more for each of its calls.
+/// The search budget, in attempts to linearize a call: a fixed amount per key plus an amount per call.
 const WORK_MAX: u64 = 200_000;
 const WORK_MAX_PER_CALL: u64 = 20;
 
 type RegisterOperation = Operation<RegisterCall, RegisterAnswer>;
 
-/// Checks that each key's operations can have taken effect one after the other, each between its request and its
-/// answer. An unsure one may have taken effect at any time after its request, or never.
+/// Checks that the operations on each key can be ordered so that each takes effect between its request and
+/// its reply. An indeterminate operation may take effect at any time after its request, or never.
 pub fn registers(history: &[RegisterOperation]) -> Verdict {
     let mut report = Report::default();
     let mut keys: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
-    for (place, operation) in history.iter().enumerate() {
+    for (index, operation) in history.iter().enumerate() {
         let (RegisterCall::Read { key } | RegisterCall::Write { key, .. } | RegisterCall::Cas { key, .. }) =
             operation.call;
-        keys.entry(key).or_default().push(place);
+        keys.entry(key).or_default().push(index);
     }
-    for (key, places) in &keys {
-        check_key(&mut report, history, *key, places);
+    for (key, indexes) in &keys {
+        check_key(&mut report, history, *key, indexes);
     }
     if !history.iter().any(|operation| operation.answer().is_some()) {
-        report.gap("No request was answered.", Vec::new());
+        report.inconclusive("No request was answered.", Vec::new());
     }
     report.figure("keys", keys.len());
     report.verdict()
 }
 
-fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, places: &[usize]) {
+fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, indexes: &[usize]) {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
-    for place in places {
-        let operation = &history[*place];
+    for index in indexes {
+        let operation = &history[*index];
         let is_read = matches!(operation.call, RegisterCall::Read { .. });
         match &operation.outcome {
             Outcome::Ok(answer) if !fits(&operation.call, answer) => {
-                report.mistake("wrong type", || odd_answer(history, *place));
+                report.violation("wrong type", || wrong_reply_type(history, *index));
             }
             Outcome::Ok(_) => {
-                events.extend([(operation.begun_ns, false, *place), (operation.over_ns(), true, *place)]);
+                events
+                    .extend([(operation.begun_ns, false, *index), (operation.completed_ns(), true, *index)]);
             }
-            Outcome::Unsure(_) if !is_read => events.push((operation.begun_ns, false, *place)),
+            Outcome::Unsure(_) if !is_read => events.push((operation.begun_ns, false, *index)),
             Outcome::Unsure(_) | Outcome::Failed(_) => {}
         }
     }
-    // At the same moment, requests come first: then the calls overlap, and any order is right.
+    // On equal timestamps, requests sort before replies. The calls then overlap, so either order is valid.
     events.sort_unstable();
     let mut calls = History::<KeyModel>::default();
     let mut asked = Vec::new();
     let mut open = BTreeMap::new();
-    for (_, is_answer, place) in events {
+    for (_, is_answer, index) in events {
         if !is_answer {
-            let call = calls.ask(history[place].call.clone());
-            asked.push((call, place));
-            open.insert(place, call);
-        } else if let (Some(call), Some(answer)) = (open.remove(&place), history[place].answer()) {
+            let call = calls.ask(history[index].call.clone());
+            asked.push((call, index));
+            open.insert(index, call);
+        } else if let (Some(call), Some(answer)) = (open.remove(&index), history[index].answer()) {
             calls.answer(call, answer.clone());
         }
     }
@@ -69,12 +70,12 @@ fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, place
     match calls.check(work_max) {
         linear::Verdict::Linearizable => {}
         linear::Verdict::NotLinearizable(call) => {
-            let place =
+            let index =
                 asked.binary_search_by_key(&call, |(call, _)| *call).map_or(0, |found| asked[found].1);
-            report.mistake("not linearizable", || unexplained(history, key, places, place));
+            report.violation("not linearizable", || describe_nonlinearizable(history, key, indexes, index));
         }
         linear::Verdict::Undecided => {
-            report.gap(
+            report.inconclusive(
                 format!("Key {key} has too many overlapping requests to try all their orders."),
                 Vec::new(),
             );
@@ -91,68 +92,78 @@ fn fits(call: &RegisterCall, answer: &RegisterAnswer) -> bool {
     )
 }
 
-fn odd_answer(history: &[RegisterOperation], place: usize) -> Finding {
-    let Operation { client, node, .. } = &history[place];
+fn wrong_reply_type(history: &[RegisterOperation], index: usize) -> Finding {
+    let Operation { client, node, .. } = &history[index];
     let what = format!(
-        "Client {client} got an answer of another type from n{node} at {}.",
-        history[place].answered()
+        "Client {client} got a reply of the wrong type from n{node} at {}.",
+        history[index].answered()
     );
-    Finding { what, operations: vec![place] }
+    Finding { what, operations: vec![index] }
 }
 
-/// What an operation found in its key.
+/// The value that an operation observed in its key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Found {
-    /// It did not look.
+enum ReadResult {
+    /// The operation did not observe the key.
     Anything,
     NoValue,
     Value(i64),
 }
 
-/// What an operation found, and the value that it wrote.
-fn effect(operation: &RegisterOperation) -> (Found, Option<i64>) {
+/// Returns the value that an operation observed and the value that it wrote.
+fn effect(operation: &RegisterOperation) -> (ReadResult, Option<i64>) {
     match (&operation.call, operation.answer()) {
-        (RegisterCall::Read { .. }, Some(RegisterAnswer::Read(Some(found)))) => (Found::Value(*found), None),
-        (RegisterCall::Read { .. }, Some(_)) => (Found::NoValue, None),
-        (RegisterCall::Read { .. }, None) => (Found::Anything, None),
-        (RegisterCall::Write { value, .. }, _) => (Found::Anything, Some(*value)),
-        (RegisterCall::Cas { from, to, .. }, _) => (Found::Value(*from), Some(*to)),
+        (RegisterCall::Read { .. }, Some(RegisterAnswer::Read(Some(found)))) => {
+            (ReadResult::Value(*found), None)
+        }
+        (RegisterCall::Read { .. }, Some(_)) => (ReadResult::NoValue, None),
+        (RegisterCall::Read { .. }, None) => (ReadResult::Anything, None),
+        (RegisterCall::Write { value, .. }, _) => (ReadResult::Anything, Some(*value)),
+        (RegisterCall::Cas { from, to, .. }, _) => (ReadResult::Value(*from), Some(*to)),
     }
 }
 
-/// Describes an answer that no order explains: what it found, and what is in its way.
-fn unexplained(history: &[RegisterOperation], key: u64, places: &[usize], place: usize) -> Finding {
-    let operation = &history[place];
+/// Describes a reply that cannot be linearized: the value it observed and the operations that contradict it.
+fn describe_nonlinearizable(
+    history: &[RegisterOperation],
+    key: u64,
+    indexes: &[usize],
+    index: usize,
+) -> Finding {
+    let operation = &history[index];
     let Operation { client, node, .. } = operation;
     let (found, written) = effect(operation);
     let done = match (found, written) {
-        (Found::Value(found), None) => format!("read {found} from key {key}"),
-        (Found::Value(found), Some(written)) => format!("swapped {found} for {written} in key {key}"),
-        (Found::NoValue, _) => format!("was told that key {key} does not exist"),
-        (Found::Anything, _) => format!("wrote {} to key {key}", written.unwrap_or_default()),
+        (ReadResult::Value(found), None) => format!("read {found} from key {key}"),
+        (ReadResult::Value(found), Some(written)) => format!("swapped {found} for {written} in key {key}"),
+        (ReadResult::NoValue, _) => format!("was told that key {key} does not exist"),
+        (ReadResult::Anything, _) => format!("wrote {} to key {key}", written.unwrap_or_default()),
     };
     let is_possible = |other: &&usize| {
         let other = &history[**other];
-        !matches!(other.outcome, Outcome::Failed(_)) && other.begun_ns < operation.over_ns()
+        !matches!(other.outcome, Outcome::Failed(_)) && other.begun_ns < operation.completed_ns()
     };
     let others: Vec<usize> =
-        places.iter().filter(|other| **other != place).filter(is_possible).copied().collect();
+        indexes.iter().filter(|other| **other != index).filter(is_possible).copied().collect();
     let wrote = |other: usize| effect(&history[other]).1;
     let writers: Vec<usize> = others
         .iter()
-        .filter(|other| wrote(**other).is_some_and(|value| Found::Value(value) == found))
+        .filter(|other| wrote(**other).is_some_and(|value| ReadResult::Value(value) == found))
         .copied()
         .collect();
-    // A write between the last writer of the value and this request: the usual stale read.
-    let written_ns = writers.iter().map(|writer| history[*writer].over_ns()).max().unwrap_or_default();
+    // Look for the typical stale read: another write falls between the last write of the value and this
+    // request.
+    let written_ns = writers.iter().map(|writer| history[*writer].completed_ns()).max().unwrap_or_default();
     let newer = others.iter().rfind(|other| {
         let other = &history[**other];
-        effect(other).1.is_some() && other.begun_ns > written_ns && other.over_ns() < operation.begun_ns
+        effect(other).1.is_some() && other.begun_ns > written_ns && other.completed_ns() < operation.begun_ns
     });
-    let mut operations = vec![place];
+    let mut operations = vec![index];
     let why = match (found, newer) {
-        (Found::Value(value), _) if writers.is_empty() => format!(", but nobody had written {value}."),
-        (Found::Value(_) | Found::NoValue, Some(newer)) => {
+        (ReadResult::Value(value), _) if writers.is_empty() => {
+            format!(", but no client had written {value}.")
+        }
+        (ReadResult::Value(_) | ReadResult::NoValue, Some(newer)) => {
             operations.push(*newer);
             let other = &history[*newer];
             format!(
@@ -161,13 +172,14 @@ fn unexplained(history: &[RegisterOperation], key: u64, places: &[usize], place:
                 wrote(*newer).unwrap_or_default(),
                 other.node,
                 seconds(other.begun_ns),
-                seconds(other.over_ns()),
+                seconds(other.completed_ns()),
             )
         }
         _ => {
-            let overlaps = others.iter().filter(|other| history[**other].over_ns() >= operation.begun_ns);
+            let overlaps =
+                others.iter().filter(|other| history[**other].completed_ns() >= operation.begun_ns);
             operations.extend(overlaps.take(8));
-            ". No order of the key's requests explains this together with the answers before.".to_owned()
+            ". No order of the key's operations explains both this reply and the earlier ones.".to_owned()
         }
     };
     operations.extend(writers.last().filter(|writer| !operations.contains(writer)).copied());
@@ -177,7 +189,7 @@ fn unexplained(history: &[RegisterOperation], key: u64, places: &[usize], place:
     }
 }
 
-/// One key, as the checker of linearizability sees it.
+/// The model of one key for the linearizability checker.
 struct KeyModel;
 
 impl Model for KeyModel {
@@ -200,7 +212,8 @@ impl Model for KeyModel {
             }
             (RegisterCall::Write { value, .. }, _) => Some(Some(*value)),
             (RegisterCall::Cas { from, to, .. }, _) if *state == Some(*from) => Some(Some(*to)),
-            // A cas that finds another value changes nothing, and is answered with an error.
+            // A cas that finds a different value changes nothing and returns an error, so it cannot have
+            // succeeded.
             (RegisterCall::Cas { .. }, Some(_)) => None,
             (RegisterCall::Read { .. } | RegisterCall::Cas { .. }, _) => Some(*state),
         }

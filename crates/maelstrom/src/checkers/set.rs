@@ -1,19 +1,20 @@
-//! broadcast and g-set: in the end, each node returns every value that was added, once.
+//! The checker for broadcast and g-set: the final read of each node returns every added value exactly once.
 //!
-//! A value is *known* from the moment when a node acknowledged it or a read returned it. A known value that the last
-//! read of a node misses is lost. One that is missing for a while is stale, which both workloads allow.
+//! A value is *known* once a node has acknowledged it or a read has returned it. A known value is *lost* if
+//! it is missing from the final read of a node. A value that is missing only temporarily is *stale*, which
+//! both workloads allow.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Name, OVERLOOKED, Report, list, quantiles, seconds};
+use super::{MAELSTROM_ACCEPTS, OrderedValue, Report, list, quantiles, seconds};
 use crate::history::{Finding, Operation, Outcome, SetCall, Verdict};
 
 type SetOperation = Operation<SetCall, Vec<Value>>;
 
-/// Checks what the nodes returned. `present` are the nodes that run at the end; one that never answered a last read
-/// leaves the verdict open.
+/// Checks the values that the nodes returned. `present` lists the nodes that are running at the end. If one
+/// of them never answered a final read, the result is unknown.
 pub fn set(history: &[SetOperation], present: &[u32]) -> Verdict {
     let mut report = Report::default();
     let mut elements = Elements::added(history);
@@ -27,13 +28,13 @@ pub fn set(history: &[SetOperation], present: &[u32]) -> Verdict {
         let last = reads.iter().rfind(|read| read.is_last && read.operation.node == *node);
         match last {
             Some(read) => elements.find_lost(&mut report, read),
-            None => report.gap(format!("n{node} never answered the last read."), Vec::new()),
+            None => report.inconclusive(format!("n{node} never answered the final read."), Vec::new()),
         }
         answered += usize::from(last.is_some());
     }
     let known = elements.all.iter().filter(|element| element.known.is_some()).count();
     if known == 0 || (answered == 0 && present.is_empty()) {
-        report.gap("No value was acknowledged or read, or there is no last read.", Vec::new());
+        report.inconclusive("No value was acknowledged or read, or there is no final read.", Vec::new());
     }
     report.figure("added", elements.all.len());
     report.figure("known", known);
@@ -43,22 +44,22 @@ pub fn set(history: &[SetOperation], present: &[u32]) -> Verdict {
     report.verdict()
 }
 
-/// A read that was answered.
+/// A successful read.
 struct Read<'a> {
-    place: usize,
+    index: usize,
     operation: &'a SetOperation,
     values: &'a [Value],
     is_last: bool,
 }
 
 impl<'a> Read<'a> {
-    fn of((place, operation): (usize, &'a SetOperation)) -> Option<Self> {
+    fn of((index, operation): (usize, &'a SetOperation)) -> Option<Self> {
         let SetCall::Read { last } = operation.call else { return None };
-        Some(Self { place, operation, values: operation.answer()?, is_last: last })
+        Some(Self { index, operation, values: operation.answer()?, is_last: last })
     }
 
-    /// The subject and the verb of a finding.
-    fn told(&self) -> String {
+    /// Describes the read, as the first clause of a finding.
+    fn describe(&self) -> String {
         let Operation { client, node, begun_ns, .. } = self.operation;
         format!("Client {client} read {} from n{node} at {}", list(self.values), seconds(*begun_ns))
     }
@@ -67,15 +68,15 @@ impl<'a> Read<'a> {
 /// A value that a client asked to add.
 struct Element {
     add: usize,
-    /// Since when the value is known, and the operation that shows it.
+    /// The time at which the value became known, and the operation that made it known.
     known: Option<(u64, usize)>,
-    /// The last read that returned it.
+    /// The last read that returned the value.
     seen_by: Option<usize>,
     is_lost: bool,
 }
 
 impl Element {
-    /// Since when it is known, and the last read that returned it.
+    /// Returns the time at which the value became known, and the last read that returned it.
     fn times(&self) -> (u64, usize) {
         (self.known.map_or(u64::MAX, |known| known.0), self.seen_by.unwrap_or_default())
     }
@@ -84,9 +85,10 @@ impl Element {
 struct Elements<'a> {
     history: &'a [SetOperation],
     all: Vec<Element>,
-    /// The elements of small numbers. Long reads are many, and a map would take most of the time.
+    /// Indexes the elements that are small integers. There are many long reads, so map lookups would dominate
+    /// the running time.
     small: Vec<Option<usize>>,
-    others: BTreeMap<Name, usize>,
+    others: BTreeMap<OrderedValue, usize>,
 }
 
 impl<'a> Elements<'a> {
@@ -95,11 +97,11 @@ impl<'a> Elements<'a> {
         let mut elements = Self { history, all: Vec::new(), small, others: BTreeMap::new() };
         for (add, operation) in history.iter().enumerate() {
             let SetCall::Add(value) = &operation.call else { continue };
-            let known = operation.answer().map(|_| (operation.over_ns(), add));
+            let known = operation.answer().map(|_| (operation.completed_ns(), add));
             let number = elements.all.len();
             elements.all.push(Element { add, known, seen_by: None, is_lost: false });
             match small_number(value).and_then(|value| elements.small.get_mut(value)) {
-                Some(place) => *place = Some(number),
+                Some(index) => *index = Some(number),
                 None => drop(elements.others.insert(value.into(), number)),
             }
         }
@@ -120,20 +122,20 @@ impl<'a> Elements<'a> {
         }
     }
 
-    /// Notes what a read returned, and finds values that it returned twice or that cannot be there.
+    /// Records the values that a read returned, and reports duplicates and values that were never added.
     fn note(&mut self, report: &mut Report, read: &Read) {
         for value in read.values {
             let found = self.find(value);
             let add = found.map(|found| &self.history[self.all[found].add]);
-            let wrong = match add.map(|add| (&add.outcome, add.begun_ns <= read.operation.over_ns())) {
-                None | Some((_, false)) => Some("which nobody had sent".to_owned()),
+            let wrong = match add.map(|add| (&add.outcome, add.begun_ns <= read.operation.completed_ns())) {
+                None | Some((_, false)) => Some("which no client had sent".to_owned()),
                 Some((Outcome::Failed(why), true)) => Some(format!("which a node had refused ({why})")),
                 Some(_) => None,
             };
             if let Some(wrong) = wrong {
-                report.mistake("invented", || Finding {
-                    what: format!("{}, with {value}, {wrong}. {OVERLOOKED}", read.told()),
-                    operations: [read.place]
+                report.violation("invented", || Finding {
+                    what: format!("{}, with {value}, {wrong}. {MAELSTROM_ACCEPTS}", read.describe()),
+                    operations: [read.index]
                         .into_iter()
                         .chain(found.map(|found| self.all[found].add))
                         .collect(),
@@ -141,38 +143,39 @@ impl<'a> Elements<'a> {
             }
             let Some(found) = found else { continue };
             let element = &mut self.all[found];
-            if element.seen_by == Some(read.place) {
-                report.mistake("doubled", || Finding {
-                    what: format!("{}, with {value} more than once. {OVERLOOKED}", read.told()),
-                    operations: vec![read.place, element.add],
+            if element.seen_by == Some(read.index) {
+                report.violation("doubled", || Finding {
+                    what: format!("{}, with {value} more than once. {MAELSTROM_ACCEPTS}", read.describe()),
+                    operations: vec![read.index, element.add],
                 });
             }
-            element.seen_by = Some(read.place);
-            let seen = (read.operation.over_ns(), read.place);
+            element.seen_by = Some(read.index);
+            let seen = (read.operation.completed_ns(), read.index);
             element.known = Some(element.known.map_or(seen, |known| known.min(seen)));
         }
     }
 
-    /// For each element that the last of all reads returned, the time from being known to the start of the last read
-    /// that missed it. As in Maelstrom, 0 if no read missed it.
+    /// Computes the stable latency of each element that was not lost: the time from becoming known to the
+    /// start of the last read that missed it. As in Maelstrom, the latency is 0 if no read missed the
+    /// element.
     fn stable_latencies(&self, reads: &[Read]) -> Vec<u64> {
         let mut latencies = Vec::new();
         let mut present = vec![usize::MAX; self.all.len()];
         let is_seen = |element: &usize| self.all[*element].seen_by.is_some();
         let mut left: Vec<usize> = (0..self.all.len()).filter(is_seen).collect();
-        // From the last read back, the first one that misses an element decides about it. So a read costs no more
-        // than its length and the number of elements that are still open.
+        // Scan the reads backwards: the first read that misses an element determines its latency. The cost of
+        // a read is thus bounded by its length plus the number of undecided elements.
         for read in reads.iter().rev() {
             for found in read.values.iter().filter_map(|value| self.find(value)) {
-                present[found] = read.place;
+                present[found] = read.index;
             }
             let begun_ns = read.operation.begun_ns;
             left.retain(|element| {
                 let (known_ns, seen_by) = self.all[*element].times();
-                if begun_ns > known_ns && present[*element] == read.place {
+                if begun_ns > known_ns && present[*element] == read.index {
                     return true;
                 }
-                if begun_ns <= known_ns || seen_by > read.place {
+                if begun_ns <= known_ns || seen_by > read.index {
                     latencies.push(begun_ns.saturating_sub(known_ns));
                 }
                 false
@@ -182,7 +185,7 @@ impl<'a> Elements<'a> {
         latencies
     }
 
-    /// Finds the known values that the last read of a node misses.
+    /// Reports the known values that are missing from the final read of a node.
     fn find_lost(&mut self, report: &mut Report, read: &Read) {
         let mut is_present = vec![false; self.all.len()];
         for found in read.values.iter().filter_map(|value| self.find(value)) {
@@ -191,13 +194,13 @@ impl<'a> Elements<'a> {
         let begun_ns = read.operation.begun_ns;
         let is_missing = |element: &Element| element.known.is_some_and(|(known_ns, _)| known_ns < begun_ns);
         let missing: Vec<usize> = (0..self.all.len())
-            .filter(|place| !is_present[*place] && is_missing(&self.all[*place]))
+            .filter(|index| !is_present[*index] && is_missing(&self.all[*index]))
             .collect();
         for element in &missing {
             self.all[*element].is_lost = true;
         }
         if !missing.is_empty() {
-            report.mistake("lost", || self.lost(read, &missing));
+            report.violation("lost", || self.lost(read, &missing));
         }
     }
 
@@ -218,17 +221,20 @@ impl<'a> Elements<'a> {
                 format!(" It misses {count} known values; the others are {}.", list(&others))
             }
         };
-        // Maelstrom looks only at the read that began last, whichever node answered it.
+        // Maelstrom checks only the read that started last, on whichever node that was.
         let elsewhere = match element.seen_by {
-            Some(seen) if seen > read.place => {
-                format!(" A later read from another node has it. {OVERLOOKED}")
+            Some(seen) if seen > read.index => {
+                format!(" A later read from another node has it. {MAELSTROM_ACCEPTS}")
             }
             Some(_) => " No later read has it.".to_owned(),
             None => " No read has it.".to_owned(),
         };
-        let what =
-            format!("{}, without {}, which {known}.{elsewhere}{more}", read.told(), self.value(missing[0]));
-        Finding { what, operations: vec![read.place, by] }
+        let what = format!(
+            "{}, without {}, which {known}.{elsewhere}{more}",
+            read.describe(),
+            self.value(missing[0])
+        );
+        Finding { what, operations: vec![read.index, by] }
     }
 }
 

@@ -1,4 +1,4 @@
-//! echo, unique-ids and the counters, and how findings are written.
+//! Tests of the echo, unique-ids and counter checkers, and of the formatting of findings.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ fn an_echo_equals_its_request() {
 }
 
 #[test]
-fn an_id_is_given_once() {
+fn duplicate_ids_are_invalid() {
     let ids = |ids: &[Value]| {
         let history: Vec<_> = ids.iter().map(|id| operation((), Outcome::Ok(id.clone()))).collect();
         unique_ids(&history)
@@ -47,19 +47,19 @@ fn an_id_is_given_once() {
     assert_eq!(unique_ids(&[operation((), timeout())]).validity, Validity::Unknown);
 }
 
-/// Additions that were acknowledged, those that were not, and the last reads.
-fn count(sure: &[i64], unsure: &[i64], reads: &[i64]) -> Verdict {
+/// Checks a history of acknowledged additions, indeterminate additions and final reads.
+fn count(acknowledged: &[i64], indeterminate: &[i64], reads: &[i64]) -> Verdict {
     let mut history: Vec<_> =
-        sure.iter().map(|delta| operation(CounterCall::Add(*delta), Outcome::Ok(0))).collect();
-    history.extend(unsure.iter().map(|delta| operation(CounterCall::Add(*delta), timeout())));
+        acknowledged.iter().map(|delta| operation(CounterCall::Add(*delta), Outcome::Ok(0))).collect();
+    history.extend(indeterminate.iter().map(|delta| operation(CounterCall::Add(*delta), timeout())));
     history
         .extend(reads.iter().map(|value| operation(CounterCall::Read { last: true }, Outcome::Ok(*value))));
     counter(&history, &[1])
 }
 
 #[test]
-fn the_last_reads_of_a_counter_are_its_sum() {
-    // These three are from Maelstrom's own tests.
+fn final_reads_must_return_the_sum() {
+    // These three cases are from Maelstrom's own tests.
     assert_eq!(count(&[2, 3], &[], &[5]).validity, Validity::Valid);
     assert_eq!(count(&[2, 3], &[], &[5, 4]).validity, Validity::Invalid);
     let possible: Vec<i64> =
@@ -82,7 +82,7 @@ fn a_counter_without_a_last_read_is_unknown() {
 }
 
 #[test]
-fn sentences_are_short() {
+fn findings_format_times_and_lists_compactly() {
     assert_eq!(
         [0, 1_100_000_000, 60_000_000_000, 4_217_900_000].map(seconds),
         ["0.0 s", "1.1 s", "60.0 s", "4.217 s"]
@@ -94,17 +94,17 @@ fn sentences_are_short() {
 
 proptest! {
     #[test]
-    fn all_sums_of_unsure_additions_are_possible_and_no_others(
-        sure in -50_i64..50,
-        unsure in prop::collection::vec(-40_i64..40, 0..10),
+    fn exactly_the_subset_sums_of_indeterminate_additions_are_valid(
+        acknowledged in -50_i64..50,
+        indeterminate in prop::collection::vec(-40_i64..40, 0..10),
         read in -100_i64..100,
     ) {
-        let mut sums = BTreeSet::from([sure]);
-        for delta in &unsure {
+        let mut sums = BTreeSet::from([acknowledged]);
+        for delta in &indeterminate {
             let more: Vec<i64> = sums.iter().map(|sum| sum + delta).collect();
             sums.extend(more);
         }
-        let is_valid = count(&[sure], &unsure, &[read]).validity == Validity::Valid;
+        let is_valid = count(&[acknowledged], &indeterminate, &[read]).validity == Validity::Valid;
         prop_assert_eq!(is_valid, sums.contains(&read));
     }
 }

@@ -1,18 +1,19 @@
-//! txn-rw-register and txn-list-append: transactions that promise a level of isolation.
+//! The checker for txn-rw-register and txn-list-append: transactions satisfy an isolation level.
 //!
-//! Sources: Adya, "Weak Consistency" (1999), for the anomalies G0 to G2 and what forbids them; Kingsbury and Alvaro,
-//! "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020), for finding them in what clients see.
+//! Each value is written at most once per key, so a read identifies the transaction that it depends on.
+//! [`lists`] and [`registers`] infer the version order of each key, which yields the dependency [`graph`] of
+//! the transactions. An isolation level forbids certain [`cycles`] in that graph, as well as anomalies that
+//! are visible in a single read ([`reads`]).
 //!
-//! Each value is written once a key, so a read names the transaction that it depends on. [`lists`] and [`registers`] work
-//! out in which order the values of a key were written. From that follows which transaction came before which
-//! ([`graph`]). A level forbids certain circles there ([`circles`]), and anomalies that one read shows by itself
-//! ([`reads`]).
+//! An indeterminate transaction counts as committed if another transaction read one of its writes. This does
+//! not apply to `read-uncommitted`, where it may still have been rolled back.
 //!
-//! A transaction without an answer counts if somebody read what it wrote. At `read-uncommitted` it may still have been
-//! undone, so there it proves nothing.
+//! Sources: Adya, "Weak Consistency" (1999), defines the anomalies G0 to G2 and the levels that forbid them.
+//! Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020),
+//! show how to find them in a client history.
 
 mod anomaly;
-mod circles;
+mod cycles;
 mod graph;
 mod lists;
 mod reads;
@@ -24,13 +25,13 @@ use std::collections::BTreeMap;
 use self::anomaly::Anomaly;
 use self::graph::Builder;
 use self::reads::Writers;
-use self::steps::{Found, Status, Transaction};
+use self::steps::{ReadResult, Status, Transaction};
 use super::Report;
 use crate::history::{Finding, Model, Operation, Step, TransactionKind, Verdict};
 
 type TransactionOperation = Operation<Vec<Step>, Vec<Step>>;
 
-/// Checks that the transactions keep what `model` promises.
+/// Checks that the transactions satisfy the consistency model `model`.
 pub fn transactions(history: &[TransactionOperation], model: Model, kind: TransactionKind) -> Verdict {
     match kind {
         TransactionKind::Register => run::<Option<u64>>(history, model, registers::check),
@@ -38,7 +39,7 @@ pub fn transactions(history: &[TransactionOperation], model: Model, kind: Transa
     }
 }
 
-fn run<F: Found>(
+fn run<F: ReadResult>(
     history: &[TransactionOperation],
     model: Model,
     find_order: fn(&mut Check<F>, &Writers),
@@ -51,15 +52,16 @@ fn run<F: Found>(
     reads::check(&mut check, &writers);
     find_order(&mut check, &writers);
     if model == Model::StrictSerializable {
-        let counted = transactions.iter().enumerate().filter(|(_, transaction)| transaction.counts(model));
-        let times: Vec<_> = counted.map(|(number, one)| (number, one.begun_ns, one.over_ns)).collect();
+        let counted =
+            transactions.iter().enumerate().filter(|(_, transaction)| transaction.took_effect(model));
+        let times: Vec<_> = counted.map(|(number, one)| (number, one.begun_ns, one.completed_ns)).collect();
         check.order.real_time(&times);
     }
     let Check { mut report, order, allowed, .. } = check;
-    circles::check(&mut report, &order.build(), &transactions, model);
+    cycles::check(&mut report, &order.build(), &transactions, model);
     let answered = transactions.iter().filter(|transaction| transaction.status == Status::Committed).count();
     if answered == 0 {
-        report.gap("No transaction was answered.", Vec::new());
+        report.inconclusive("No transaction was answered.", Vec::new());
     }
     report.figure("transactions", transactions.len());
     report.figure("answered", answered);
@@ -69,34 +71,34 @@ fn run<F: Found>(
     report.verdict()
 }
 
-/// A history while it is checked. `F` is what a read finds.
+/// The state of a check in progress. `F` is the result type of a read.
 struct Check<'a, F> {
     report: Report,
     model: Model,
     transactions: &'a [Transaction<F>],
-    /// Which comes before which.
+    /// The dependency graph under construction.
     order: Builder,
-    /// How many anomalies the model allows, by name.
+    /// Counts of the anomalies that occurred but that the model allows, by name.
     allowed: BTreeMap<&'static str, u64>,
 }
 
-impl<F: Found> Check<'_, F> {
-    /// Counts an anomaly, and describes it if the model forbids it. `shown_by`: the transaction with the wrong reply, and
-    /// those that show it.
+impl<F: ReadResult> Check<'_, F> {
+    /// Counts an anomaly, and describes it if the model forbids it. `shown_by` lists the transaction with the
+    /// incorrect reply, followed by the transactions that prove it incorrect.
     fn anomaly(&mut self, anomaly: Anomaly, shown_by: &[usize], describe: impl FnOnce() -> String) {
         if !anomaly.is_forbidden_by(self.model) {
             *self.allowed.entry(anomaly.name()).or_default() += 1;
             return;
         }
-        self.report.mistake(anomaly.name(), || Finding {
-            what: format!("{} This is {}.", sentence(&describe()), anomaly.meaning()),
-            operations: shown_by.iter().map(|number| self.transactions[*number].place).collect(),
+        self.report.violation(anomaly.name(), || Finding {
+            what: format!("{} This is {}.", capitalize(&describe()), anomaly.meaning()),
+            operations: shown_by.iter().map(|number| self.transactions[*number].index).collect(),
         });
     }
 }
 
-/// With a capital letter.
-fn sentence(text: &str) -> String {
+/// Capitalizes the first letter.
+fn capitalize(text: &str) -> String {
     let mut letters = text.chars();
     letters.next().into_iter().flat_map(char::to_uppercase).chain(letters).collect()
 }

@@ -1,30 +1,30 @@
-//! unique-ids: no id is given twice.
+//! The checker for unique-ids: no ID is generated twice.
 
 use serde_json::Value;
 
-use super::{Name, Report};
+use super::{OrderedValue, Report};
 use crate::history::{Finding, Operation, Verdict};
 
-/// Checks that all ids differ. Ids may be any JSON; `1` and `"1"` are different ids.
+/// Checks that all IDs are distinct. An ID can be any JSON value, and `1` differs from `"1"`.
 pub fn unique_ids(history: &[Operation<(), Value>]) -> Verdict {
     let mut report = Report::default();
-    let mut given: Vec<(Name, u64, usize)> = Vec::new();
-    for (place, operation) in history.iter().enumerate() {
-        given.extend(operation.answer().map(|id| (id.into(), operation.over_ns(), place)));
+    let mut given: Vec<(OrderedValue, u64, usize)> = Vec::new();
+    for (index, operation) in history.iter().enumerate() {
+        given.extend(operation.answer().map(|id| (id.into(), operation.completed_ns(), index)));
     }
     given.sort_unstable();
     for same in given.chunk_by(|one, other| one.0 == other.0).filter(|same| same.len() > 1) {
-        report.mistake("repeated", || repeated(history, same));
+        report.violation("repeated", || repeated(history, same));
     }
     if given.is_empty() {
-        report.gap("No node gave an id.", Vec::new());
+        report.inconclusive("No node returned an ID.", Vec::new());
     }
     report.figure("requests", history.len());
     report.figure("ids", given.len());
     report.verdict()
 }
 
-fn repeated(history: &[Operation<(), Value>], same: &[(Name, u64, usize)]) -> Finding {
+fn repeated(history: &[Operation<(), Value>], same: &[(OrderedValue, u64, usize)]) -> Finding {
     let (first, second) = (&history[same[0].2], &history[same[1].2]);
     let id = second.answer().unwrap_or(&Value::Null);
     let more = match same.len() {
@@ -40,7 +40,7 @@ fn repeated(history: &[Operation<(), Value>], same: &[(Name, u64, usize)]) -> Fi
         first.client,
         first.answered(),
     );
-    let mut operations: Vec<usize> = same.iter().map(|(_, _, place)| *place).collect();
+    let mut operations: Vec<usize> = same.iter().map(|(_, _, index)| *index).collect();
     operations.swap(0, 1);
     Finding { what, operations }
 }

@@ -1,4 +1,4 @@
-//! The arguments of `ovid maelstrom test`, under Maelstrom's names.
+//! The arguments of `ovid maelstrom test`, named as in Maelstrom.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -21,16 +21,16 @@ use crate::workload::{
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub struct TestArgs {
-    /// What clients ask
+    /// The workload to run
     #[arg(short, long, default_value = "lin-kv", value_name = "NAME")]
     pub(super) workload: WorkloadName,
     /// The program that runs a node
     #[arg(long, value_name = "FILE")]
     pub(super) bin: PathBuf,
-    /// Further arguments of the program; behind -- if they begin with a dash
+    /// Arguments for the program; put them after -- if they start with a dash
     #[arg(value_name = "ARGUMENT")]
     pub(super) arguments: Vec<OsString>,
-    /// The number of nodes, n0 and up [default: 5, n1 to n5]
+    /// The number of nodes, named from n0 [default: 5, n1 to n5]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) node_count: Option<u32>,
     /// The names of the nodes, such as n1,n2,n3
@@ -39,64 +39,66 @@ pub struct TestArgs {
     /// How long clients send requests, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(super) time_limit: u64,
-    /// The average number of requests a second, by all clients together
+    /// The average number of requests per second, across all clients
     #[arg(long, default_value_t = 5.0)]
     pub(super) rate: f64,
-    /// The number of clients at a time: a number, or one a node such as 2n [default: 1n, for lin-kv 2n]
+    /// The number of concurrent clients: a total, or a number per node such as 2n [default: 1n, for lin-kv
+    /// 2n]
     #[arg(long, value_name = "COUNT")]
     pub(super) concurrency: Option<String>,
     /// The mean latency of messages between nodes, in milliseconds
     #[arg(long, value_name = "MS", default_value_t = 0)]
     pub(super) latency: u64,
-    /// How latencies are distributed
+    /// The distribution of latencies
     #[arg(long, value_name = "NAME", default_value = "constant")]
     pub(super) latency_dist: Distribution,
-    /// The probability that a message between nodes is lost, before the last reads
+    /// The probability that a message between nodes is lost; does not apply to the final reads
     #[arg(long, value_name = "PROBABILITY", default_value = "0")]
     pub(super) loss: Probability,
-    /// The probability that a message between nodes arrives twice, before the last reads
+    /// The probability that a message between nodes is duplicated; does not apply to the final reads
     #[arg(long, value_name = "PROBABILITY", default_value = "0")]
     pub(super) duplicate: Probability,
-    /// Faults that come and go: partition, kill (nodes restart in their folder), pause, membership (fresh nodes join, others leave for good)
+    /// Faults to inject: partition, kill (nodes restart in the same folder), pause, membership (new nodes
+    /// join, others leave permanently)
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     pub(super) nemesis: Vec<FaultName>,
-    /// The mean time between the beginning and the end of a fault, in seconds
+    /// The mean time between the start and the end of a fault, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
     pub(super) nemesis_interval: f64,
-    /// How long nodes are left alone between the end of the faults and the last reads, in seconds
+    /// The recovery time between the end of the faults and the final reads, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(super) recovery: u64,
-    /// The neighbours that broadcast suggests to nodes
+    /// The topology that the broadcast workload suggests to nodes
     #[arg(long, value_name = "NAME", default_value = "grid")]
     pub(super) topology: TopologyName,
-    /// The share of requests that must succeed: total, or a number from 0 to 1
+    /// The fraction of requests that must succeed: total, or a number from 0 to 1
     #[arg(long, value_name = "SHARE")]
     pub(super) availability: Option<String>,
-    /// What transactions have to promise
+    /// The consistency model that transactions must satisfy
     #[arg(long, alias = "consistency-model", value_name = "MODEL", default_value = "strict-serializable")]
     pub(super) consistency_models: Model,
-    /// Keys in use at a time, for transactions and kafka
+    /// The number of keys in use at a time, for transactions and kafka
     #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) key_count: u16,
-    /// Steps of a transaction
+    /// The maximum number of steps per transaction
     #[arg(long, value_name = "COUNT", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1000))]
     pub(super) max_txn_length: u64,
-    /// Writes to a key before another one takes its place, for transactions and kafka
+    /// The number of writes to a key before a new key replaces it, for transactions and kafka
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) max_writes_per_key: u64,
-    /// Show what nodes write to standard error
+    /// Print the standard error of the nodes
     #[arg(long)]
     pub(super) log_stderr: bool,
-    /// Show messages as they are sent
+    /// Print messages as they are sent
     #[arg(long)]
     pub(super) log_net_send: bool,
-    /// Show messages as they arrive
+    /// Print messages as they are received
     #[arg(long)]
     pub(super) log_net_recv: bool,
-    /// Repeat the test so many times, or until a result is not valid
+    /// Run the test this many times, stopping at the first result that is not valid
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) test_count: u32,
-    /// The seed of what clients ask and of the faults; nodes still take their own time
+    /// The seed for client requests and faults; the timing of the nodes remains nondeterministic
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
     /// The folder for results
@@ -149,7 +151,7 @@ impl TestArgs {
             "--nemesis-interval {}: expected more than 0",
             self.nemesis_interval
         );
-        self.least_availability()?;
+        self.min_availability()?;
         let nodes = self.nodes()?;
         let latency = Latency { mean: Duration::from_millis(self.latency), distribution: self.latency_dist };
         Ok(Settings {
@@ -211,8 +213,8 @@ impl TestArgs {
         self.nemesis.iter().filter_map(fault).collect()
     }
 
-    /// The share of requests that must succeed.
-    pub(super) fn least_availability(&self) -> anyhow::Result<Option<f64>> {
+    /// The fraction of requests that must succeed.
+    pub(super) fn min_availability(&self) -> anyhow::Result<Option<f64>> {
         let Some(text) = &self.availability else { return Ok(None) };
         let share = if text == "total" { Some(1.0) } else { text.parse().ok() };
         let share = share.filter(|share| (0.0..=1.0).contains(share));
@@ -238,7 +240,7 @@ impl TestArgs {
                 Box::new(Recorder::new(self.transactions(TransactionKind::ListAppend)))
             }
             WorkloadName::LinKv => {
-                let nodes = u32::try_from(settings.nodes.len()).expect("nodes have numbers of 32 bits");
+                let nodes = u32::try_from(settings.nodes.len()).expect("the node count fits in a u32");
                 Box::new(Recorder::new(LinKv::new(nodes, settings.conditions.latency.mean)))
             }
         }
@@ -264,11 +266,16 @@ impl TestArgs {
         }
     }
 
-    /// Flags that were copied from a text with typographic dashes. They went to the nodes as arguments, as with Maelstrom.
-    pub(super) fn odd_arguments(&self) -> impl Iterator<Item = String> {
+    /// Warnings for flags that were pasted with typographic dashes. As in Maelstrom, such flags are passed to
+    /// the nodes as arguments.
+    pub(super) fn typographic_dash_warnings(&self) -> impl Iterator<Item = String> {
         let words = self.arguments.iter().map(|word| word.to_string_lossy());
         let odd = words.filter(|word| word.starts_with(['–', '—']));
-        odd.map(|word| format!("{word} begins with a dash that is no hyphen, so it was passed to the nodes."))
+        odd.map(|word| {
+            format!(
+                "{word} starts with a typographic dash instead of a hyphen, so it was passed to the nodes."
+            )
+        })
     }
 
     pub(super) fn workload_name(&self) -> String {

@@ -1,5 +1,5 @@
-//! Runs nodes as processes under a workload. One thread reads and writes all pipes, so that a message is handed from node to
-//! node without waking another thread.
+//! Runs the nodes of a workload as processes. A single thread reads and writes all pipes, so forwarding a
+//! message between nodes never has to wake another thread.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -16,10 +16,10 @@ use rustix::time::{ClockId, clock_gettime};
 use super::process::{Launch, Lines, Process};
 use crate::run::{Input, Output, Phase, Run};
 
-/// What the host reports while it runs.
+/// Receives events and progress reports from the host.
 pub(super) trait Observer {
     fn event(&mut self, event: &Event);
-    /// Called a few times a second.
+    /// Called a few times per second.
     fn progress(&mut self, now: Time, run: &Run);
 }
 
@@ -41,7 +41,7 @@ impl<'a> Host<'a> {
         Time::since_start(self.started.elapsed())
     }
 
-    /// Runs until the workload is over, something is wrong, or `stop` is set. Then all nodes have ended.
+    /// Runs until the workload finishes, the run fails, or `stop` is set, and then kills all nodes.
     pub(super) fn run(
         &mut self,
         run: &mut Run,
@@ -74,7 +74,7 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Waits for output of nodes, or for room for input. Returns what can be read.
+    /// Waits until a node has output or can accept more input. Returns the readable pipes.
     fn wait(&self, limit: Duration) -> anyhow::Result<Vec<(u32, Pipe)>> {
         let mut polled = Vec::with_capacity(3 * self.processes.len());
         let mut pipes = Vec::with_capacity(polled.capacity());
@@ -92,7 +92,7 @@ impl<'a> Host<'a> {
         }
         match poll(&mut polled, Some(&Timespec::try_from(limit)?)) {
             Ok(_) => {}
-            // A signal, which has set `stop`.
+            // A signal arrived, and its handler has set `stop`.
             Err(Errno::INTR) => return Ok(Vec::new()),
             Err(error) => return Err(error.into()),
         }
@@ -107,7 +107,7 @@ impl<'a> Host<'a> {
         pipe: Pipe,
         observer: &mut dyn Observer,
     ) -> anyhow::Result<()> {
-        // An earlier line may have ended it.
+        // Handling an earlier line may have killed the node.
         let Some(process) = self.processes.get_mut(&node) else { return Ok(()) };
         if pipe == Pipe::Errors {
             return Ok(process.copy_errors(&mut self.buffer)?);
@@ -120,7 +120,7 @@ impl<'a> Host<'a> {
                 }
             }
             Ok(Lines::Ended) => {
-                let process = self.processes.remove(&node).expect("it was there above");
+                let process = self.processes.remove(&node).expect("the process was looked up above");
                 let how = process.end(&mut self.buffer);
                 let outputs = run.handle(self.now(), Input::Ended { node, how });
                 self.carry_out(outputs, observer)?;
@@ -134,7 +134,7 @@ impl<'a> Host<'a> {
         for output in outputs {
             match output {
                 Output::Start(node) => {
-                    // A former process of this name ends first.
+                    // Kill any previous process of this node first.
                     self.processes.remove(&node);
                     self.processes.insert(node, Process::start(self.launch, node)?);
                 }
@@ -159,12 +159,12 @@ impl<'a> Host<'a> {
     }
 }
 
-/// The processor time that this process has used, without its nodes.
+/// The CPU time used by this process, excluding the nodes.
 pub(super) fn processor_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-/// What is read of a node.
+/// An output stream of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pipe {
     Output,

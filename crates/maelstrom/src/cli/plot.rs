@@ -1,4 +1,4 @@
-//! The latency of each request over time, as an SVG file.
+//! Plots request latency over time as an SVG file.
 
 use ovid_agent::time::Time;
 use ovid_overlay::sim::experiments::{Axis, Plot, Series};
@@ -6,7 +6,7 @@ use ovid_overlay::sim::experiments::{Axis, Plot, Series};
 use super::report::milliseconds;
 use crate::workload::Timed;
 
-/// Draws requests that were answered, and a band for each time with faults.
+/// Plots the successful requests, with a band for each period in which faults were active.
 pub(super) fn latencies(title: &str, requests: &[Timed], faults: &[(Time, Time)]) -> String {
     let of_kind = |is_read: bool| {
         let requests = requests.iter().filter(|request| request.is_read == is_read);

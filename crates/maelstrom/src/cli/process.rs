@@ -1,4 +1,4 @@
-//! One node as a process: its lines, its standard error and its end.
+//! The process of one node: its input and output lines, its standard error, and its exit.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -11,42 +11,42 @@ use anyhow::Context;
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// How nodes are started.
+/// The settings for starting nodes.
 #[derive(Debug)]
 pub(super) struct Launch {
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
-    /// Each node has a folder of its own here, in which it is started. It stays when the node is killed.
+    /// The parent of the nodes' working directories. A node's directory survives when the node is killed.
     pub(super) folders: PathBuf,
     pub(super) logs: PathBuf,
-    /// Whether standard error is shown, too.
+    /// Whether standard error is printed as well as logged.
     pub(super) shows_errors: bool,
 }
 
-/// A node in its own process group, so that Ctrl-C reaches only this process, which then ends it. Dropping it kills the
-/// whole group.
+/// A running node. It has its own process group, so Ctrl-C reaches only ovid, which then stops the node.
+/// Dropping this value kills the whole group.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) node: u32,
     pub(super) input: ChildStdin,
     pub(super) output: ChildStdout,
-    /// Only if it is shown. Otherwise the node writes to its log itself.
+    /// Present only if standard error is printed. Otherwise the node writes directly to its log file.
     pub(super) errors: Option<ChildStderr>,
     log: File,
     log_path: PathBuf,
     child: Child,
     group: Pid,
-    /// What the node has not read, from `written` on.
+    /// Input for the node. The bytes from `written` on have not been written to the pipe yet.
     unread: Vec<u8>,
     written: usize,
-    /// The start of a line.
+    /// An incomplete line of output.
     partial: Vec<u8>,
 }
 
-/// What a read of a node's output gave.
+/// The result of reading a node's output.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Lines {
-    /// Whole lines, each with its newline.
+    /// Complete lines, including their newlines.
     Some(Vec<u8>),
     /// The node has closed its output.
     Ended,
@@ -70,7 +70,7 @@ impl Process {
             .spawn()
             .with_context(|| format!("cannot start {}", launch.program.display()))?;
         let pipes = (child.stdin.take(), child.stdout.take());
-        let (Some(input), Some(output)) = pipes else { unreachable!("both were asked for") };
+        let (Some(input), Some(output)) = pipes else { unreachable!("both streams are piped") };
         let process = Self {
             node,
             input,
@@ -84,7 +84,7 @@ impl Process {
             written: 0,
             partial: Vec::new(),
         };
-        // A node that does not read must not stop the others.
+        // Make writes non-blocking, so that a node that stops reading cannot stall the others.
         ioctl_fionbio(&process.input, true)?;
         Ok(process)
     }
@@ -98,7 +98,7 @@ impl Process {
         !self.unread.is_empty()
     }
 
-    /// Writes as much as there is room for. The error is for the user.
+    /// Writes as much input as the pipe accepts. The error is a message for the user.
     pub(super) fn flush(&mut self) -> Result<(), String> {
         while self.written < self.unread.len() {
             match self.input.write(&self.unread[self.written..]) {
@@ -118,7 +118,7 @@ impl Process {
                     }
                     return Ok(());
                 }
-                // It no longer reads. If it has ended, its output says so.
+                // The node has closed its input. If it has exited, reading its output will detect that.
                 Err(_) => break,
             }
         }
@@ -127,7 +127,7 @@ impl Process {
         Ok(())
     }
 
-    /// Reads what is there. Call it when the output is readable.
+    /// Reads the available output. Call this only when the output is readable.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> Result<Lines, String> {
         let count = match self.output.read(buffer) {
             Ok(0) => return Ok(Lines::Ended),
@@ -153,7 +153,7 @@ impl Process {
         Ok(Lines::Some(lines))
     }
 
-    /// Copies standard error to the log and to the screen.
+    /// Copies standard error to the log file and the terminal.
     pub(super) fn copy_errors(&mut self, buffer: &mut [u8]) -> io::Result<()> {
         let Some(errors) = &mut self.errors else { return Ok(()) };
         let count = errors.read(buffer)?;
@@ -170,17 +170,18 @@ impl Process {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        // It fails if the whole group has ended just now.
+        // This fails if the whole group has just exited.
         let _ = kill_process_group(self.group, signal);
     }
 
-    /// How a process ended whose output is closed, with the last lines of its standard error.
+    /// Describes how the process exited after closing its output, including the last lines of its standard
+    /// error.
     pub(super) fn end(mut self, buffer: &mut [u8]) -> String {
         while self.errors.is_some() && self.copy_errors(buffer).is_ok() {}
         let status = match self.child.try_wait() {
             Ok(Some(status)) => status.to_string(),
-            // It may end just now, or go on without an output.
-            _ => wait_a_little(&mut self.child)
+            // The process may be about to exit, or may keep running with its output closed.
+            _ => wait_briefly_for_exit(&mut self.child)
                 .unwrap_or_else(|| "it has closed its standard output".to_owned()),
         };
         match last_lines(&mut self.log) {
@@ -199,8 +200,11 @@ impl Drop for Process {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a process that has closed its output usually ends at once")]
-fn wait_a_little(child: &mut Child) -> Option<String> {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a process that has closed its output usually exits immediately"
+)]
+fn wait_briefly_for_exit(child: &mut Child) -> Option<String> {
     for _ in 0..50 {
         if let Ok(Some(status)) = child.try_wait() {
             return Some(status.to_string());
@@ -217,14 +221,15 @@ fn last_lines(log: &mut File) -> io::Result<String> {
     log.read_to_end(&mut end)?;
     let text = ovid_agent::text::printable_bytes(&end, "\n");
     let lines: Vec<&str> = text.trim_end().lines().collect();
-    // What went wrong stands above a long list of calls in some languages, and below it in others.
+    // Some languages print the error above a long stack trace, and others print it below.
     let is_head =
         |line: &&str| ["panic:", "fatal error:", "thread '"].iter().any(|head| line.starts_with(head));
     let first = lines.iter().rposition(is_head).unwrap_or(lines.len().saturating_sub(LOG_LINES_SHOWN));
     Ok(lines[first..].iter().take(LOG_LINES_SHOWN).copied().collect::<Vec<_>>().join("\n"))
 }
 
-/// Where a program is: a path in this folder, or a command that is searched for.
+/// Resolves a program to an absolute path. A bare name that is not a local file is left for the `PATH`
+/// search.
 pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
     match fs::canonicalize(program) {
         Ok(path) => Ok(path),

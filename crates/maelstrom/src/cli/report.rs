@@ -1,4 +1,4 @@
-//! The verdict of a run, for the screen and for `results.json`.
+//! The verdict of a run, formatted for the terminal and for `results.json`.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ pub(super) struct Report {
     pub(super) title: String,
     pub(super) validity: Validity,
     findings: Vec<Finding>,
-    /// What the checker measured.
+    /// Statistics from the checker.
     figures: Map<String, Value>,
-    /// What this command measured.
+    /// Statistics collected by this command.
     measured: Map<String, Value>,
     remarks: Vec<String>,
 }
 
 impl Report {
-    /// `work`: the processor time that this process has used for the run.
+    /// `work` is the CPU time that this process used for the run.
     pub(super) fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
         let present = run.present();
         let Verdict { validity, findings, figures } = run.load().check(&present);
         let mut report = Self {
             title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
             validity,
-            // That a run lacks its end is no news if it failed before.
+            // If the run was aborted, findings about missing final reads add no information.
             findings: if run.trouble().is_some() && validity != Validity::Invalid {
                 Vec::new()
             } else {
@@ -39,7 +39,7 @@ impl Report {
             },
             figures,
             measured: Map::new(),
-            remarks: run.remarks().iter().cloned().chain(args.odd_arguments()).collect(),
+            remarks: run.remarks().iter().cloned().chain(args.typographic_dash_warnings()).collect(),
         };
         if run.is_interrupted() {
             report.validity = Validity::Unknown;
@@ -54,13 +54,14 @@ impl Report {
         report
     }
 
-    /// Adds a mistake that the history does not show.
+    /// Adds a violation that is not visible in the history.
     fn add(&mut self, what: String) {
         self.validity = Validity::Invalid;
         self.findings.insert(0, Finding { what, operations: Vec::new() });
     }
 
-    /// Each kind of request has to succeed once, or a program that refuses everything would be valid.
+    /// Requires at least one success per request type. Otherwise a program that rejects every request would
+    /// be valid.
     fn check_successes(&mut self, run: &Run) {
         if run.trouble().is_some() || run.is_interrupted() {
             return;
@@ -73,13 +74,13 @@ impl Report {
     }
 
     fn check_availability(&mut self, run: &Run, args: &TestArgs) {
-        let Ok(Some(least)) = args.least_availability() else { return };
+        let Ok(Some(least)) = args.min_availability() else { return };
         let Tally { asked, ok, .. } = total(run);
         let share = share(ok, asked);
         if share < least && run.trouble().is_none() {
             let wanted = if least >= 1.0 { "all".to_owned() } else { format!("{} %", least * 100.0) };
             self.add(format!(
-                "{} of {asked} requests did not succeed; --availability wants {wanted}.",
+                "{} of {asked} requests did not succeed; --availability requires {wanted}.",
                 asked - ok
             ));
         }
@@ -123,7 +124,7 @@ impl Report {
         println!("Results: {}", store.folder().display());
     }
 
-    /// The verdict first, then what shows it, then figures.
+    /// Formats the verdict, followed by the findings and the statistics.
     fn text(&self, run: &Run) -> String {
         let verdict = match self.validity {
             Validity::Valid => "valid",
@@ -158,9 +159,9 @@ impl Report {
             ("operations", format!("{} ({})", all.asked, kinds.collect::<Vec<_>>().join(", "))),
             ("succeeded", format!("{:.2} %", 100.0 * share(all.ok, all.asked))),
             (
-                "messages an operation",
+                "messages per operation",
                 format!(
-                    "{:.2} between servers, {:.2} with those of clients",
+                    "{:.2} between servers, {:.2} including clients",
                     share(counts.servers, all.asked),
                     share(counts.all, all.asked)
                 ),
@@ -187,7 +188,7 @@ fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// 1 of nothing is all.
+/// Returns `part / whole`, or 1 if `whole` is zero.
 #[expect(clippy::cast_precision_loss, reason = "counts stay far below 2^53")]
 fn share(part: u64, whole: u64) -> f64 {
     if whole == 0 { 1.0 } else { part as f64 / whole as f64 }
@@ -197,7 +198,7 @@ pub(super) fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1e3
 }
 
-/// A figure for the screen.
+/// Formats a statistic for the terminal.
 fn spread(value: &Value) -> String {
     let part = |name: &str| value.get(name).map(|part| part.as_f64().map_or(part.to_string(), rounded));
     match (part("0.5"), part("0.95"), part("0.99"), part("1")) {

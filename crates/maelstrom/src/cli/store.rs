@@ -1,4 +1,5 @@
-//! The folder of a run: results, history, messages, logs, latencies. It also shows the progress, since both follow the run.
+//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. The store
+//! already observes the run, so it also draws the progress bar.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -28,10 +29,10 @@ pub(super) struct Store {
     faults: Faults,
 }
 
-/// When there were faults.
+/// Tracks the periods in which faults were active.
 #[derive(Default)]
 struct Faults {
-    /// What is broken now: partitions and nodes.
+    /// The active faults: partitions, and killed or paused nodes.
     now: BTreeSet<String>,
     since: Time,
     former: Vec<(Time, Time)>,
@@ -43,7 +44,8 @@ impl Store {
         let folder = new_folder(&runs)?;
         fs::create_dir(folder.join("node-logs"))?;
         let latest = args.store.join("latest");
-        // A link of a former run. Anything else stays, and the run goes on without a link.
+        // Replace the symlink of a previous run. Any other file is left alone, and this run then gets no
+        // link.
         if latest.is_symlink() {
             fs::remove_file(&latest)?;
         }
@@ -54,7 +56,7 @@ impl Store {
         let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr_with_hz(4));
         bar.set_style(ProgressStyle::with_template("{spinner} {msg}").context("a progress bar")?);
         Ok(Self {
-            // Nodes run in folders of their own.
+            // The path must be absolute, because nodes run in their own working directories.
             folder: fs::canonicalize(folder)?,
             trace: trace.map(|file| Writer::new(file, TRACE_BYTES_MAX)),
             shows_sends: args.log_net_send,
@@ -73,7 +75,7 @@ impl Store {
         self.bar.finish_and_clear();
     }
 
-    /// Writes what is known at the end.
+    /// Writes the result files at the end of the run.
     pub(super) fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
         if let Some(mut trace) = self.trace.take() {
             trace.end_turn().context("cannot write trace.jsonl")?;
@@ -85,7 +87,7 @@ impl Store {
         let requests = run.load().times();
         let faults = self.faults.all();
         fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
-        // Most nodes leave no files.
+        // Remove the working directories that are empty, as most are.
         for node in fs::read_dir(self.folder.join("nodes"))?.flatten() {
             let _ = fs::remove_dir(node.path());
         }
@@ -121,9 +123,9 @@ impl Observer for Store {
                 format!("{} of {limit} s{faults}", limit.saturating_sub(seconds_until(until)))
             }
             Phase::Draining => "the faults have ended".to_owned(),
-            Phase::Quiet { until } => format!("leaving the nodes alone for {} s", seconds_until(until)),
-            Phase::Last { .. } => "last reads".to_owned(),
-            Phase::Over => "over".to_owned(),
+            Phase::Quiet { until } => format!("waiting {} s for recovery", seconds_until(until)),
+            Phase::Last { .. } => "final reads".to_owned(),
+            Phase::Over => "done".to_owned(),
         };
         let tallies = run.load().tallies().values();
         let (asked, ok) = tallies.fold((0, 0), |(asked, ok), tally| (asked + tally.asked, ok + tally.ok));
@@ -158,7 +160,7 @@ impl Faults {
     }
 }
 
-/// A folder that is named after the time of day, with a number if there are several in one second.
+/// Creates a folder named after the current time, with a numeric suffix if several runs start in one second.
 fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(runs).with_context(|| format!("cannot create {}", runs.display()))?;
     let now = jiff::Zoned::now().strftime("%Y%m%dT%H%M%S").to_string();
@@ -175,5 +177,5 @@ fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
     unreachable!("some number is free")
 }
 
-/// More would be too much for a browser.
+/// A larger trace would overwhelm a browser.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

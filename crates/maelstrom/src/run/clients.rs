@@ -1,4 +1,4 @@
-//! The clients that a run has at a time, and when they ask.
+//! The concurrent clients of a run, and the scheduling of their requests.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::message::Party;
 use crate::workload::{Answered, Asking, Client, Reply, Request};
 
 pub(super) struct Clients {
-    seats: Vec<Seat>,
-    /// The client that tells nodes who they are.
+    slots: Vec<Slot>,
+    /// The client that initializes the nodes.
     pub(super) first: u32,
     next_name: u32,
     next_msg_id: u64,
@@ -23,7 +23,7 @@ pub(super) struct Clients {
     next: Time,
 }
 
-struct Seat {
+struct Slot {
     client: Client,
     state: State,
 }
@@ -31,7 +31,7 @@ struct Seat {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
     Free {
-        /// Not before this time.
+        /// The earliest time for the next request.
         from: Time,
     },
     Waiting {
@@ -40,13 +40,13 @@ enum State {
         operation: usize,
         until: Time,
     },
-    /// It has nothing more to ask.
+    /// The client has no more requests to send.
     Finished,
 }
 
-impl Seat {
-    /// Clients of a killed node wait until it is back.
-    fn can_ask(&self, nodes: &Nodes) -> bool {
+impl Slot {
+    /// Clients of a killed node wait until it has restarted.
+    fn can_send(&self, nodes: &Nodes) -> bool {
         matches!(self.state, State::Free { .. }) && nodes.is_running(self.client.node)
     }
 }
@@ -55,7 +55,7 @@ impl Clients {
     pub(super) fn new(settings: &Settings) -> Self {
         let interval = (settings.rate > 0.0).then(|| Duration::from_secs_f64(1.0 / settings.rate));
         let mut clients =
-            Self { seats: Vec::new(), first: 0, next_name: 1, next_msg_id: 1, interval, next: Time::ZERO };
+            Self { slots: Vec::new(), first: 0, next_name: 1, next_msg_id: 1, interval, next: Time::ZERO };
         for place in 0..settings.concurrency {
             clients.add(settings.nodes[place as usize % settings.nodes.len()]);
         }
@@ -63,9 +63,9 @@ impl Clients {
     }
 
     fn add(&mut self, node: u32) {
-        let place = u32::try_from(self.seats.len()).expect("the number of clients is a u32");
+        let place = u32::try_from(self.slots.len()).expect("the number of clients is a u32");
         let client = Client { name: self.next_name(), place, node };
-        self.seats.push(Seat { client, state: State::Free { from: Time::ZERO } });
+        self.slots.push(Slot { client, state: State::Free { from: Time::ZERO } });
     }
 
     pub(super) fn next_msg_id(&mut self) -> u64 {
@@ -82,65 +82,66 @@ impl Clients {
         self.next = now;
     }
 
-    /// Gives every node a client, for what is asked at the end.
+    /// Ensures that every node has a client for the final reads.
     pub(super) fn cover(&mut self, nodes: &[u32]) {
         for &node in nodes {
-            if self.seats.iter().all(|seat| seat.client.node != node) {
+            if self.slots.iter().all(|slot| slot.client.node != node) {
                 self.add(node);
             }
         }
     }
 
     pub(super) fn are_idle(&self) -> bool {
-        !self.seats.iter().any(|seat| matches!(seat.state, State::Waiting { .. }))
+        !self.slots.iter().any(|slot| matches!(slot.state, State::Waiting { .. }))
     }
 
     pub(super) fn have_finished(&self) -> bool {
-        self.seats.iter().all(|seat| seat.state == State::Finished)
+        self.slots.iter().all(|slot| slot.state == State::Finished)
     }
 
-    /// When a client asks or gives up. `asks`: whether requests are sent now.
+    /// The time of the next request or client timeout. `asks` says whether the current phase sends requests.
     pub(super) fn next_due(&self, nodes: &Nodes, asking: Asking, asks: bool) -> Option<Time> {
         let request = match (asking, self.interval) {
-            (Asking::Usual, Some(_)) if asks && self.seats.iter().any(|seat| seat.can_ask(nodes)) => {
+            (Asking::Usual, Some(_)) if asks && self.slots.iter().any(|slot| slot.can_send(nodes)) => {
                 Some(self.next)
             }
             _ => None,
         };
-        let of_seat = |seat: &Seat| match seat.state {
+        let of_slot = |slot: &Slot| match slot.state {
             State::Waiting { until, .. } => Some(until),
             State::Free { from } if asking == Asking::Last => Some(from),
             _ => None,
         };
-        self.seats.iter().filter_map(of_seat).chain(request).min()
+        self.slots.iter().filter_map(of_slot).chain(request).min()
     }
 
-    /// A seat that may ask, at random.
-    fn free_seat(&self, nodes: &Nodes, rng: &mut Rng) -> Option<usize> {
-        let free = |(place, seat): (usize, &Seat)| seat.can_ask(nodes).then_some(place);
-        let places: Vec<usize> = self.seats.iter().enumerate().filter_map(free).collect();
+    /// Picks a random slot whose client can send a request.
+    fn free_slot(&self, nodes: &Nodes, rng: &mut Rng) -> Option<usize> {
+        let free = |(place, slot): (usize, &Slot)| slot.can_send(nodes).then_some(place);
+        let places: Vec<usize> = self.slots.iter().enumerate().filter_map(free).collect();
         rng.pick(&places).copied()
     }
 }
 
 impl Run {
-    /// Sends the requests that are due. If all clients wait for answers, the rate is lower than it should be.
-    pub(super) fn ask_at_rate(&mut self, now: Time) {
+    /// Sends the requests that are due. If all clients are waiting for replies, the rate falls below its
+    /// target.
+    pub(super) fn send_at_rate(&mut self, now: Time) {
         let Some(interval) = self.clients.interval else { return };
         while self.clients.next <= now {
-            let Some(place) = self.clients.free_seat(&self.nodes, &mut self.rng) else { return };
+            let Some(place) = self.clients.free_slot(&self.nodes, &mut self.rng) else { return };
             self.begin(now, place, Asking::Usual);
-            // What was late by more than this is not made up for.
+            // Do not catch up on more than `LATE_MAX` of lag.
             let base = self.clients.next.max(now - LATE_MAX);
             self.clients.next = base + self.rng.duration(Duration::ZERO, interval * 2);
         }
     }
 
-    pub(super) fn ask_last(&mut self, now: Time) {
+    pub(super) fn send_final_requests(&mut self, now: Time) {
         let super::Phase::Last { until } = self.phase else { return };
-        for place in 0..self.clients.seats.len() {
-            match self.clients.seats[place].state {
-                State::Free { .. } if until <= now => self.clients.seats[place].state = State::Finished,
+        for place in 0..self.clients.slots.len() {
+            match self.clients.slots[place].state {
+                State::Free { .. } if until <= now => self.clients.slots[place].state = State::Finished,
                 State::Free { from } if from <= now => self.begin(now, place, Asking::Last),
                 _ => {}
             }
@@ -149,10 +150,10 @@ impl Run {
     }
 
     fn begin(&mut self, now: Time, place: usize, asking: Asking) {
-        let client = self.clients.seats[place].client;
+        let client = self.clients.slots[place].client;
         match self.load.begin(now, client, asking, &mut self.rng) {
             Some(request) => self.ask(now, place, request),
-            None if asking == Asking::Last => self.clients.seats[place].state = State::Finished,
+            None if asking == Asking::Last => self.clients.slots[place].state = State::Finished,
             None => {}
         }
     }
@@ -162,9 +163,9 @@ impl Run {
         let msg_id = self.clients.next_msg_id();
         let kind = body.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
         let until = now + self.load.patience();
-        let seat = &mut self.clients.seats[place];
-        seat.state = State::Waiting { msg_id, kind, operation, until };
-        let client = seat.client;
+        let slot = &mut self.clients.slots[place];
+        slot.state = State::Waiting { msg_id, kind, operation, until };
+        let client = slot.client;
         if !self.nodes.is_running(client.node) {
             return self.end(now, place, &Reply::Down);
         }
@@ -172,16 +173,16 @@ impl Run {
         self.send(now, Party::Client(client.name), Party::Node(client.node), body);
     }
 
-    /// Ends requests that were not answered in time.
-    pub(super) fn end_overdue(&mut self, now: Time) {
-        for place in 0..self.clients.seats.len() {
-            if matches!(self.clients.seats[place].state, State::Waiting { until, .. } if until <= now) {
+    /// Times out the requests whose deadlines have passed.
+    pub(super) fn time_out_requests(&mut self, now: Time) {
+        for place in 0..self.clients.slots.len() {
+            if matches!(self.clients.slots[place].state, State::Waiting { until, .. } if until <= now) {
                 self.end(now, place, &Reply::Timeout);
             }
         }
     }
 
-    /// A node has replied to a client.
+    /// Handles a node's reply to a client.
     pub(super) fn client_received(
         &mut self,
         now: Time,
@@ -191,16 +192,17 @@ impl Run {
         answered: &Answered<'_>,
     ) {
         let Answered { body, line } = *answered;
-        // Replies to clients that have left come too late, and nobody waits for them.
-        let Some(place) = self.clients.seats.iter().position(|seat| seat.client.name == name) else { return };
-        let State::Waiting { msg_id, kind, .. } = self.clients.seats[place].state.clone() else { return };
+        // Ignore late replies to clients that have been replaced.
+        let Some(place) = self.clients.slots.iter().position(|slot| slot.client.name == name) else { return };
+        let State::Waiting { msg_id, kind, .. } = self.clients.slots[place].state.clone() else { return };
         if replied != msg_id {
             return;
         }
         let reply_kind = body.get("type").and_then(Value::as_str).unwrap_or_default();
         let reply = if reply_kind == "error" {
             let Some(code) = body.get("code").and_then(Value::as_u64) else {
-                return self.fail(format!("{from} sent an error whose code is no number: {}", shown(line)));
+                return self
+                    .fail(format!("{from} sent an error whose code is not a number: {}", shown(line)));
             };
             let text = body.get("text").and_then(Value::as_str).unwrap_or_default().to_owned();
             Reply::Error { code, text }
@@ -216,20 +218,20 @@ impl Run {
     }
 
     fn end(&mut self, now: Time, place: usize, reply: &Reply<'_>) {
-        let seat = &mut self.clients.seats[place];
-        let State::Waiting { operation, .. } = seat.state else { return };
-        let client = seat.client;
+        let slot = &mut self.clients.slots[place];
+        let State::Waiting { operation, .. } = slot.state else { return };
+        let client = slot.client;
         let end = match self.load.end(now, client, operation, reply) {
             Ok(end) => end,
-            Err(mistake) => {
+            Err(error) => {
                 let line =
                     if let Reply::Answered(answered) = reply { shown(answered.line) } else { String::new() };
                 return self
-                    .fail(format!("n{} answered with a mistake: {mistake}. Its reply: {line}", client.node));
+                    .fail(format!("n{} sent an invalid reply: {error}. The reply was: {line}", client.node));
             }
         };
-        let pause = if end.is_ok { PAUSE } else { PAUSE_AFTER_FAILURE };
-        self.clients.seats[place].state = State::Free { from: now + pause };
+        let pause = if end.is_ok { FINAL_REQUEST_INTERVAL } else { RETRY_BACKOFF };
+        self.clients.slots[place].state = State::Free { from: now + pause };
         if end.is_unsure {
             self.replace(place);
         }
@@ -238,33 +240,33 @@ impl Run {
         }
     }
 
-    /// A new client takes the place of one whose request may still be answered, or whose node has left.
+    /// Replaces a client whose last request may still be answered with a new client in the same slot.
     fn replace(&mut self, place: usize) {
         let name = self.clients.next_name();
-        self.clients.seats[place].client.name = name;
+        self.clients.slots[place].client.name = name;
     }
 
-    /// Gives the clients of a node that has left to others.
+    /// Reassigns the clients of a removed node to other nodes.
     pub(super) fn move_clients(&mut self, from: u32) {
         let present = self.nodes.present();
-        for place in 0..self.clients.seats.len() {
-            if self.clients.seats[place].client.node == from {
+        for place in 0..self.clients.slots.len() {
+            if self.clients.slots[place].client.node == from {
                 let node = self.rng.pick(&present).copied().unwrap_or(from);
-                self.clients.seats[place].client.node = node;
+                self.clients.slots[place].client.node = node;
             }
         }
     }
 }
 
-/// A line for the user.
+/// Truncates a line for display.
 pub(super) fn shown(line: &[u8]) -> String {
     let text = String::from_utf8_lossy(line);
-    let short: String = text.chars().take(LETTERS_MAX).collect();
+    let short: String = text.chars().take(CHARS_MAX).collect();
     if short.len() < text.len() { format!("{short}…") } else { short }
 }
 
-const LETTERS_MAX: usize = 400;
+const CHARS_MAX: usize = 400;
 const LATE_MAX: Duration = Duration::from_millis(10);
-/// Between two requests of a client at the end of a run, where no rate holds.
-const PAUSE: Duration = Duration::from_millis(10);
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
+/// The delay between a client's final requests, to which the rate does not apply.
+const FINAL_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! The way of a message: from a node's line through the network to a node, a service or a client.
+//! Routes a message from a node's output through the network to a node, a service or a client.
 
 use ovid_agent::time::Time;
 use ovid_trace::What;
@@ -15,41 +15,41 @@ use crate::workload::Answered;
 impl Run {
     pub(super) fn read_line(&mut self, now: Time, node: u32, line: &[u8]) {
         if !self.nodes.is_running(node) {
-            // Written before it was killed.
+            // The node wrote this line before it was killed.
             return;
         }
         let head = match read_head(line) {
             Ok(head) => head,
-            Err(mistake) => {
+            Err(error) => {
                 let hint = "Standard output is for messages; write anything else to standard error";
                 return self.fail(format!(
-                    "n{node} wrote a line that is no message ({mistake}): {}\n{hint}",
+                    "n{node} wrote a line that is not a valid message ({error}): {}\n{hint}",
                     shown(line)
                 ));
             }
         };
         let sender = Party::Node(node);
         if head.from != sender.to_string() {
-            self.remarks.insert(format!("{sender} sends messages in the name of others."));
+            self.remarks.insert(format!("{sender} sends messages whose src is not its own name."));
         }
         match head.to.parse() {
             Ok(to) => {
                 let id = self.next_message();
-                self.pass_on(now, Message { id, from: sender, to, kind: head.kind, line: line.to_vec() });
+                self.route(now, Message { id, from: sender, to, kind: head.kind, line: line.to_vec() });
             }
             Err(unknown) => {
                 self.remarks.insert(format!("{sender} sent a message to {:?}: {unknown}", head.to));
                 if let Some(msg_id) = head.msg_id {
                     let mut refusal = services::error(Code::NoSuchNode, &unknown.to_string());
                     refusal.insert("in_reply_to".to_owned(), msg_id.into());
-                    // It has to come from somebody.
+                    // The error needs a sender, so it is attributed to the node itself.
                     self.send(now, sender, sender, refusal);
                 }
             }
         }
     }
 
-    pub(super) fn pass_on(&mut self, now: Time, message: Message) {
+    pub(super) fn route(&mut self, now: Time, message: Message) {
         self.message_event(now, message.from, || What::Send {
             to: message.to.to_string(),
             link: String::new(),
@@ -77,11 +77,11 @@ impl Run {
             if !self.nodes.is_running(node) {
                 return self.note_loss(now, &message, "the node does not run");
             }
-            // Others may have started sooner, and a node that has no name yet cannot answer them.
-            // Services only answer, and a node may wait for them before it confirms its name.
+            // Hold messages back until the node is initialized, since its peers may have started earlier.
+            // Replies from services pass, because a node may wait for them before it answers `init`.
             let is_awaited = matches!(message.from, Party::Service(_))
                 || message.from == Party::Client(self.clients.first);
-            if self.nodes.has_no_name(node) && !is_awaited {
+            if self.nodes.is_uninitialized(node) && !is_awaited {
                 return self.early.entry(node).or_default().push(message);
             }
         }
@@ -97,7 +97,7 @@ impl Run {
             Party::Service(service) => {
                 let request = message.body();
                 let mut answer = self.services.handle(service, message.from, &request);
-                // Whoever gives no msg_id wants no answer.
+                // A request without a `msg_id` gets no reply.
                 if let Some(msg_id) = request.get("msg_id").filter(|msg_id| !Value::is_null(msg_id)) {
                     answer.insert("in_reply_to".to_owned(), msg_id.clone());
                     self.send(now, message.to, message.from, answer);

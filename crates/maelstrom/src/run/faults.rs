@@ -1,4 +1,4 @@
-//! Carries out what the nemesis wants.
+//! Carries out the steps of the nemesis.
 
 use ovid_agent::time::Time;
 use ovid_trace::What;
@@ -20,12 +20,12 @@ impl Run {
             Step::Join => {
                 self.newest += 1;
                 self.start_node(now, self.newest);
-                self.introduce_again(now);
+                self.announce_membership(now);
             }
             Step::Leave(node) => {
                 self.remove_node(now, node);
                 self.move_clients(node);
-                self.introduce_again(now);
+                self.announce_membership(now);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The life of nodes: started, told who they are, running, killed.
+//! The lifecycle of nodes: start, initialization, normal operation and kill.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,14 +15,14 @@ pub(super) struct Nodes(BTreeMap<u32, State>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum State {
-    /// It was asked something by the client that is there for this.
+    /// The node has not yet answered a setup request, such as `init` or `topology`.
     Asked {
         kind: String,
         msg_id: u64,
         until: Time,
     },
     Ready,
-    /// Killed, and to be started again.
+    /// The node was killed and will be restarted.
     Down,
 }
 
@@ -31,7 +31,7 @@ impl Nodes {
         self.0.is_empty()
     }
 
-    /// The nodes of the cluster, killed ones included.
+    /// The members of the cluster, including killed nodes.
     pub(super) fn present(&self) -> Vec<u32> {
         self.0.keys().copied().collect()
     }
@@ -44,9 +44,9 @@ impl Nodes {
         self.0.get(&node).is_some_and(|state| *state != State::Down)
     }
 
-    /// Whether it has not answered `init`.
-    pub(super) fn has_no_name(&self, node: u32) -> bool {
-        self.is_asked(node) == "init"
+    /// Whether the node has not yet answered `init`.
+    pub(super) fn is_uninitialized(&self, node: u32) -> bool {
+        self.pending_request(node) == "init"
     }
 
     pub(super) fn is_ready(&self, node: u32) -> bool {
@@ -64,8 +64,8 @@ impl Nodes {
             .map(|(&node, _)| node)
     }
 
-    /// The kind of message that the node has not answered.
-    pub(super) fn is_asked(&self, node: u32) -> &str {
+    /// The type of the node's pending setup request, or an empty string.
+    pub(super) fn pending_request(&self, node: u32) -> &str {
         match self.0.get(&node) {
             Some(State::Asked { kind, .. }) => kind,
             _ => "",
@@ -90,42 +90,47 @@ impl Run {
         }
     }
 
-    /// Starts a node, which may be new, and tells it who it is.
+    /// Starts a new or killed node and sends it `init`.
     pub(super) fn start_node(&mut self, now: Time, node: u32) {
         self.nodes.0.insert(node, State::Down);
         let name = |node: &u32| Party::Node(*node).to_string();
         let all: Vec<String> = self.nodes.0.keys().map(name).collect();
         self.outputs.push(Output::Start(node));
         self.event(now, Party::Node(node), What::Start);
-        self.ask_node(now, node, body(json!({"type": "init", "node_id": name(&node), "node_ids": all})));
+        self.send_setup_request(
+            now,
+            node,
+            body(json!({"type": "init", "node_id": name(&node), "node_ids": all})),
+        );
     }
 
-    fn ask_node(&mut self, now: Time, node: u32, mut body: Body) {
+    fn send_setup_request(&mut self, now: Time, node: u32, mut body: Body) {
         let msg_id = self.clients.next_msg_id();
         let kind = body.get("type").and_then(|kind| kind.as_str()).unwrap_or_default().to_owned();
         body.insert("msg_id".to_owned(), msg_id.into());
-        self.nodes.0.insert(node, State::Asked { kind, msg_id, until: now + self.start_patience() });
+        self.nodes.0.insert(node, State::Asked { kind, msg_id, until: now + self.setup_timeout() });
         self.send(now, Party::Client(self.clients.first), Party::Node(node), body);
     }
 
-    /// As long as Maelstrom waits for `init_ok`, and longer if many nodes start on one machine.
-    pub(super) fn start_patience(&self) -> Duration {
+    /// The timeout for setup requests. It matches Maelstrom's timeout for `init_ok`, and grows when many
+    /// nodes start on one machine.
+    pub(super) fn setup_timeout(&self) -> Duration {
         Duration::from_secs(10.max(self.nodes.0.len() as u64))
     }
 
-    /// A node may have answered `init`, or what came after it.
+    /// Handles a node's reply to a setup request.
     pub(super) fn node_answered(&mut self, now: Time, node: u32, replied: u64, reply: &Body) {
         if !matches!(self.nodes.0.get(&node), Some(State::Asked { msg_id, .. }) if *msg_id == replied) {
             return;
         }
-        let asked = self.nodes.is_asked(node).to_owned();
+        let asked = self.nodes.pending_request(node).to_owned();
         if reply.get("type").and_then(|kind| kind.as_str()) != Some(&format!("{asked}_ok")) {
             let reply = serde_json::Value::from(reply.clone());
             return self.fail(format!("n{node} must answer {asked} with {asked}_ok, not with {reply}"));
         }
         let introduction = self.load.introduction(&self.nodes.present());
         match introduction {
-            Some(introduction) if asked == "init" => self.ask_node(now, node, introduction),
+            Some(introduction) if asked == "init" => self.send_setup_request(now, node, introduction),
             _ => drop(self.nodes.0.insert(node, State::Ready)),
         }
         for message in self.early.remove(&node).unwrap_or_default() {
@@ -133,8 +138,9 @@ impl Run {
         }
     }
 
-    /// Tells running nodes about a change of the cluster, if the workload has a message for that. Nobody waits for the answers.
-    pub(super) fn introduce_again(&mut self, now: Time) {
+    /// Notifies the running nodes of a membership change, if the workload has a message for that. Replies are
+    /// ignored.
+    pub(super) fn announce_membership(&mut self, now: Time) {
         let present = self.nodes.present();
         let Some(mut introduction) = self.load.introduction(&present) else { return };
         introduction.insert("msg_id".to_owned(), self.clients.next_msg_id().into());
@@ -164,7 +170,7 @@ impl Run {
         }
     }
 
-    /// Ends a node for good.
+    /// Removes a node permanently.
     pub(super) fn remove_node(&mut self, now: Time, node: u32) {
         self.kill_node(now, node);
         self.nodes.0.remove(&node);
@@ -173,7 +179,7 @@ impl Run {
     pub(super) fn node_ended(&mut self, now: Time, node: u32, how: &str) {
         if self.nodes.is_running(node) {
             self.event(now, Party::Node(node), What::Crash);
-            self.fail(format!("n{node} has ended by itself: {how}"));
+            self.fail(format!("n{node} exited unexpectedly: {how}"));
         }
     }
 }

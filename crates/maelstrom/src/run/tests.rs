@@ -1,4 +1,4 @@
-//! Runs with nodes in memory and time that passes at once.
+//! Tests of complete runs, with in-memory nodes and simulated time.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::message::body;
 use crate::network::{Distribution, Latency};
 use crate::workload::{Counter, Echo, Recorder, Sets, Topology};
 
-/// What a node writes on a message: bodies with their receivers.
+/// A node's message handler. It returns the recipients and bodies of the messages to send.
 type Behaviour = fn(&mut Memory, &Value) -> Vec<(String, Value)>;
 
 #[derive(Default)]
@@ -50,11 +50,11 @@ impl World {
         Self { run, now: Time::ZERO, behaviour, nodes: BTreeMap::new(), outputs: Vec::new() }
     }
 
-    /// Until the run is over.
+    /// Runs to completion.
     fn finish(mut self) -> Self {
         self.give(|run, now| run.handle(now, Input::Timeout));
         while self.run.phase() != Phase::Over {
-            self.now = self.run.deadline().expect("somebody waits for something").max(self.now);
+            self.now = self.run.deadline().expect("an unfinished run has a deadline").max(self.now);
             self.give(|run, now| run.handle(now, Input::Timeout));
         }
         self
@@ -101,7 +101,7 @@ impl World {
     }
 }
 
-/// The reply to a request, with the fields of `more`.
+/// Builds the reply to a request, adding the fields of `more`.
 fn reply(message: &Value, more: Value) -> (String, Value) {
     let kind = message["body"]["type"].as_str().expect("a type");
     let mut reply = body(more);
@@ -110,7 +110,7 @@ fn reply(message: &Value, more: Value) -> (String, Value) {
     (message["src"].as_str().expect("a sender").to_owned(), reply.into())
 }
 
-/// Sends all its values to all others whenever it is asked anything.
+/// A node that sends all its values to all peers on every client request.
 fn gossiping(memory: &mut Memory, message: &Value) -> Vec<(String, Value)> {
     let body = &message["body"];
     match body["type"].as_str().expect("a type") {
@@ -142,8 +142,8 @@ fn gossiping(memory: &mut Memory, message: &Value) -> Vec<(String, Value)> {
     written
 }
 
-/// Keeps what it is told to itself.
-fn hermit(memory: &mut Memory, message: &Value) -> Vec<(String, Value)> {
+/// A node that never shares its values with its peers.
+fn isolated(memory: &mut Memory, message: &Value) -> Vec<(String, Value)> {
     let mut written = gossiping(memory, message);
     written.retain(|(to, _)| to.starts_with('c'));
     written
@@ -160,7 +160,7 @@ fn nodes_that_gossip_are_valid_even_if_messages_are_late_and_repeated() {
     let world = World::new(Settings { conditions, ..settings(5) }, broadcast(), gossiping).finish();
     assert_eq!((world.run.trouble(), world.validity()), (None, Validity::Valid));
     let asked: u64 = world.run.load().tallies().values().map(|tally| tally.asked).sum();
-    // 10 a second for 20 s, and a last read of each node.
+    // 10 requests per second for 20 s, plus one final read per node.
     assert!((150..260).contains(&asked), "{asked}");
     assert!((30..=31).contains(&(world.now.as_nanos() / 1_000_000_000)), "{:?}", world.now);
 }
@@ -185,7 +185,7 @@ fn faults_end_with_the_load() {
 
 #[test]
 fn nodes_that_keep_values_to_themselves_are_invalid() {
-    let world = World::new(settings(2), broadcast(), hermit).finish();
+    let world = World::new(settings(2), broadcast(), isolated).finish();
     assert_eq!(world.validity(), Validity::Invalid);
 }
 
@@ -200,7 +200,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn killed_nodes_start_again_and_are_asked_nothing_meanwhile() {
+fn killed_nodes_get_no_requests_until_they_restart() {
     let faults = BTreeSet::from([Fault::Kill]);
     let world = World::new(Settings { faults, ..settings(3) }, broadcast(), gossiping).finish();
     let kills = world.outputs.iter().filter(|output| matches!(output, Output::Kill(_))).count();
@@ -212,7 +212,7 @@ fn killed_nodes_start_again_and_are_asked_nothing_meanwhile() {
 }
 
 #[test]
-fn fresh_nodes_join_and_others_leave_for_good() {
+fn new_nodes_join_and_others_leave_permanently() {
     let faults = BTreeSet::from([Fault::Membership]);
     let world = World::new(Settings { faults, ..settings(3) }, broadcast(), gossiping).finish();
     let present = world.run.present();
@@ -223,11 +223,11 @@ fn fresh_nodes_join_and_others_leave_for_good() {
 }
 
 #[test]
-fn a_line_that_is_no_message_ends_the_run_and_is_shown() {
+fn an_invalid_line_aborts_the_run_and_is_shown() {
     let mut world = World::new(settings(1), Box::new(Recorder::new(Echo)), |_, _| Vec::new());
     world.give(|run, now| run.handle(now, Input::Timeout));
     world.give(|run, now| run.handle(now, Input::Line { node: 1, line: b"Starting up!" }));
-    let trouble = world.run.trouble().expect("the line is no message");
+    let trouble = world.run.trouble().expect("the line is not a message");
     assert!(trouble.contains("n1") && trouble.contains("Starting up!"), "{trouble}");
     assert_eq!(world.run.phase(), Phase::Over);
 }
@@ -240,10 +240,10 @@ fn a_node_has_ten_seconds_to_start() {
 }
 
 #[test]
-fn an_answer_of_the_wrong_shape_is_shown_with_its_mistake() {
+fn a_malformed_reply_is_shown_with_the_reason() {
     let behaviour = |_: &mut Memory, message: &Value| vec![reply(message, json!({"value": "3"}))];
     let world = World::new(settings(1), Box::new(Recorder::new(Counter::any())), behaviour).finish();
-    let trouble = world.run.trouble().expect("a string is no integer");
+    let trouble = world.run.trouble().expect("a string is not an integer");
     assert!(trouble.contains("must be an integer") && trouble.contains(r#""value":"3""#), "{trouble}");
 }
 
@@ -266,14 +266,14 @@ fn a_node_gets_no_message_before_it_has_answered_init() {
         Output::Write { node: 2, line } => Some(serde_json::from_slice::<Value>(line).expect("JSON")),
         _ => None,
     });
-    let (to, body) = reply(&asked.expect("n2 is told who it is"), json!({}));
+    let (to, body) = reply(&asked.expect("n2 receives init"), json!({}));
     let line = json!({"src": "n2", "dest": to, "body": body}).to_string();
     world.give(|run, now| run.handle(now, Input::Line { node: 2, line: line.as_bytes() }));
     assert!(written(&world));
 }
 
 #[test]
-fn a_node_that_writes_to_nobody_is_told_so() {
+fn an_unknown_destination_returns_an_error() {
     let behaviour = |memory: &mut Memory, message: &Value| {
         memory.values.push(message["body"].clone());
         match message["body"]["type"].as_str() {
@@ -291,13 +291,13 @@ fn a_node_that_writes_to_nobody_is_told_so() {
 }
 
 #[test]
-fn a_client_gives_up_after_five_seconds_and_another_one_takes_its_place() {
+fn a_client_times_out_after_five_seconds_and_is_replaced() {
     let behaviour = |_: &mut Memory, message: &Value| match message["body"]["type"].as_str() {
         Some("init") => vec![reply(message, json!({}))],
         _ => Vec::new(),
     };
     let world = World::new(settings(1), Box::new(Recorder::new(Echo)), behaviour).finish();
-    // One request at a time, each for 5 s.
+    // The client sends one request at a time, and each times out after 5 s.
     let echoes = world.run.load().tallies()["echo"];
     assert_eq!((echoes.asked, echoes.ok), (4, 0));
     let mut clients = BTreeSet::new();

@@ -1,4 +1,5 @@
-//! A store with two replicas that answer each for itself. With a request, one of them may learn what the other one knows.
+//! `lww-kv`: a store with two replicas that serve requests independently. Before each request, one replica
+//! may merge the other's writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,25 +16,25 @@ pub(super) struct Eventual {
 
 #[derive(Default)]
 struct Replica {
-    /// Lamport's: above every timestamp that the replica has seen.
+    /// A Lamport clock, greater than every timestamp that the replica has seen.
     clock: u64,
     values: BTreeMap<String, (u64, Value)>,
-    /// Keys that were written here since the other replica has last learned from this one.
-    news: BTreeSet<String>,
+    /// The keys written here since the other replica last merged from this one.
+    unmerged: BTreeSet<String>,
 }
 
 impl Eventual {
     pub(super) fn handle(&mut self, request: Request, rng: &mut Rng) -> Body {
         let [one, other] = &mut self.replicas;
         match rng.below(4) {
-            0 => one.learn_from(other),
-            1 => other.learn_from(one),
+            0 => one.merge_from(other),
+            1 => other.merge_from(one),
             _ => {}
         }
         let replica = &mut self.replicas[rng.index(2)];
         let (answer, written) = request.apply(replica.values.get(&request.key).map(|(_, value)| value));
         if let Some(value) = written {
-            replica.news.insert(request.key.clone());
+            replica.unmerged.insert(request.key.clone());
             replica.values.insert(request.key, (replica.clock, value));
             replica.clock += 1;
         }
@@ -42,11 +43,11 @@ impl Eventual {
 }
 
 impl Replica {
-    fn learn_from(&mut self, other: &mut Self) {
+    fn merge_from(&mut self, other: &mut Self) {
         self.clock = self.clock.max(other.clock);
-        for key in std::mem::take(&mut other.news) {
+        for key in std::mem::take(&mut other.unmerged) {
             let (at, value) = &other.values[&key];
-            // Of two writes at one time, the same one has to win everywhere.
+            // Break timestamp ties by value, so that the same write wins on both replicas.
             let text = value.to_string();
             let is_newer =
                 self.values.get(&key).is_none_or(|(own_at, own)| (*own_at, own.to_string()) < (*at, text));

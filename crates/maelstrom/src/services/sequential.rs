@@ -1,4 +1,4 @@
-//! A store in which each party goes through the same states in the same order, at a pace of its own.
+//! `seq-kv`: a store in which all parties observe the same sequence of states, each at its own pace.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,11 +11,11 @@ use crate::message::{Body, Party};
 #[derive(Default)]
 pub(super) struct Sequential {
     latest: BTreeMap<String, Value>,
-    /// The number of changes so far, which is the number of the latest state.
+    /// The number of changes so far, which is also the version of the latest state.
     changes: u64,
-    /// The latest changes: the key, and its value before.
+    /// An undo log of the most recent changes: each key with its previous value.
     former: VecDeque<(String, Option<Value>)>,
-    /// The last state that each party has seen.
+    /// The version of the last state that each party has seen.
     seen: BTreeMap<Party, u64>,
 }
 
@@ -30,13 +30,13 @@ impl Sequential {
             self.seen.insert(from, shown);
             return answer;
         }
-        // Only the latest state can be followed by another one.
+        // An update must be applied to the latest state.
         let (answer, written) = request.apply(self.latest.get(&request.key));
         if let Some(value) = written {
             let former = self.latest.insert(request.key.clone(), value);
             self.former.push_back((request.key, former));
             self.changes += 1;
-            if self.former.len() > FORMER_MAX {
+            if self.former.len() > OLD_STATES_MAX {
                 self.former.pop_front();
             }
         }
@@ -46,7 +46,7 @@ impl Sequential {
 
     fn value_at(&self, key: &str, state: u64) -> Option<&Value> {
         let oldest = self.changes - self.former.len() as u64;
-        let passed = usize::try_from(state - oldest).expect("a state that is kept");
+        let passed = usize::try_from(state - oldest).expect("the state is retained");
         match self.former.iter().skip(passed).find(|(changed, _)| changed == key) {
             Some((_, former)) => former.as_ref(),
             None => self.latest.get(key),
@@ -54,5 +54,5 @@ impl Sequential {
     }
 }
 
-/// As many as Maelstrom keeps.
-const FORMER_MAX: usize = 31;
+/// The number of old states to retain, as in Maelstrom.
+const OLD_STATES_MAX: usize = 31;

@@ -1,4 +1,4 @@
-//! `broadcast` and `g-set`: clients add 0, 1, 2, ... and read all that there is.
+//! The `broadcast` and `g-set` workloads: clients add the values 0, 1, 2, ... and read the whole set.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +10,15 @@ use crate::checkers;
 use crate::history::{Operation, Outcome, SetCall, Verdict};
 use crate::message::{Body, Party, body};
 
-/// The neighbours that nodes are offered. They need not follow it.
+/// The topology that is suggested to the nodes. They are free to ignore it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Topology {
-    /// Nearly a square.
+    /// A grid that is as square as possible.
     #[default]
     Grid,
     Line,
     Total,
-    /// With so many children a node.
+    /// A tree with this many children per node.
     Tree(usize),
 }
 
@@ -39,27 +39,27 @@ impl Topology {
     }
 }
 
-/// How the two workloads name things.
+/// Selects the workload. The two differ in their message and field names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Words {
+enum Dialect {
     Broadcast(Topology),
     GSet,
 }
 
 pub struct Sets {
-    words: Words,
+    dialect: Dialect,
     next: u64,
-    /// Nodes that have answered a last read.
+    /// The nodes that have answered a final read.
     have_answered: BTreeSet<u32>,
 }
 
 impl Sets {
     pub fn broadcast(topology: Topology) -> Self {
-        Self { words: Words::Broadcast(topology), next: 0, have_answered: BTreeSet::new() }
+        Self { dialect: Dialect::Broadcast(topology), next: 0, have_answered: BTreeSet::new() }
     }
 
     pub fn g_set() -> Self {
-        Self { words: Words::GSet, next: 0, have_answered: BTreeSet::new() }
+        Self { dialect: Dialect::GSet, next: 0, have_answered: BTreeSet::new() }
     }
 }
 
@@ -68,7 +68,7 @@ impl Workload for Sets {
     type Answer = Vec<Value>;
 
     fn introduction(&self, present: &[u32]) -> Option<Body> {
-        let Words::Broadcast(topology) = self.words else { return None };
+        let Dialect::Broadcast(topology) = self.dialect else { return None };
         let name = |index: &usize| Party::Node(present[*index]).to_string();
         let neighbours = topology.neighbours(present.len());
         let named: BTreeMap<String, Vec<String>> = neighbours
@@ -103,15 +103,15 @@ impl Workload for Sets {
     }
 
     fn body(&self, call: &SetCall) -> Body {
-        body(match (self.words, call) {
-            (Words::Broadcast(_), SetCall::Add(value)) => json!({"type": "broadcast", "message": value}),
-            (Words::GSet, SetCall::Add(value)) => json!({"type": "add", "element": value}),
+        body(match (self.dialect, call) {
+            (Dialect::Broadcast(_), SetCall::Add(value)) => json!({"type": "broadcast", "message": value}),
+            (Dialect::GSet, SetCall::Add(value)) => json!({"type": "add", "element": value}),
             (_, SetCall::Read { .. }) => json!({"type": "read"}),
         })
     }
 
     fn answer(&self, call: &SetCall, reply: &Answered<'_>) -> Result<Vec<Value>, String> {
-        let name = if self.words == Words::GSet { "value" } else { "messages" };
+        let name = if self.dialect == Dialect::GSet { "value" } else { "messages" };
         match call {
             SetCall::Add(_) => Ok(Vec::new()),
             SetCall::Read { .. } => field(reply, name, "an array", |values| values.as_array().cloned()),

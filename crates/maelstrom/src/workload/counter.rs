@@ -1,4 +1,4 @@
-//! `g-counter` and `pn-counter`.
+//! The `g-counter` and `pn-counter` workloads.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +11,19 @@ use crate::history::{CounterCall, Operation, Outcome, Verdict};
 use crate::message::{Body, body};
 
 pub struct Counter {
-    /// What is added: from this on, below 5.
+    /// Deltas are drawn from `least..5`.
     least: i64,
-    /// Nodes that have answered a last read.
+    /// The nodes that have answered a final read.
     have_answered: BTreeSet<u32>,
 }
 
 impl Counter {
-    /// `g-counter`: it only grows.
+    /// The `g-counter` workload, whose counter only grows.
     pub fn growing() -> Self {
         Self { least: 0, have_answered: BTreeSet::new() }
     }
 
-    /// `pn-counter`
+    /// The `pn-counter` workload, whose deltas may be negative.
     pub fn any() -> Self {
         Self { least: -5, have_answered: BTreeSet::new() }
     }

@@ -1,4 +1,4 @@
-//! `kafka`: clients send to logs by key, and poll several of them.
+//! The `kafka` workload: clients append to one log per key, and poll several logs at a time.
 
 use std::collections::BTreeMap;
 
@@ -12,31 +12,31 @@ use crate::message::{Body, body};
 
 pub struct Kafka {
     writes_per_key: u64,
-    /// Keys that clients send to, each with its next message.
+    /// The active keys, each with its next message.
     keys: Vec<(u64, u64)>,
     next_key: u64,
     consumers: BTreeMap<u32, Consumer>,
-    /// The highest offset that was acknowledged or seen, of each key.
+    /// The highest acknowledged or polled offset of each key.
     known: BTreeMap<String, u64>,
 }
 
-/// What a client polls: the next offset of each key.
+/// A client's position: the next offset to poll for each of its keys.
 #[derive(Default)]
 struct Consumer {
     offsets: BTreeMap<String, u64>,
-    /// How often it has polled at the end of the run, where it reads everything.
+    /// The number of final polls that the client has sent.
     last_polls: usize,
 }
 
 impl Kafka {
-    /// `keys`: how many are sent to at a time, each `writes_per_key` times.
+    /// Creates a workload with `keys` active keys, each of which is retired after `writes_per_key` sends.
     pub fn new(keys: usize, writes_per_key: u64) -> Self {
         let keys: Vec<(u64, u64)> = (0..keys as u64).map(|key| (key, 0)).collect();
         let next_key = keys.len() as u64;
         Self { writes_per_key, keys, next_key, consumers: BTreeMap::new(), known: BTreeMap::new() }
     }
 
-    /// A few keys that are in use, to begin with or instead of those before.
+    /// Assigns the client a random subset of the active keys, replacing any previous assignment.
     fn assign(&mut self, rng: &mut Rng) -> KafkaCall {
         let mut keys: Vec<String> = self.keys.iter().map(|(key, _)| key.to_string()).collect();
         rng.shuffle(&mut keys);
@@ -55,7 +55,7 @@ impl Kafka {
         KafkaCall::Send { key: key.to_string(), message: message.into() }
     }
 
-    /// Moves a client on, and says what it has read.
+    /// Advances a client's position past `messages`, and returns the last offset read for each key.
     fn advance(
         &mut self,
         client: u32,
@@ -108,7 +108,8 @@ impl Workload for Kafka {
             }
             (KafkaCall::ListCommitted { keys }, KafkaAnswer::Offsets(committed)) => {
                 let former = self.consumers.remove(&client.name).unwrap_or_default().offsets;
-                // Many nodes answer 0 if nothing was committed. So the message at a committed offset is read again, as by Maelstrom.
+                // Many nodes return 0 if nothing was committed. As in Maelstrom, polling therefore resumes at
+                // the committed offset rather than after it.
                 let next = |key: &String| {
                     (key.clone(), former.get(key).or_else(|| committed.get(key)).copied().unwrap_or(0))
                 };
@@ -130,10 +131,10 @@ impl Workload for Kafka {
             consumer.offsets.clear();
         }
         let next = |key: &String| consumer.offsets.get(key).copied().unwrap_or(0);
-        // Nodes may refuse a poll of keys that nobody has sent to.
+        // Poll only known keys, because nodes may reject a poll of a key that was never written.
         let unread: Vec<&String> =
             self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
-        // A few keys at a time, each client others: some nodes take long for each.
+        // Some nodes are slow per key, so each client polls a different small batch of keys.
         let turn = client.place as usize + consumer.last_polls;
         let first = (turn * LAST_KEYS).checked_rem(unread.len())?;
         let keys = unread.iter().cycle().skip(first).take(LAST_KEYS.min(unread.len()));
@@ -153,15 +154,15 @@ impl Workload for Kafka {
 
     fn answer(&self, call: &KafkaCall, reply: &Answered<'_>) -> Result<KafkaAnswer, String> {
         match call {
-            KafkaCall::Send { .. } => field(reply, "offset", "an integer from 0 on", Value::as_u64)
+            KafkaCall::Send { .. } => field(reply, "offset", "a non-negative integer", Value::as_u64)
                 .map(|offset| KafkaAnswer::Sent { offset }),
             KafkaCall::Poll { .. } => {
-                let wanted = "an object that has arrays of [offset, message] by key";
+                let wanted = "an object that maps keys to arrays of [offset, message]";
                 field(reply, "msgs", wanted, messages).map(|messages| KafkaAnswer::Polled { messages })
             }
             KafkaCall::Commit { .. } => Ok(KafkaAnswer::Committed),
             KafkaCall::ListCommitted { .. } => {
-                field(reply, "offsets", "an object that has offsets by key", offsets)
+                field(reply, "offsets", "an object that maps keys to offsets", offsets)
                     .map(KafkaAnswer::Offsets)
             }
         }
@@ -192,9 +193,9 @@ fn offsets(value: &Value) -> Option<BTreeMap<String, u64>> {
     value.as_object()?.iter().map(|(key, offset)| Some((key.clone(), offset.as_u64()?))).collect()
 }
 
-/// One request in so many changes the keys that a client polls.
+/// On average, one in this many requests reassigns the client's keys.
 const ASSIGN_EVERY: u64 = 64;
-/// A poll at the end of the run has at most so many keys.
+/// The maximum number of keys in a final poll.
 const LAST_KEYS: usize = 10;
 
 #[cfg(test)]

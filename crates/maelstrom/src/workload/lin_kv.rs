@@ -1,4 +1,4 @@
-//! `lin-kv`: registers on which clients read, write and compare and swap.
+//! The `lin-kv` workload: clients read, write and compare-and-swap registers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,25 +12,27 @@ use crate::codes::Code;
 use crate::history::{Operation, RegisterAnswer, RegisterCall, Verdict};
 use crate::message::{Body, body};
 
-/// Clients work in groups of two a node, each group on a key of its own. One half of a group reads, the other one writes.
+/// Clients form groups with two clients per node, and each group uses its own key. Half of a group reads, and
+/// the other half writes.
 pub struct LinKv {
     node_count: u32,
-    patience: Duration,
-    /// The key of each group, and the clients that have worked on it.
+    request_timeout: Duration,
+    /// The key of each group, and the clients that have used that key.
     groups: BTreeMap<u32, (u64, BTreeSet<u32>)>,
     next_key: u64,
 }
 
 impl LinKv {
-    /// `latency`: the mean between nodes.
+    /// `latency` is the mean latency between nodes.
     pub fn new(node_count: u32, latency: Duration) -> Self {
-        let patience = (latency * 10).max(Duration::from_secs(1));
-        Self { node_count, patience, groups: BTreeMap::new(), next_key: 0 }
+        let request_timeout = (latency * 10).max(Duration::from_secs(1));
+        Self { node_count, request_timeout, groups: BTreeMap::new(), next_key: 0 }
     }
 
     fn key(&mut self, client: Client) -> u64 {
         let group = self.groups.entry(client.place / (2 * self.node_count)).or_default();
-        // A client that is unsure leaves a request that may take effect at any time. A few of them make a key useless.
+        // Each replaced client leaves an indeterminate request that may take effect at any time. A few of
+        // these make a key useless for checking, so the group then moves to a new key.
         let is_full = group.1.len() >= CLIENTS_PER_KEY.max(2 * self.node_count as usize);
         if group.1.is_empty() || is_full && !group.1.contains(&client.name) {
             *group = (self.next_key, BTreeSet::new());
@@ -88,7 +90,7 @@ impl Workload for LinKv {
     }
 
     fn patience(&self) -> Duration {
-        self.patience
+        self.request_timeout
     }
 
     fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], _present: &[u32]) -> Verdict {

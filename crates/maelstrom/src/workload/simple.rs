@@ -1,4 +1,4 @@
-//! `echo` and `unique-ids`.
+//! The `echo` and `unique-ids` workloads.
 
 use ovid_agent::rng::Rng;
 use serde::Deserialize;
@@ -24,7 +24,7 @@ impl Workload for Echo {
     }
 
     fn answer(&self, _call: &Value, reply: &Answered<'_>) -> Result<Value, String> {
-        field(reply, "echo", "what the request has there", |echo| Some(echo.clone()))
+        field(reply, "echo", "a copy of the request's field", |echo| Some(echo.clone()))
     }
 
     fn is_read(&self, _call: &Value) -> bool {
@@ -52,7 +52,7 @@ impl Workload for UniqueIds {
 
     fn answer(&self, (): &(), reply: &Answered<'_>) -> Result<Value, String> {
         let id = field(reply, "id", "any value", |id| Some(id.clone()))?;
-        // A number of more than 64 bits, such as a UUID, would be rounded, and two of them might look the same.
+        // A number wider than 64 bits, such as a UUID, would be rounded, so distinct IDs could compare equal.
         Ok(if id.is_f64() { whole_id(reply.line).map_or(id, |digits| digits.to_string().into()) } else { id })
     }
 

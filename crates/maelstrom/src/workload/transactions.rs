@@ -1,4 +1,4 @@
-//! `txn-rw-register` and `txn-list-append`: transactions of a few steps on a few keys at a time.
+//! The `txn-rw-register` and `txn-list-append` workloads: short transactions on a small set of active keys.
 
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
@@ -10,11 +10,11 @@ use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Keys in use at a time.
+    /// The number of active keys.
     pub keys: usize,
-    /// Steps of a transaction.
+    /// The maximum number of steps per transaction.
     pub steps_max: u64,
-    /// Then another key takes its place.
+    /// The number of writes after which a new key replaces an active key.
     pub writes_per_key: u64,
 }
 
@@ -22,7 +22,7 @@ pub struct Transactions {
     kind: TransactionKind,
     model: Model,
     limits: Limits,
-    /// Keys in use, each with its next value.
+    /// The active keys, each with its next value.
     keys: Vec<(u64, u64)>,
     next_key: u64,
 }
@@ -35,7 +35,7 @@ impl Transactions {
     }
 
     fn step(&mut self, rng: &mut Rng) -> Step {
-        // Each key is used about half as often as the next one.
+        // Keys are chosen exponentially: each is used about half as often as the one before it.
         let place = (rng.number() | 1 << 63).trailing_zeros() as usize % self.keys.len();
         let (key, value) = self.keys[place];
         if rng.below(2) == 0 {
@@ -96,7 +96,7 @@ fn written(step: &Step) -> Value {
     }
 }
 
-/// The step `asked` as it was answered: only what a read found may differ.
+/// Parses the reply to the step `asked`. It may differ from the request only in the result of a read.
 fn filled_in(asked: &Step, answered: &Value) -> Result<Step, String> {
     let step = match (asked, answered.get(2)) {
         (Step::Read { key, .. }, Some(found)) => Step::Read { key: *key, found: found.clone() },
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_value_is_written_once_a_key() {
+    fn each_value_is_written_once_per_key() {
         let limits = Limits { keys: 10, steps_max: 4, writes_per_key: 16 };
         let mut load = Transactions::new(TransactionKind::Register, Model::Serializable, limits);
         let (mut rng, mut seen) = (Rng::new(1), BTreeSet::new());

@@ -1,56 +1,57 @@
-//! Committed offsets: a client that starts afresh begins behind them.
+//! Checks committed offsets, from which a new consumer resumes.
 //!
-//! Several clients commit the same key, and one that is behind may set the offset back. So an answer is too low only if
-//! it is below every commit that can have been the last one. It is too high if nobody had committed so much: then the
-//! client misses messages.
+//! Several clients commit offsets for the same key, and a lagging client may move the offset backwards. A
+//! returned offset is therefore too low only if it is below every commit that could have been the latest. It
+//! is too high if no client had committed an offset that high, in which case the consumer would miss
+//! messages.
 
 use std::collections::BTreeMap;
 
 use super::{KafkaOperation, finding};
-use crate::checkers::{OVERLOOKED, Report, seconds};
+use crate::checkers::{MAELSTROM_ACCEPTS, Report, seconds};
 use crate::history::{KafkaAnswer, KafkaCall, Operation, Outcome};
 
 /// The commits of one key.
 #[derive(Default)]
 struct Commits {
-    /// By the time when each was over: the offset, when it began, its place in the history.
+    /// All commits, sorted by completion time.
     all: Vec<Commit>,
-    /// For each of `all`, the lowest offset from there on, with its place.
+    /// For each index into `all`, the lowest offset from that index on, and the history index of its commit.
     lowest_from: Vec<(u64, usize)>,
-    /// For each of `all`, when the latest of those up to there began.
+    /// For each index into `all`, the latest start time of the commits up to that index.
     begun_until: Vec<u64>,
-    /// By the time when each began: the highest offset up to there.
+    /// The start times of the commits in ascending order, each with the highest offset so far.
     highest_begun: Vec<(u64, u64)>,
 }
 
 struct Commit {
-    over_ns: u64,
+    completed_ns: u64,
     begun_ns: u64,
     offset: u64,
-    place: usize,
+    index: usize,
 }
 
-/// Checks what clients were told about committed offsets.
+/// Checks the replies to `list_committed_offsets`.
 pub(super) fn check(report: &mut Report, history: &[KafkaOperation]) {
     let mut keys: BTreeMap<&str, Commits> = BTreeMap::new();
-    for (place, operation) in history.iter().enumerate() {
+    for (index, operation) in history.iter().enumerate() {
         let KafkaCall::Commit { offsets } = &operation.call else { continue };
         if matches!(operation.outcome, Outcome::Failed(_)) {
             continue;
         }
         for (key, offset) in offsets {
-            let (over_ns, begun_ns) = (operation.over_ns(), operation.begun_ns);
-            keys.entry(key).or_default().all.push(Commit { over_ns, begun_ns, offset: *offset, place });
+            let (completed_ns, begun_ns) = (operation.completed_ns(), operation.begun_ns);
+            keys.entry(key).or_default().all.push(Commit { completed_ns, begun_ns, offset: *offset, index });
         }
     }
     keys.values_mut().for_each(Commits::prepare);
-    for (place, operation) in history.iter().enumerate() {
+    for (index, operation) in history.iter().enumerate() {
         if let (KafkaCall::ListCommitted { keys: asked }, Some(KafkaAnswer::Offsets(offsets))) =
             (&operation.call, operation.answer())
         {
             for key in asked {
                 let commits = keys.get(key.as_str());
-                check_answer(report, (place, operation), key, offsets.get(key).copied(), commits);
+                check_answer(report, (index, operation), key, offsets.get(key).copied(), commits);
             }
         }
     }
@@ -58,48 +59,49 @@ pub(super) fn check(report: &mut Report, history: &[KafkaOperation]) {
 
 fn check_answer(
     report: &mut Report,
-    (place, operation): (usize, &KafkaOperation),
+    (index, operation): (usize, &KafkaOperation),
     key: &str,
-    told: Option<u64>,
+    returned: Option<u64>,
     commits: Option<&Commits>,
 ) {
     let Operation { client, node, begun_ns, .. } = operation;
     let at = seconds(*begun_ns);
     if let Some((lowest, by)) = commits.and_then(|commits| commits.lowest_possible(*begun_ns))
-        && told.is_none_or(|told| told < lowest)
+        && returned.is_none_or(|returned| returned < lowest)
     {
-        report.mistake("committed offset went back", || {
-            let told = told.map_or("no committed offset".to_owned(), |told| format!("the committed offset {told}"));
+        report.violation("committed offset went back", || {
+            let returned = returned
+                .map_or("no committed offset".to_owned(), |offset| format!("the committed offset {offset}"));
             let what = format!(
-                "n{node} told client {client} {told} of key {key} at {at}, although {lowest} or more had been committed. \
-                 {OVERLOOKED}"
+                "n{node} told client {client} {returned} of key {key} at {at}, although {lowest} or more \
+                 had been committed. {MAELSTROM_ACCEPTS}"
             );
-            finding(what, [place, by])
+            finding(what, [index, by])
         });
     }
-    // Many servers begin with 0, which does no harm.
-    let highest = commits.map_or(0, |commits| commits.highest_possible(operation.over_ns()));
-    if let Some(told) = told.filter(|told| *told > highest) {
-        report.mistake("never committed", || {
+    // Many servers return 0 before the first commit, which is harmless.
+    let highest = commits.map_or(0, |commits| commits.highest_possible(operation.completed_ns()));
+    if let Some(returned) = returned.filter(|returned| *returned > highest) {
+        report.violation("never committed", || {
             let what = format!(
-                "n{node} told client {client} the committed offset {told} of key {key} at {at}, but nobody had committed \
-                 more than {highest}. {OVERLOOKED}"
+                "n{node} told client {client} the committed offset {returned} of key {key} at {at}, but \
+                 no client had committed more than {highest}. {MAELSTROM_ACCEPTS}"
             );
-            finding(what, [place])
+            finding(what, [index])
         });
     }
 }
 
 impl Commits {
     fn prepare(&mut self) {
-        self.all.sort_unstable_by_key(|commit| (commit.over_ns, commit.place));
+        self.all.sort_unstable_by_key(|commit| (commit.completed_ns, commit.index));
         let mut lowest = (u64::MAX, usize::MAX);
         self.lowest_from = self
             .all
             .iter()
             .rev()
             .map(|commit| {
-                lowest = lowest.min((commit.offset, commit.place));
+                lowest = lowest.min((commit.offset, commit.index));
                 lowest
             })
             .collect();
@@ -122,17 +124,17 @@ impl Commits {
         }
     }
 
-    /// The lowest offset that can be the committed one at this moment, with the commit that set it. `None` if no commit
-    /// was surely over.
+    /// The lowest possible committed offset at `now_ns`, and the commit that set it. `None` if no commit had
+    /// definitely completed.
     fn lowest_possible(&self, now_ns: u64) -> Option<(u64, usize)> {
-        let over = self.all.partition_point(|commit| commit.over_ns < now_ns);
-        // What was over before another commit began, which is over now, too, is no longer the last one.
+        let over = self.all.partition_point(|commit| commit.completed_ns < now_ns);
+        // A commit is superseded once another commit has both started and completed after it.
         let replaced_ns = self.begun_until[over.checked_sub(1)?];
-        let first = self.all.partition_point(|commit| commit.over_ns < replaced_ns);
+        let first = self.all.partition_point(|commit| commit.completed_ns < replaced_ns);
         self.lowest_from.get(first).copied()
     }
 
-    /// The highest offset that anybody can have committed until then.
+    /// The highest offset that any client can have committed by `now_ns`.
     fn highest_possible(&self, now_ns: u64) -> u64 {
         let begun = self.highest_begun.partition_point(|(begun_ns, _)| *begun_ns <= now_ns);
         begun.checked_sub(1).map_or(0, |last| self.highest_begun[last].1)

@@ -49,14 +49,14 @@ fn listed(at: u64, offset: Option<u64>) -> KafkaOperation {
 }
 
 #[track_caller]
-fn expect(history: &[KafkaOperation], mistakes: &[&str]) -> Verdict {
+fn expect(history: &[KafkaOperation], violations: &[&str]) -> Verdict {
     let verdict = kafka(history);
     let found = verdict.figures.get("mistakes").and_then(Value::as_object);
-    let names: Vec<_> = found.into_iter().flat_map(|mistakes| mistakes.keys()).collect();
-    assert_eq!(names, mistakes, "{verdict:#?}");
+    let names: Vec<_> = found.into_iter().flat_map(|violations| violations.keys()).collect();
+    assert_eq!(names, violations, "{verdict:#?}");
     assert_eq!(
         verdict.validity,
-        if mistakes.is_empty() { Validity::Valid } else { Validity::Invalid },
+        if violations.is_empty() { Validity::Valid } else { Validity::Invalid },
         "{verdict:#?}"
     );
     verdict
@@ -81,8 +81,8 @@ fn lost_and_unseen_messages() {
     let verdict = expect(&lost, &["lost"]);
     assert_eq!(
         verdict.findings[0].what,
-        "n0 acknowledged a message of client 0 at 0.002 s, at offset 1 of key k. No poll returned it, but one returned \
-         offset 2."
+        "n0 acknowledged a message of client 0 at 0.002 s, at offset 1 of key k. No poll returned it, \
+         but one returned offset 2."
     );
     expect(&[send(1, 10, 0), send(2, 11, 1), poll(100, 0, &[(0, 10)])], &["unseen"]);
     let open = kafka(&[send(1, 10, 0), send(2, 11, 1), poll(3, 0, &[(0, 10)])]);
@@ -95,7 +95,7 @@ fn skipped_and_backward_offsets() {
     let all = poll_by(2, 100, 0, &[(0, 10), (1, 11), (2, 12)]);
     let with = |poll: KafkaOperation| [&sends[..], &[poll, all.clone()]].concat();
     expect(&with(poll(4, 0, &[(0, 10), (1, 11)])), &[]);
-    // Within a poll, and at its beginning.
+    // A skip can occur in the middle of a poll or at its start.
     expect(&with(poll(4, 0, &[(0, 10), (2, 12)])), &["skipped"]);
     expect(&with(poll(4, 1, &[(2, 12)])), &["skipped"]);
     expect(&with(poll(4, 0, &[(0, 10), (1, 11), (1, 11)])), &["backward"]);
@@ -114,7 +114,7 @@ fn two_messages_at_one_offset_and_one_message_at_two() {
 }
 
 #[test]
-fn messages_that_cannot_be_there() {
+fn unexpected_messages() {
     expect(&[send(1, 10, 0), poll(100, 0, &[(0, 10), (1, 77)])], &["invented"]);
     let mut refused = [send(1, 10, 0), send(2, 11, 1), poll(100, 0, &[(0, 10), (1, 11)])];
     refused[1].outcome = Outcome::Failed("busy".to_owned());
@@ -138,21 +138,21 @@ fn committed_offsets_do_not_go_back() {
     );
     assert_eq!(
         verdict.findings[0].what,
-        "n1 told client 1 the committed offset 1 of key k at 0.009 s, although 2 or more had been committed. Maelstrom \
-         would accept this."
+        "n1 told client 1 the committed offset 1 of key k at 0.009 s, although 2 or more had been \
+         committed. Maelstrom would accept this."
     );
     expect(&with(&[commit(1, 6, 1), listed(7, None)]), &["committed offset went back"]);
-    // A client that is behind may set the offset back, and the server may also keep the higher one.
+    // A lagging client may move the offset backwards. The server may also keep the higher offset.
     for told in [1, 2] {
         expect(&with(&[commit(1, 6, 2), commit(2, 8, 1), listed(9, Some(told))]), &[]);
     }
-    // Many servers begin with 0.
+    // Many servers return 0 before the first commit.
     expect(&with(&[listed(5, Some(0))]), &[]);
     expect(&with(&[listed(5, Some(1)), commit(1, 6, 1)]), &["never committed"]);
 }
 
 proptest! {
-    /// One log, from which clients poll some messages at a time, from where they are on.
+    /// Simulates one log that clients poll in batches, each from its own position.
     #[test]
     fn a_log_is_valid_and_a_message_that_vanishes_is_found(
         steps in prop::collection::vec((0_u32..4, any::<bool>(), 1_usize..4), 1..60),
@@ -182,7 +182,8 @@ proptest! {
             let vanished = log.remove(vanished.index(log.len()));
             let last = history.len() - 1;
             history[last] = poll_by(9, 1000, 0, &log);
-            // A client that polled it before may be the only one that saw it; then a later message shows the gap.
+            // If the removed message was the last in the log and an earlier poll returned it, nothing reveals
+            // the gap.
             let was_polled = history.iter().any(|one| matches!(one.answer(), Some(KafkaAnswer::Polled { messages })
                 if messages["k"].iter().any(|(offset, _)| *offset == vanished.0)));
             let is_last = log.last().is_none_or(|(offset, _)| *offset < vanished.0);

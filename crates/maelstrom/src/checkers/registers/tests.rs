@@ -42,14 +42,15 @@ fn a_stale_read() {
     expect(
         &[write(1, 1, 2), write(2, 3, 4), read(Some(1), 5, 6)],
         Some(
-            "Client 0 read 1 from key 5 on n1 at 6.0 s, but client 0 had written 2 on n1 before, from 3.0 s to 4.0 s.",
+            "Client 0 read 1 from key 5 on n1 at 6.0 s, but client 0 had written 2 on n1 before, from \
+             3.0 s to 4.0 s.",
         ),
     );
     expect(
         &[write(1, 1, 2), read(None, 5, 6)],
         Some(
-            "Client 0 was told that key 5 does not exist on n1 at 6.0 s, but client 0 had written 1 on n1 before, from \
-             1.0 s to 2.0 s.",
+            "Client 0 was told that key 5 does not exist on n1 at 6.0 s, but client 0 had written 1 on \
+             n1 before, from 1.0 s to 2.0 s.",
         ),
     );
     // Overlapping requests may take effect in any order.
@@ -57,28 +58,28 @@ fn a_stale_read() {
 }
 
 #[test]
-fn a_value_that_nobody_wrote() {
+fn a_value_that_was_never_written() {
     expect(
         &[write(1, 1, 2), read(Some(3), 5, 6)],
-        Some("Client 0 read 3 from key 5 on n1 at 6.0 s, but nobody had written 3."),
+        Some("Client 0 read 3 from key 5 on n1 at 6.0 s, but no client had written 3."),
     );
 }
 
 #[test]
-fn a_swap_needs_its_value() {
+fn cas_requires_the_expected_value() {
     expect(&[write(1, 1, 2), cas(1, 2, 3, 4), read(Some(2), 5, 6)], None);
     expect(
         &[write(1, 1, 2), cas(3, 2, 3, 4)],
-        Some("Client 0 swapped 3 for 2 in key 5 on n1 at 4.0 s, but nobody had written 3."),
+        Some("Client 0 swapped 3 for 2 in key 5 on n1 at 4.0 s, but no client had written 3."),
     );
-    // Two swaps of the same value overlap; only one of them can have found it.
+    // Two concurrent cas operations expect the same value, so only one of them can succeed.
     let both = [write(1, 1, 2), cas(1, 2, 3, 5), cas(1, 3, 4, 6)];
     let verdict = registers(&both);
     assert_eq!((verdict.validity, &verdict.findings[0].operations[..]), (Validity::Invalid, &[2, 1, 0][..]));
 }
 
 #[test]
-fn requests_without_an_answer_and_refused_ones() {
+fn indeterminate_and_failed_requests() {
     let unsure = operation(RegisterCall::Write { key: KEY, value: 7 }, 1, None, 2);
     expect(&[unsure.clone(), read(None, 3, 4), read(Some(7), 5, 6)], None);
     expect(&[unsure.clone(), read(None, 3, 4)], None);
@@ -97,7 +98,7 @@ fn keys_are_independent() {
 }
 
 #[test]
-fn a_search_that_is_too_long_leaves_the_verdict_open() {
+fn exceeding_the_search_budget_is_unknown() {
     let mut history: Vec<_> = (0..40).map(|value| write(value, 1, 100)).collect();
     history.extend((0..20).map(|at| read(Some(1), 101 + at, 102 + at)));
     history.push(read(Some(0), 200, 201));
@@ -105,7 +106,7 @@ fn a_search_that_is_too_long_leaves_the_verdict_open() {
 }
 
 proptest! {
-    /// A register that does one request after the other, each at its moment.
+    /// Simulates a register that applies each request atomically, one at a time.
     #[test]
     fn a_single_copy_is_valid_and_a_wrong_read_is_not(
         plans in prop::collection::vec((0_u8..4, 0_i64..4, 0_i64..4, 0_u64..12, 0_u64..12), 1..40),
@@ -136,10 +137,10 @@ proptest! {
         sorted.sort_by_key(|operation| operation.begun_ns);
         prop_assert_eq!(registers(&sorted).validity, if sorted.iter().any(|one| one.answer().is_some()) { Validity::Valid } else { Validity::Unknown });
 
-        // A read that finds what nobody wrote.
-        let place = pick.index(history.len());
-        if matches!(history[place].call, RegisterCall::Read { .. }) {
-            history[place].outcome = Outcome::Ok(RegisterAnswer::Read(Some(9)));
+        // Change one read to return a value that was never written.
+        let index = pick.index(history.len());
+        if matches!(history[index].call, RegisterCall::Read { .. }) {
+            history[index].outcome = Outcome::Ok(RegisterAnswer::Read(Some(9)));
             prop_assert_eq!(registers(&history).validity, Validity::Invalid);
         }
     }

@@ -29,12 +29,12 @@ fn read(node: u32, values: &[u64], at: u64) -> SetOperation {
 }
 
 #[track_caller]
-fn expect(history: &[SetOperation], validity: Validity, mistake: Option<&str>) -> Verdict {
+fn expect(history: &[SetOperation], validity: Validity, violation: Option<&str>) -> Verdict {
     let verdict = set(history, &[0, 1]);
     assert_eq!(verdict.validity, validity, "{verdict:#?}");
-    let mistakes = verdict.figures.get("mistakes").and_then(Value::as_object);
-    let names: Vec<_> = mistakes.into_iter().flat_map(|mistakes| mistakes.keys()).collect();
-    assert_eq!(names, mistake.into_iter().collect::<Vec<_>>(), "{verdict:#?}");
+    let violations = verdict.figures.get("mistakes").and_then(Value::as_object);
+    let names: Vec<_> = violations.into_iter().flat_map(|violations| violations.keys()).collect();
+    assert_eq!(names, violation.into_iter().collect::<Vec<_>>(), "{verdict:#?}");
     verdict
 }
 
@@ -56,14 +56,15 @@ fn a_lost_value() {
     let verdict = expect(&history, Validity::Invalid, Some("lost"));
     assert_eq!(
         verdict.findings[0].what,
-        "Client 10 read [0] from n0 at 1.0 s, without 7, which n1 had acknowledged at 0.006 s. No read has it."
+        "Client 10 read [0] from n0 at 1.0 s, without 7, which n1 had acknowledged at 0.006 s. No read \
+         has it."
     );
     assert_eq!(verdict.findings[0].operations, [2, 1]);
 }
 
 #[test]
 fn a_value_that_only_one_node_misses() {
-    // For Maelstrom, only the read that began last counts.
+    // Maelstrom checks only the read that started last.
     let history = [add(1, 7, 5), read(0, &[], 1000), read(1, &[7], 1001)];
     let verdict = expect(&history, Validity::Invalid, Some("lost"));
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");
@@ -73,17 +74,17 @@ fn a_value_that_only_one_node_misses() {
 }
 
 #[test]
-fn a_value_without_an_answer() {
+fn an_indeterminate_add() {
     let never = [add(0, 0, 1), unsure(1, 7, 5), read(0, &[0], 1000), read(1, &[0], 1000)];
     expect(&never, Validity::Valid, None);
-    // Once it was read, it has to stay.
+    // Once a read has returned the value, it must not be lost.
     let seen =
         [add(0, 0, 1), unsure(1, 7, 5), read(1, &[0, 7], 20), read(0, &[0], 1000), read(1, &[0, 7], 1000)];
     expect(&seen, Validity::Invalid, Some("lost"));
 }
 
 #[test]
-fn values_that_cannot_be_there() {
+fn duplicate_and_unexpected_values() {
     let right = [add(0, 0, 1), read(0, &[0], 1000), read(1, &[0], 1000)];
     expect(&right, Validity::Valid, None);
     let doubled = [add(0, 0, 1), read(0, &[0, 0], 1000), read(1, &[0], 1000)];
@@ -99,14 +100,15 @@ fn values_that_cannot_be_there() {
 }
 
 #[test]
-fn too_little_to_tell() {
+fn inconclusive_histories_are_unknown() {
     expect(&[add(0, 0, 1), read(0, &[0], 1000)], Validity::Unknown, None);
     expect(&[read(0, &[], 1000), read(1, &[], 1000)], Validity::Unknown, None);
     expect(&[], Validity::Unknown, None);
 }
 
 proptest! {
-    /// Each node takes some time to learn a value. A read shows what it knows.
+    /// Simulates nodes that learn each value after a delay. A read returns the values that its node has
+    /// learned.
     #[test]
     fn slow_nodes_are_valid_and_forgetful_ones_are_not(
         adds in prop::collection::vec((0_u32..2, 1_u64..500, 0_u64..300, any::<bool>()), 1..30),

@@ -1,23 +1,23 @@
-//! The anomalies, and which level forbids them.
+//! The anomalies, and the isolation levels that forbid them.
 
 use crate::history::Model;
 
-/// What can be wrong with transactions. The names are those of Elle.
+/// A transactional anomaly. [`Anomaly::name`] follows Elle's naming.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Anomaly {
-    /// A read found a value that nobody wrote.
-    Invented,
+    /// A read returned a value that was never written.
+    GarbageRead,
     DuplicateElements,
-    /// Reads of a list that no single order of appends explains.
+    /// Reads of a list disagree about the order of appends.
     IncompatibleOrder,
-    /// At a level with real-time order: a value came back after a newer one.
+    /// Under real-time order, a value reappeared after a newer one.
     CyclicVersions,
     WriteCycle,
     AbortedRead,
     IntermediateRead,
     FutureRead,
     CircularInformation,
-    /// A transaction saw one effect of another one, and then missed an earlier one.
+    /// A transaction observed one write of another transaction and then missed an earlier one.
     ObservedTransactionVanishes,
     Internal,
     LostUpdate,
@@ -29,7 +29,7 @@ pub(super) enum Anomaly {
 impl Anomaly {
     pub(super) fn name(self) -> &'static str {
         match self {
-            Self::Invented => "invented",
+            Self::GarbageRead => "invented",
             Self::DuplicateElements => "duplicate-elements",
             Self::IncompatibleOrder => "incompatible-order",
             Self::CyclicVersions => "cyclic-versions",
@@ -47,38 +47,39 @@ impl Anomaly {
         }
     }
 
-    /// A few words for those who do not know the name, after "this is".
+    /// A short explanation that completes the sentence "This is ...".
     pub(super) fn meaning(self) -> &'static str {
         match self {
-            Self::Invented => "a value from nowhere",
+            Self::GarbageRead => "a garbage read",
             Self::DuplicateElements => "duplicate-elements: one append took effect twice",
-            Self::IncompatibleOrder => "incompatible-order: a list has one order of appends",
-            Self::CyclicVersions => "cyclic-versions: a value came back after a newer one",
-            Self::WriteCycle => "G0, a dirty write: the writes of transactions are mixed",
+            Self::IncompatibleOrder => "incompatible-order: reads disagree about the order of appends",
+            Self::CyclicVersions => "cyclic-versions: a value reappeared after a newer one",
+            Self::WriteCycle => "G0, a dirty write: the writes of transactions are interleaved",
             Self::AbortedRead => "G1a, an aborted read",
-            Self::IntermediateRead => "G1b, an intermediate read: not the last write of its transaction",
+            Self::IntermediateRead => "G1b, an intermediate read: the value was not its writer's final write",
             Self::FutureRead => "a future read",
             Self::CircularInformation => "G1c, circular information flow: each saw effects of the other",
             Self::ObservedTransactionVanishes => {
-                "OTV, an observed transaction that vanishes: it was seen, and then only in part"
+                "OTV, observed transaction vanishes: one of its writes was seen and another then missed"
             }
-            Self::Internal => "an internal anomaly: a transaction has to find what it read or wrote before",
+            Self::Internal => "an internal anomaly: a read contradicts an earlier step of its transaction",
             Self::LostUpdate => "a lost update",
             Self::SingleAntiDependency => {
-                "G-single, read skew: it saw one effect of a transaction, but not all"
+                "G-single, read skew: a transaction saw only some of another's writes"
             }
             Self::NonadjacentAntiDependencies => {
-                "G-nonadjacent, long fork: two saw writes in opposite orders"
+                "G-nonadjacent, long fork: two transactions saw writes in opposite orders"
             }
             Self::AntiDependencies => "G2-item, write skew: each missed what the other wrote",
         }
     }
 
-    /// Adya's levels and, for `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). A second read of a key
-    /// that finds another value is what repeatable read is named after; Elle does not count it there.
+    /// Follows Adya's levels and, for `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015).
+    /// Unlike Elle, this also forbids `internal` under repeatable read, since that level is named after the
+    /// guarantee that a second read of a key returns the same value.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
-            Self::Invented | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,
+            Self::GarbageRead | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,
             Self::AbortedRead | Self::IntermediateRead | Self::FutureRead | Self::CircularInformation => {
                 model != Model::ReadUncommitted
             }

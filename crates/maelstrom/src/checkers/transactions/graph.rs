@@ -1,23 +1,24 @@
-//! Which transactions come before which, and the circles in that.
+//! The dependency graph of transactions, and cycle detection.
 //!
-//! Nodes are transactions, and relays: where many transactions come before many others, all edges lead through one
-//! relay. So the graph grows with the history, and so does the time to search it.
+//! A node is a transaction or a *relay*. When many transactions precede many others, all the edges pass
+//! through one relay instead of connecting every pair. The size of the graph and the search time are
+//! therefore linear in the length of the history.
 
 use std::collections::VecDeque;
 
-/// Why one transaction comes before another.
+/// The reason why the source of an edge precedes its target.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Dependency {
-    /// It wrote a value that the other one replaced.
+    /// ww: the target overwrote a value that the source wrote.
     WriteWrite,
-    /// It wrote what the other one read.
+    /// wr: the target read a value that the source wrote.
     WriteRead,
-    /// It read a value that the other one replaced.
+    /// rw (anti-dependency): the target overwrote a value that the source read.
     ReadWrite,
-    /// It was over when the other one began.
+    /// The source completed before the target started.
     RealTime,
-    /// From a relay on.
-    Onward,
+    /// An edge that leaves a relay and continues the dependency that entered it.
+    FromRelay,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -25,20 +26,20 @@ pub(super) struct Edge {
     pub(super) from: usize,
     pub(super) to: usize,
     pub(super) dependency: Dependency,
-    pub(super) why: Why,
+    pub(super) evidence: Evidence,
 }
 
-/// What shows a dependency.
+/// The key and values that prove a dependency.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Why {
+pub(super) struct Evidence {
     pub(super) key: u64,
-    /// The value that was read or replaced.
+    /// The value that was read or overwritten.
     pub(super) old: Option<u64>,
-    /// The value that replaced it, if there is only one.
+    /// The value that overwrote `old`, if there is only one.
     pub(super) new: Option<u64>,
 }
 
-/// The dependencies that count, and how.
+/// Selects the dependencies that a search follows.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View {
     pub(super) write_read: bool,
@@ -49,22 +50,24 @@ pub(super) struct View {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum ReadWrite {
     Ignored,
-    /// Only circles in which no two of them follow each other.
-    Apart,
+    /// Only cycles without two adjacent anti-dependencies count.
+    Nonadjacent,
     Any,
 }
 
 impl View {
-    /// A search is in one of two states: whether the last dependency was a [`Dependency::ReadWrite`], if that matters.
+    /// Returns the search state after following `dependency`, or `None` if the view excludes that edge. The
+    /// state is 1 if the last dependency was a [`Dependency::ReadWrite`] and adjacency matters, and 0
+    /// otherwise.
     fn after(self, state: usize, dependency: Dependency) -> Option<usize> {
         match dependency {
-            Dependency::Onward => Some(state),
+            Dependency::FromRelay => Some(state),
             Dependency::WriteWrite => Some(0),
             Dependency::WriteRead => self.write_read.then_some(0),
             Dependency::RealTime => self.real_time.then_some(0),
             Dependency::ReadWrite => match self.read_write {
                 ReadWrite::Ignored => None,
-                ReadWrite::Apart => (state == 0).then_some(1),
+                ReadWrite::Nonadjacent => (state == 0).then_some(1),
                 ReadWrite::Any => Some(0),
             },
         }
@@ -83,9 +86,9 @@ impl Builder {
         Self { transactions, nodes: transactions, edges: Vec::new() }
     }
 
-    pub(super) fn add(&mut self, dependency: Dependency, (from, to): (usize, usize), why: Why) {
+    pub(super) fn add(&mut self, dependency: Dependency, (from, to): (usize, usize), evidence: Evidence) {
         if from != to {
-            self.edges.push(Edge { from, to, dependency, why });
+            self.edges.push(Edge { from, to, dependency, evidence });
         }
     }
 
@@ -94,18 +97,26 @@ impl Builder {
         self.nodes - 1
     }
 
-    /// All `readers` of a value come before all `writers` of later ones. Both are in ascending order.
-    pub(super) fn replaced(&mut self, key: u64, old: Option<u64>, readers: &[usize], writers: &[usize]) {
-        let why = Why { key, old, new: None };
+    /// Adds anti-dependencies from all `readers` of a value to all `writers` of later values. Both slices
+    /// must be sorted in ascending order.
+    pub(super) fn add_anti_dependencies(
+        &mut self,
+        key: u64,
+        old: Option<u64>,
+        readers: &[usize],
+        writers: &[usize],
+    ) {
+        let evidence = Evidence { key, old, new: None };
         let few = readers.len().min(writers.len()) <= 4;
         let is_both = |writer: &&usize| readers.binary_search(writer).is_ok();
-        // No transaction comes before itself, so a relay cannot lead to a reader that writes, too. There is at most one,
-        // or an update is lost. That is found without the graph, so two of them are enough to show here.
+        // A transaction does not precede itself, so the relay must not lead to a writer that is also a
+        // reader. Such writers get direct edges. More than one implies a lost update, which is detected
+        // without the graph, so two are enough here.
         let direct: Vec<usize> =
             if few { writers.to_vec() } else { writers.iter().filter(is_both).take(2).copied().collect() };
         for reader in readers {
             for writer in &direct {
-                self.add(Dependency::ReadWrite, (*reader, *writer), why);
+                self.add(Dependency::ReadWrite, (*reader, *writer), evidence);
             }
         }
         if few {
@@ -113,33 +124,34 @@ impl Builder {
         }
         let relay = self.relay();
         for reader in readers {
-            self.add(Dependency::ReadWrite, (*reader, relay), why);
+            self.add(Dependency::ReadWrite, (*reader, relay), evidence);
         }
         for writer in writers.iter().filter(|writer| !is_both(writer)) {
-            self.add(Dependency::Onward, (relay, *writer), why);
+            self.add(Dependency::FromRelay, (relay, *writer), evidence);
         }
     }
 
-    /// Transactions come before those that began when they were over. `times`: when each began and was over.
+    /// Adds real-time edges from each transaction to all transactions that started after it completed.
+    /// `times` holds each transaction with its start and completion times.
     pub(super) fn real_time(&mut self, times: &[(usize, u64, u64)]) {
         let mut over: Vec<(u64, usize)> = times
             .iter()
-            .filter(|(_, _, over_ns)| *over_ns < u64::MAX)
-            .map(|(transaction, _, over_ns)| (*over_ns, *transaction))
+            .filter(|(_, _, completed_ns)| *completed_ns < u64::MAX)
+            .map(|(transaction, _, completed_ns)| (*completed_ns, *transaction))
             .collect();
         over.sort_unstable();
         let first = self.nodes;
         self.nodes += over.len();
         for (number, (_, transaction)) in over.iter().enumerate() {
-            self.add(Dependency::RealTime, (*transaction, first + number), Why::default());
+            self.add(Dependency::RealTime, (*transaction, first + number), Evidence::default());
             if number > 0 {
-                self.add(Dependency::Onward, (first + number - 1, first + number), Why::default());
+                self.add(Dependency::FromRelay, (first + number - 1, first + number), Evidence::default());
             }
         }
         for (transaction, begun_ns, _) in times {
-            let before = over.partition_point(|(over_ns, _)| over_ns < begun_ns);
+            let before = over.partition_point(|(completed_ns, _)| completed_ns < begun_ns);
             if before > 0 {
-                self.add(Dependency::Onward, (first + before - 1, *transaction), Why::default());
+                self.add(Dependency::FromRelay, (first + before - 1, *transaction), Evidence::default());
             }
         }
     }
@@ -159,19 +171,19 @@ impl Builder {
 
 pub(super) struct Graph {
     transactions: usize,
-    /// By the node where they begin.
+    /// Sorted by source node.
     edges: Vec<Edge>,
-    /// For each node, its first edge. One more at the end.
+    /// The index of each node's first edge, followed by a sentinel.
     first: Vec<usize>,
 }
 
-/// A node with a state of the search: `node * 2 + state`.
+/// A node combined with a search state: `node * 2 + state`.
 type Position = usize;
 
 const NONE: usize = usize::MAX;
 
 impl Graph {
-    /// The sets of positions that can all be reached from each other: each has a circle, and each circle is in one.
+    /// Returns the strongly connected components that contain a cycle. Every cycle lies within one of them.
     /// Source: Tarjan, "Depth-First Search and Linear Graph Algorithms" (1972).
     pub(super) fn components(&self, view: View) -> Vec<Vec<Position>> {
         let count = 2 * (self.first.len() - 1);
@@ -193,7 +205,7 @@ impl Graph {
                     path.push((position, edge + 1));
                     match self.follow(view, position, edge) {
                         Some(to) if number[to] == NONE => path.push((to, self.first[to / 2])),
-                        // The low of a position whose component is complete is `NONE`.
+                        // The low-link of a position is reset to `NONE` once its component is complete.
                         Some(to) if low[to] != NONE => low[position] = low[position].min(number[to]),
                         _ => {}
                     }
@@ -201,7 +213,10 @@ impl Graph {
                 }
                 let lowest = low[position];
                 if lowest == number[position] {
-                    let from = open.iter().rposition(|other| *other == position).expect("it was opened");
+                    let from = open
+                        .iter()
+                        .rposition(|other| *other == position)
+                        .expect("the position is on the stack");
                     let component = open.split_off(from);
                     for done in &component {
                         low[*done] = NONE;
@@ -222,24 +237,24 @@ impl Graph {
         Some(to * 2 + view.after(position % 2, dependency)?)
     }
 
-    /// A short circle in a component: the edges from a transaction back to itself.
-    pub(super) fn circle(&self, view: View, component: &[Position]) -> Vec<Edge> {
+    /// Returns a short cycle in a component, as the edges from a transaction back to itself.
+    pub(super) fn cycle(&self, view: View, component: &[Position]) -> Vec<Edge> {
         let mut inside = component.to_vec();
         inside.sort_unstable();
         let starts = inside.iter().filter(|position| **position / 2 < self.transactions);
-        // Any start gives a circle; some more may give a shorter one.
+        // Any start yields a cycle, but trying several may yield a shorter one.
         let tries = (200_000 / inside.len()).clamp(1, 50);
-        let circles = starts.take(tries).filter_map(|start| self.circle_from(view, &inside, *start));
-        circles
-            .min_by_key(|circle| circle.iter().filter(|edge| edge.dependency != Dependency::Onward).count())
+        let cycles = starts.take(tries).filter_map(|start| self.cycle_from(view, &inside, *start));
+        cycles
+            .min_by_key(|cycle| cycle.iter().filter(|edge| edge.dependency != Dependency::FromRelay).count())
             .unwrap_or_default()
     }
 
-    /// The shortest way back to `start`. Steps from relays cost nothing.
-    fn circle_from(&self, view: View, inside: &[Position], start: Position) -> Option<Vec<Edge>> {
-        let place = |position: Position| inside.binary_search(&position).ok();
+    /// Finds the shortest path from `start` back to itself. Edges that leave a relay have length zero.
+    fn cycle_from(&self, view: View, inside: &[Position], start: Position) -> Option<Vec<Edge>> {
+        let index = |position: Position| inside.binary_search(&position).ok();
         let mut reached: Vec<Option<(usize, usize, usize)>> = vec![None; inside.len()];
-        let mut queue = VecDeque::from([(place(start)?, 0)]);
+        let mut queue = VecDeque::from([(index(start)?, 0)]);
         let home = queue[0].0;
         while let Some((from, length)) = queue.pop_front() {
             if (from == home && length > 0) || reached[from].is_some_and(|(known, _, _)| known < length) {
@@ -247,8 +262,8 @@ impl Graph {
             }
             let position = inside[from];
             for edge in self.first[position / 2]..self.first[position / 2 + 1] {
-                let Some(to) = self.follow(view, position, edge).and_then(place) else { continue };
-                let is_free = self.edges[edge].dependency == Dependency::Onward;
+                let Some(to) = self.follow(view, position, edge).and_then(index) else { continue };
+                let is_free = self.edges[edge].dependency == Dependency::FromRelay;
                 let length = length + usize::from(!is_free);
                 if reached[to].is_none_or(|(known, _, _)| known > length) {
                     reached[to] = Some((length, from, edge));
@@ -256,14 +271,14 @@ impl Graph {
                 }
             }
         }
-        let mut circle = Vec::new();
+        let mut cycle = Vec::new();
         let mut at = home;
-        while circle.is_empty() || at != home {
+        while cycle.is_empty() || at != home {
             let (_, from, edge) = reached[at]?;
-            circle.push(self.edges[edge]);
+            cycle.push(self.edges[edge]);
             at = from;
         }
-        circle.reverse();
-        Some(circle)
+        cycle.reverse();
+        Some(cycle)
     }
 }

@@ -1,29 +1,29 @@
-//! txn-list-append: a read shows the whole order in which values were appended.
+//! Infers the version order for txn-list-append, where a read reveals the order of all earlier appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::graph::{Dependency, Why};
+use super::graph::{Dependency, Evidence};
 use super::reads::Writers;
-use super::steps::{Access, Found, Status};
+use super::steps::{Access, ReadResult, Status};
 use super::{Anomaly, Check};
 use crate::checkers::list;
 use crate::history::Model;
 
-/// What was done with one list.
+/// The operations on one list.
 #[derive(Default)]
 struct List<'a> {
-    /// What was read, up to where the order is sure.
+    /// Each read, truncated to the prefix whose order is final.
     reads: Vec<(usize, &'a [u64])>,
-    /// What was read.
+    /// Each read in full.
     whole_reads: Vec<(usize, &'a Vec<u64>)>,
-    /// The appended values whose transactions took effect.
+    /// The values appended by transactions that took effect.
     appended: Vec<(usize, u64)>,
 }
 
-/// Finds out in which order values were appended, and so which transaction came before which.
+/// Infers the order of appends and adds the resulting dependencies to the graph.
 pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
     let mut lists: BTreeMap<u64, List> = BTreeMap::new();
-    // At the weakest levels, other values may still get a place before those that the reader just appended itself.
+    // At the weakest levels, other values may still be ordered before the reader's own uncommitted appends.
     let may_move =
         matches!(check.model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView);
     for (number, transaction) in check.transactions.iter().enumerate() {
@@ -43,7 +43,7 @@ pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
                 }
             }
         }
-        if transaction.counts(check.model) {
+        if transaction.took_effect(check.model) {
             for (key, value) in transaction.writes() {
                 lists.entry(key).or_default().appended.push((number, value));
             }
@@ -59,25 +59,25 @@ pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
     }
 }
 
-/// Finds reads that have a value more than once.
+/// Reports reads that contain a value more than once.
 fn find_duplicates(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, reads: &[(usize, &Vec<u64>)]) {
     let Some(written) = writers.of_key(key) else { return };
-    // For each value, the last read that had it.
+    // For each value, the last read that contained it.
     let mut seen_by = vec![usize::MAX; written.len()];
-    for (place, (number, values)) in reads.iter().enumerate() {
+    for (index, (number, values)) in reads.iter().enumerate() {
         let mut is_twice = |value: &&u64| {
-            written.place(**value).is_some_and(|value| std::mem::replace(&mut seen_by[value], place) == place)
+            written.index(**value).is_some_and(|value| std::mem::replace(&mut seen_by[value], index) == index)
         };
         if let Some(twice) = values.iter().find(&mut is_twice) {
             let reader = &check.transactions[*number];
             check.anomaly(Anomaly::DuplicateElements, &[*number], || {
-                format!("{} read {} from key {key}, with {twice} twice.", reader.told(), values.text())
+                format!("{} read {} from key {key}, with {twice} twice.", reader.describe(), values.text())
             });
         }
     }
 }
 
-/// Checks that a read is the beginning of the longest one.
+/// Checks that a read is a prefix of the longest read.
 fn check_against_longest(
     check: &mut Check<Vec<u64>>,
     writers: &Writers,
@@ -88,30 +88,32 @@ fn check_against_longest(
     if longest.starts_with(values) {
         return;
     }
-    // A value whose transaction was undone may be missing later.
+    // A value may disappear from later reads if its transaction was rolled back.
     let transactions = check.transactions;
     let is_sure = |value: &&u64| {
         let writer = writers.of(key, **value);
         writer.is_some_and(|writer| transactions[writer.transaction].status == Status::Committed)
     };
-    let is_undone =
+    let is_rolled_back =
         longest.iter().filter(is_sure).zip(values.iter().filter(is_sure)).all(|(one, other)| one == other);
-    let anomaly = if is_undone { Anomaly::AbortedRead } else { Anomaly::IncompatibleOrder };
+    let anomaly = if is_rolled_back { Anomaly::AbortedRead } else { Anomaly::IncompatibleOrder };
     check.anomaly(anomaly, &[number, other], || {
-        let told =
-            |number: usize, values: &[u64]| format!("{} read {}", transactions[number].told(), list(values));
-        format!("{} from key {key}, but {}.", told(number, values), told(other, longest))
+        let describe = |number: usize, values: &[u64]| {
+            format!("{} read {}", transactions[number].describe(), list(values))
+        };
+        format!("{} from key {key}, but {}.", describe(number, values), describe(other, longest))
     });
 }
 
-/// Adds what follows from the order of the values of one list.
+/// Adds the dependencies implied by the version order of one list.
 fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &List, longest: &[u64]) {
     let (transactions, model) = (check.transactions, check.model);
     let counted = |value: &u64| {
         let writer = writers.of(key, *value)?.transaction;
-        transactions[writer].counts(model).then_some((writer, *value))
+        transactions[writer].took_effect(model).then_some((writer, *value))
     };
-    // The readers of each state, by the last value there. Values that do not count leave the state as it was.
+    // Group the readers by the version they read, identified by its last value. Values of transactions that
+    // do not count as committed are skipped.
     let mut readers: BTreeMap<Option<u64>, Vec<usize>> = BTreeMap::new();
     for (number, values) in &list.reads {
         let state = values.iter().rev().find_map(counted);
@@ -120,7 +122,7 @@ fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &Li
             check.order.add(
                 Dependency::WriteRead,
                 (writer, *number),
-                Why { key, old: Some(value), new: None },
+                Evidence { key, old: Some(value), new: None },
             );
         }
     }
@@ -131,16 +133,20 @@ fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &Li
     let mut seen = BTreeSet::new();
     let mut order = vec![None];
     order.extend(longest.iter().filter(|value| seen.insert(**value)).filter_map(counted).map(Some));
-    let nobody = Vec::new();
+    let no_readers = Vec::new();
     for pair in order.windows(2) {
         let (before, Some((writer, value))) = (pair[0], pair[1]) else { continue };
         let old = before.map(|(_, value)| value);
-        check.order.replaced(key, old, readers.get(&old).unwrap_or(&nobody), &[writer]);
+        check.order.add_anti_dependencies(key, old, readers.get(&old).unwrap_or(&no_readers), &[writer]);
         if let Some((before, _)) = before {
-            check.order.add(Dependency::WriteWrite, (before, writer), Why { key, old, new: Some(value) });
+            check.order.add(
+                Dependency::WriteWrite,
+                (before, writer),
+                Evidence { key, old, new: Some(value) },
+            );
         }
     }
-    // What took effect, but is not in the longest read, came after that.
+    // Committed appends that are missing from the longest read are ordered after it.
     let end = order[order.len() - 1];
     let mut unseen: Vec<(usize, u64)> =
         list.appended.iter().filter(|(_, value)| !seen.contains(value)).copied().collect();
@@ -149,9 +155,13 @@ fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &Li
     let old = end.map(|(_, value)| value);
     if let Some((before, _)) = end {
         for (writer, value) in &unseen {
-            check.order.add(Dependency::WriteWrite, (before, *writer), Why { key, old, new: Some(*value) });
+            check.order.add(
+                Dependency::WriteWrite,
+                (before, *writer),
+                Evidence { key, old, new: Some(*value) },
+            );
         }
     }
     let unseen: Vec<usize> = unseen.iter().map(|(writer, _)| *writer).collect();
-    check.order.replaced(key, old, readers.get(&old).unwrap_or(&nobody), &unseen);
+    check.order.add_anti_dependencies(key, old, readers.get(&old).unwrap_or(&no_readers), &unseen);
 }

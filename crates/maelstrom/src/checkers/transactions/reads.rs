@@ -1,29 +1,29 @@
-//! Anomalies that a single read shows.
+//! Detects anomalies that are visible in a single read.
 
 use std::collections::BTreeMap;
 
-use super::steps::{Access, Expected, Found, Status, Transaction};
+use super::steps::{Access, Expected, ReadResult, Status, Transaction};
 use super::{Anomaly, Check};
-use crate::checkers::OVERLOOKED;
+use crate::checkers::MAELSTROM_ACCEPTS;
 use crate::history::Model;
 
-/// Who wrote each value of each key.
+/// The writer of each value of each key.
 pub(super) struct Writers(BTreeMap<u64, Written>);
 
-/// The values of a key with their writers, in ascending order of the values.
+/// The values of a key and their writers, sorted by value.
 #[derive(Default)]
 pub(super) struct Written(Vec<(u64, Writer)>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Writer {
     pub(super) transaction: usize,
-    /// Whether it is the last write of its transaction to this key.
+    /// Whether this is the transaction's final write to the key.
     pub(super) is_last: bool,
 }
 
 impl Writers {
-    /// Finds the writers, and notes which of the transactions without an answer took effect: those whose writes were read.
-    pub(super) fn new<F: Found>(transactions: &mut [Transaction<F>]) -> Self {
+    /// Indexes the writers. An indeterminate transaction is marked as `Seen` if one of its writes was read.
+    pub(super) fn new<F: ReadResult>(transactions: &mut [Transaction<F>]) -> Self {
         let mut writers: BTreeMap<u64, Written> = BTreeMap::new();
         for (number, transaction) in transactions.iter().enumerate() {
             for (key, value) in transaction.writes() {
@@ -63,19 +63,18 @@ impl Writers {
 }
 
 impl Written {
-    /// How many values were written.
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Who wrote a value.
+    /// The writer of `value`.
     pub(super) fn by(&self, value: u64) -> Option<Writer> {
-        Some(self.0[self.place(value)?].1)
+        Some(self.0[self.index(value)?].1)
     }
 
-    /// The place of a value among all of the key. Workloads write one number after the other, so it mostly is where it
-    /// would be without gaps.
-    pub(super) fn place(&self, value: u64) -> Option<usize> {
+    /// The index of `value` among the values of the key. Workloads write consecutive numbers, so the index
+    /// can usually be computed without a search.
+    pub(super) fn index(&self, value: u64) -> Option<usize> {
         let guess = usize::try_from(value.checked_sub(self.0.first()?.0)?).ok()?;
         if self.0.get(guess).is_some_and(|(other, _)| *other == value) {
             return Some(guess);
@@ -84,8 +83,8 @@ impl Written {
     }
 }
 
-/// Checks each read of each transaction that was answered.
-pub(super) fn check<F: Found>(check: &mut Check<F>, writers: &Writers) {
+/// Checks every read of every committed transaction.
+pub(super) fn check<F: ReadResult>(check: &mut Check<F>, writers: &Writers) {
     let transactions = check.transactions;
     let answered =
         transactions.iter().enumerate().filter(|(_, transaction)| transaction.status == Status::Committed);
@@ -94,14 +93,14 @@ pub(super) fn check<F: Found>(check: &mut Check<F>, writers: &Writers) {
         let mut expected: Vec<(u64, Expected<F>)> = Vec::new();
         for (step, access) in transaction.steps.iter().enumerate() {
             let (Access::Read { key, .. } | Access::Write { key, .. }) = access;
-            let place = expected.iter().position(|(other, _)| other == key);
-            let before = place.map(|place| expected.swap_remove(place).1);
+            let index = expected.iter().position(|(other, _)| other == key);
+            let before = index.map(|index| expected.swap_remove(index).1);
             let after = match access {
                 Access::Write { value, .. } => F::after_write(before, *value),
                 Access::Read { found, .. } => {
                     check_values(check, writers, (number, step), (*key, found));
                     check_internal(check, number, (*key, found), before.as_ref());
-                    Expected { found: found.clone(), is_end: false }
+                    Expected { found: found.clone(), is_suffix: false }
                 }
             };
             expected.push((*key, after));
@@ -112,7 +111,7 @@ pub(super) fn check<F: Found>(check: &mut Check<F>, writers: &Writers) {
             }
         }
         if check.model == Model::MonotonicAtomicView {
-            check_view(check, writers, number);
+            check_atomic_view(check, writers, number);
         }
     }
     updates.sort_unstable();
@@ -122,19 +121,19 @@ pub(super) fn check<F: Found>(check: &mut Check<F>, writers: &Writers) {
         let numbers: Vec<usize> = lost.iter().map(|(_, _, number)| *number).collect();
         check.anomaly(Anomaly::LostUpdate, &numbers, || {
             let (one, other) = (&transactions[numbers[0]], &transactions[numbers[1]]);
-            let found = one.first_read(lost[0].0).map_or_else(String::new, Found::text);
+            let found = one.first_read(lost[0].0).map_or_else(String::new, ReadResult::text);
             format!(
-                "{} and {} both read {found} from key {} and then wrote there.",
-                one.told(),
-                other.told(),
+                "{} and {} both read {found} from key {} and then wrote to it.",
+                one.describe(),
+                other.describe(),
                 lost[0].0
             )
         });
     }
 }
 
-/// Checks who wrote the values that a read found.
-fn check_values<F: Found>(
+/// Checks that each value returned by a read has a legitimate writer.
+fn check_values<F: ReadResult>(
     check: &mut Check<F>,
     writers: &Writers,
     (number, step): (usize, usize),
@@ -142,56 +141,57 @@ fn check_values<F: Found>(
 ) {
     let transactions = check.transactions;
     let reader = &transactions[number];
-    let told = |value: u64| format!("{} read {value} from key {key}", reader.told());
+    let describe = |value: u64| format!("{} read {value} from key {key}", reader.describe());
     let written = writers.of_key(key);
     for value in found.values() {
         let Some(writer) = written.and_then(|written| written.by(*value)) else {
-            let what = || format!("{}, which nobody wrote. {OVERLOOKED}", told(*value));
-            check.anomaly(Anomaly::Invented, &[number], what);
+            let what = || format!("{}, which no transaction wrote. {MAELSTROM_ACCEPTS}", describe(*value));
+            check.anomaly(Anomaly::GarbageRead, &[number], what);
             continue;
         };
         let by = &transactions[writer.transaction];
         let shown_by = [number, writer.transaction];
-        if by.begun_ns > reader.over_ns {
-            let what = || format!("{}, before {} wrote it.", told(*value), by.told());
-            check.anomaly(Anomaly::Invented, &shown_by, what);
+        if by.begun_ns > reader.completed_ns {
+            let what = || format!("{}, before {} wrote it.", describe(*value), by.describe());
+            check.anomaly(Anomaly::GarbageRead, &shown_by, what);
         } else if by.status == Status::Aborted {
-            let what =
-                || format!("{}, which {} wrote, but that transaction failed.", told(*value), by.told());
+            let what = || {
+                format!("{}, which {} wrote, but that transaction failed.", describe(*value), by.describe())
+            };
             check.anomaly(Anomaly::AbortedRead, &shown_by, what);
         } else if writer.transaction == number {
             let is_written = |access: &Access<F>| *access == Access::Write { key, value: *value };
             if !reader.steps[..step].iter().any(is_written) {
-                let what = || format!("{}, which it wrote itself only later.", told(*value));
+                let what = || format!("{}, which it wrote itself only later.", describe(*value));
                 check.anomaly(Anomaly::FutureRead, &[number], what);
             }
         } else if !writer.is_last && found.last() == Some(*value) {
             let what = || {
                 let last = by.written(key).unwrap_or_default();
-                format!("{}, but {} went on and wrote {last} there.", told(*value), by.told())
+                format!("{}, but {} went on and wrote {last} there.", describe(*value), by.describe())
             };
             check.anomaly(Anomaly::IntermediateRead, &shown_by, what);
         }
     }
 }
 
-/// Checks that a transaction finds what it read or wrote before.
-fn check_internal<F: Found>(
+/// Checks that a read is consistent with the earlier reads and writes of its own transaction.
+fn check_internal<F: ReadResult>(
     check: &mut Check<F>,
     number: usize,
     (key, found): (u64, &F),
     before: Option<&Expected<F>>,
 ) {
     let is_right = |before: &Expected<F>| {
-        if before.is_end { found.ends_with(&before.found) } else { *found == before.found }
+        if before.is_suffix { found.ends_with(&before.found) } else { *found == before.found }
     };
     if let Some(before) = before.filter(|before| !is_right(before)) {
         let reader = &check.transactions[number];
         check.anomaly(Anomaly::Internal, &[number], || {
-            let end = if before.is_end { "a list that ends with " } else { "" };
+            let end = if before.is_suffix { "a list that ends with " } else { "" };
             format!(
-                "{} found {} in key {key}, but after its own steps before, it had to find {end}{}.",
-                reader.told(),
+                "{} found {} in key {key}, but its own earlier steps require {end}{}.",
+                reader.describe(),
                 found.text(),
                 before.found.text(),
             )
@@ -199,8 +199,9 @@ fn check_internal<F: Found>(
     }
 }
 
-/// Checks that a transaction that saw one effect of another one misses none of the others from then on.
-fn check_view<F: Found>(check: &mut Check<F>, writers: &Writers, number: usize) {
+/// Checks monotonic atomic view: once a transaction has observed one write of another transaction, it must
+/// observe all the others.
+fn check_atomic_view<F: ReadResult>(check: &mut Check<F>, writers: &Writers, number: usize) {
     let transactions = check.transactions;
     let reader = &transactions[number];
     let mut seen: Vec<usize> = Vec::new();
@@ -216,10 +217,10 @@ fn check_view<F: Found>(check: &mut Check<F>, writers: &Writers, number: usize) 
         if let Some(writer) = missed {
             check.anomaly(Anomaly::ObservedTransactionVanishes, &[number, *writer], || {
                 format!(
-                    "{} read a value of {}, and then {} from key {key}, without the later write of that transaction. \
-                     {OVERLOOKED}",
-                    reader.told(),
-                    transactions[*writer].told(),
+                    "{} read a value of {}, and then {} from key {key}, without the later write of that \
+                     transaction. {MAELSTROM_ACCEPTS}",
+                    reader.describe(),
+                    transactions[*writer].describe(),
                     found.text(),
                 )
             });

@@ -1,35 +1,37 @@
-//! txn-rw-register: reads do not show which value came before which, so that has to be worked out.
+//! Infers the version order for txn-rw-register, where reads do not reveal it directly. The rules are:
 //!
-//! - Each key begins without a value.
-//! - A transaction that reads a key and then writes there replaces what it read.
-//! - With real-time order, a value that was there when one transaction was over is older than another value that was there
-//!   when a later one began. Maelstrom does not use this, and so misses stale reads.
+//! - Every key is initially unset.
+//! - A transaction that reads a key and then writes it overwrites the value that it read.
+//! - Under real-time order, the value that one transaction observed is older than a different value observed
+//!   by a transaction that started after the first one completed. Maelstrom does not use this rule, so it
+//!   misses stale reads.
 
 mod real_time;
 
 use std::collections::BTreeMap;
 
-use super::graph::{Dependency, Why};
+use super::graph::{Dependency, Evidence};
 use super::reads::Writers;
 use super::steps::{Access, Status, Transaction};
 use super::{Anomaly, Check};
-use crate::checkers::OVERLOOKED;
+use crate::checkers::MAELSTROM_ACCEPTS;
 use crate::history::Model;
 
-/// What was done with one key.
+/// The operations on one key.
 #[derive(Default)]
 struct Register {
-    /// The transactions that wrote there and took effect, in ascending order.
+    /// The transactions that wrote the key and took effect, in ascending order.
     writers: Vec<usize>,
-    /// For each value, or none, the transactions that read it before they wrote there, in ascending order.
+    /// For each value, the transactions that read it before any write of their own to the key, in ascending
+    /// order. `None` stands for the unset key.
     readers: BTreeMap<Option<u64>, Vec<usize>>,
 }
 
-/// Finds out which value replaced which, and so which transaction came before which.
+/// Infers the version order and adds the resulting dependencies to the graph.
 pub(super) fn check(check: &mut Check<Option<u64>>, writers: &Writers) {
     let mut registers: BTreeMap<u64, Register> = BTreeMap::new();
     for (number, transaction) in check.transactions.iter().enumerate() {
-        if transaction.counts(check.model) {
+        if transaction.took_effect(check.model) {
             for (key, _) in transaction.writes() {
                 let register = registers.entry(key).or_default();
                 if register.writers.last() != Some(&number) {
@@ -39,20 +41,20 @@ pub(super) fn check(check: &mut Check<Option<u64>>, writers: &Writers) {
         }
         if transaction.status == Status::Committed {
             add_reads(check, writers, number, &mut registers);
-            find_mixed_writes(check, writers, number);
+            find_dirty_writes(check, writers, number);
         }
     }
     for (key, register) in &registers {
-        let nobody = Vec::new();
-        let first_readers = register.readers.get(&None).unwrap_or(&nobody);
-        check.order.replaced(*key, None, first_readers, &register.writers);
+        let no_readers = Vec::new();
+        let first_readers = register.readers.get(&None).unwrap_or(&no_readers);
+        check.order.add_anti_dependencies(*key, None, first_readers, &register.writers);
         for (value, readers) in register.readers.iter().filter(|(value, _)| value.is_some()) {
             let replacing: Vec<usize> = readers
                 .iter()
                 .filter(|reader| register.writers.binary_search(reader).is_ok())
                 .copied()
                 .collect();
-            check.order.replaced(*key, *value, readers, &replacing);
+            check.order.add_anti_dependencies(*key, *value, readers, &replacing);
         }
         if check.model == Model::StrictSerializable {
             real_time::add_order(check, writers, *key, register);
@@ -60,7 +62,7 @@ pub(super) fn check(check: &mut Check<Option<u64>>, writers: &Writers) {
     }
 }
 
-/// Notes what a transaction read, and which transactions it depends on for that.
+/// Records the reads of a transaction and adds its dependencies on their writers.
 fn add_reads(
     check: &mut Check<Option<u64>>,
     writers: &Writers,
@@ -80,30 +82,30 @@ fn add_reads(
         let Some((value, writer)) = found.and_then(|value| Some((value, writers.of(*key, value)?))) else {
             continue;
         };
-        if !check.transactions[writer.transaction].counts(check.model) {
+        if !check.transactions[writer.transaction].took_effect(check.model) {
             continue;
         }
         let edge = (writer.transaction, number);
         if writer.is_last {
-            check.order.add(Dependency::WriteRead, edge, Why { key: *key, old: *found, new: None });
+            check.order.add(Dependency::WriteRead, edge, Evidence { key: *key, old: *found, new: None });
         }
         if let Some(new) = transaction.written(*key).filter(|_| is_first) {
             check.order.add(
                 Dependency::WriteWrite,
                 edge,
-                Why { key: *key, old: Some(value), new: Some(new) },
+                Evidence { key: *key, old: Some(value), new: Some(new) },
             );
         }
     }
 }
 
-/// Finds writes of other transactions between two writes of this one. They are there if it wrote a value, found the value
-/// of another transaction, and wrote again. That the found value is the newer one shows if this transaction had found its
-/// own value before, or if the other one had.
-fn find_mixed_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: usize) {
+/// Detects a write of another transaction between two writes of this one (G0). That is the case if this
+/// transaction wrote a value, read a newer value from another transaction, and wrote again. The other value
+/// is provably newer if either transaction had already read this transaction's value.
+fn find_dirty_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: usize) {
     let transactions = check.transactions;
     let transaction = &transactions[number];
-    let mut written: BTreeMap<u64, Own> = BTreeMap::new();
+    let mut written: BTreeMap<u64, OwnWrite> = BTreeMap::new();
     for access in &transaction.steps {
         match access {
             Access::Read { key, found: Some(found) } => {
@@ -113,8 +115,8 @@ fn find_mixed_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: 
                 let other = &transactions[writer.transaction];
                 if writer.transaction == number {
                     own.was_found = true;
-                } else if other.counts(check.model)
-                    && other.over_ns >= transaction.begun_ns
+                } else if other.took_effect(check.model)
+                    && other.completed_ns >= transaction.begun_ns
                     && (own.was_found || has_replaced(other, *found, (*key, own.value)))
                 {
                     own.replaced_by = Some((*found, writer.transaction));
@@ -122,18 +124,18 @@ fn find_mixed_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: 
             }
             Access::Read { found: None, .. } => {}
             Access::Write { key, value } => {
-                let own = Own { value: *value, was_found: false, replaced_by: None };
-                let Some(Own { value: before, replaced_by: Some((found, other)), .. }) =
+                let own = OwnWrite { value: *value, was_found: false, replaced_by: None };
+                let Some(OwnWrite { value: before, replaced_by: Some((found, other)), .. }) =
                     written.insert(*key, own)
                 else {
                     continue;
                 };
                 check.anomaly(Anomaly::WriteCycle, &[number, other], || {
                     format!(
-                        "{} wrote {before} to key {key}, then found {found} of {} there, and then wrote {value}. \
-                         {OVERLOOKED}",
-                        transaction.told(),
-                        transactions[other].told(),
+                        "{} wrote {before} to key {key}, then found {found} of {} there, and then wrote \
+                         {value}. {MAELSTROM_ACCEPTS}",
+                        transaction.describe(),
+                        transactions[other].describe(),
                     )
                 });
             }
@@ -141,16 +143,16 @@ fn find_mixed_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: 
     }
 }
 
-/// The last write of a transaction to a key.
-struct Own {
+/// A transaction's latest write to a key.
+struct OwnWrite {
     value: u64,
-    /// Whether the transaction read it.
+    /// Whether the transaction has read the value back.
     was_found: bool,
-    /// A value that another transaction wrote over it.
+    /// The value that overwrote it, and the transaction that wrote that value.
     replaced_by: Option<(u64, usize)>,
 }
 
-/// Whether a transaction read `old` from a key before it wrote `new` there.
+/// Whether `transaction` read `old` from the key before it wrote `new`.
 fn has_replaced(transaction: &Transaction<Option<u64>>, new: u64, (key, old): (u64, u64)) -> bool {
     let steps = transaction.steps.iter();
     let mut before = steps.take_while(|step| **step != Access::Write { key, value: new });

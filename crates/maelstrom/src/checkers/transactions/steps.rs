@@ -1,4 +1,4 @@
-//! Transactions as the checkers need them: what each step found or wrote, and what became of them.
+//! Parses a history into transactions, each with its reads, its writes and its status.
 
 use serde_json::Value;
 
@@ -6,32 +6,32 @@ use super::TransactionOperation;
 use crate::checkers::{Report, list, seconds};
 use crate::history::{Finding, Model, Outcome, Step};
 
-/// What a read of a key finds: one value or none, or a list.
-pub(super) trait Found: Clone + Ord + Sized {
-    /// `None` if a node answered something else.
+/// The result of a read: an optional value for a register, or a list.
+pub(super) trait ReadResult: Clone + Ord + Sized {
+    /// Returns `None` if the node replied with a value of the wrong type.
     fn parse(found: &Value) -> Option<Self>;
     /// The value that was written last.
     fn last(&self) -> Option<u64>;
-    /// All values that it shows.
+    /// All values in the result.
     fn values(&self) -> &[u64];
-    /// What a transaction has to find after a write, if it had to find `before` until then.
+    /// The expected result of a read after a write of `value`, given the expectation `before` that write.
     fn after_write(before: Option<Expected<Self>>, value: u64) -> Expected<Self>;
     fn ends_with(&self, end: &Self) -> bool;
-    /// Whether this is an older state of the key than the one with `value`, which `writer` wrote there.
+    /// Whether this state of the key precedes the write of `value` by `writer`.
     fn misses(&self, writer: &Transaction<Self>, key: u64, value: u64) -> bool;
-    /// For sentences.
+    /// Formats the result for a finding.
     fn text(&self) -> String;
 }
 
-/// What a transaction has to find in a key, after what it did before.
+/// The result that a read must return, given the earlier steps of its transaction.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct Expected<F> {
     pub(super) found: F,
-    /// Whether that is only the end of a list.
-    pub(super) is_end: bool,
+    /// Whether `found` is only a suffix of the list.
+    pub(super) is_suffix: bool,
 }
 
-impl Found for Option<u64> {
+impl ReadResult for Option<u64> {
     fn parse(found: &Value) -> Option<Self> {
         if found.is_null() { Some(None) } else { found.as_u64().map(Some) }
     }
@@ -45,7 +45,7 @@ impl Found for Option<u64> {
     }
 
     fn after_write(_: Option<Expected<Self>>, value: u64) -> Expected<Self> {
-        Expected { found: Some(value), is_end: false }
+        Expected { found: Some(value), is_suffix: false }
     }
 
     fn ends_with(&self, end: &Self) -> bool {
@@ -61,7 +61,7 @@ impl Found for Option<u64> {
     }
 }
 
-impl Found for Vec<u64> {
+impl ReadResult for Vec<u64> {
     fn parse(found: &Value) -> Option<Self> {
         match found {
             Value::Null => Some(Self::new()),
@@ -79,7 +79,7 @@ impl Found for Vec<u64> {
     }
 
     fn after_write(before: Option<Expected<Self>>, value: u64) -> Expected<Self> {
-        let mut after = before.unwrap_or(Expected { found: Self::new(), is_end: true });
+        let mut after = before.unwrap_or(Expected { found: Self::new(), is_suffix: true });
         after.found.push(value);
         after
     }
@@ -104,7 +104,7 @@ pub(super) enum Access<F> {
         key: u64,
         found: F,
     },
-    /// To a register or to the end of a list.
+    /// A write to a register or an append to a list.
     Write {
         key: u64,
         value: u64,
@@ -114,28 +114,28 @@ pub(super) enum Access<F> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Status {
     Committed,
-    /// There was no answer, and nobody read what it wrote.
+    /// The transaction is indeterminate, and none of its writes were read.
     Unsure,
-    /// There was no answer, but somebody read what it wrote.
+    /// The transaction is indeterminate, but one of its writes was read.
     Seen,
     Aborted,
 }
 
 pub(super) struct Transaction<F> {
-    /// In the history.
-    pub(super) place: usize,
+    /// The index in the history.
+    pub(super) index: usize,
     pub(super) status: Status,
     pub(super) begun_ns: u64,
-    pub(super) over_ns: u64,
-    /// Without an answer, only writes.
+    pub(super) completed_ns: u64,
+    /// Contains only the writes if there was no reply.
     pub(super) steps: Vec<Access<F>>,
     client: u32,
     node: u32,
 }
 
 impl<F> Transaction<F> {
-    /// Whether it surely took effect, if the service keeps what `model` promises.
-    pub(super) fn counts(&self, model: Model) -> bool {
+    /// Whether the transaction definitely took effect, assuming that the service satisfies `model`.
+    pub(super) fn took_effect(&self, model: Model) -> bool {
         match self.status {
             Status::Committed => true,
             Status::Seen => model != Model::ReadUncommitted,
@@ -143,17 +143,17 @@ impl<F> Transaction<F> {
         }
     }
 
-    /// Such as `client 3 on n1 at 4.2 s`.
-    pub(super) fn told(&self) -> String {
+    /// Identifies the transaction in a finding, such as `client 3 on n1 at 4.2 s`.
+    pub(super) fn describe(&self) -> String {
         format!("client {} on n{} at {}", self.client, self.node, seconds(self.begun_ns))
     }
 
-    /// The last value that it wrote to a key.
+    /// The last value that the transaction wrote to `key`.
     pub(super) fn written(&self, key: u64) -> Option<u64> {
         self.writes().filter(|(other, _)| *other == key).last().map(|(_, value)| value)
     }
 
-    /// The keys and values that it wrote.
+    /// The keys and values that the transaction wrote.
     pub(super) fn writes(&self) -> impl Iterator<Item = (u64, u64)> {
         self.steps.iter().filter_map(|step| match step {
             Access::Write { key, value } => Some((*key, *value)),
@@ -161,7 +161,7 @@ impl<F> Transaction<F> {
         })
     }
 
-    /// What it read from a key before it wrote there.
+    /// The result of the first read of `key`, unless the transaction wrote the key first.
     pub(super) fn first_read(&self, key: u64) -> Option<&F> {
         self.steps.iter().find_map(|step| match step {
             Access::Read { key: other, found } if *other == key => Some(Some(found)),
@@ -171,10 +171,14 @@ impl<F> Transaction<F> {
     }
 }
 
-/// Takes the transactions from a history. An answer that does not fit its request is a mistake; then only the writes count.
-pub(super) fn parse<F: Found>(report: &mut Report, history: &[TransactionOperation]) -> Vec<Transaction<F>> {
+/// Extracts the transactions from a history. A reply that does not match its request is reported as a
+/// violation, and only the writes of that transaction are kept.
+pub(super) fn parse<F: ReadResult>(
+    report: &mut Report,
+    history: &[TransactionOperation],
+) -> Vec<Transaction<F>> {
     let mut transactions = Vec::with_capacity(history.len());
-    for (place, operation) in history.iter().enumerate() {
+    for (index, operation) in history.iter().enumerate() {
         let answered = operation.answer().map(|answer| parse_answer(&operation.call, answer));
         let status = match (&answered, &operation.outcome) {
             (Some(Some(_)), _) => Status::Committed,
@@ -190,22 +194,22 @@ pub(super) fn parse<F: Found>(report: &mut Report, history: &[TransactionOperati
             })
         };
         if answered == Some(None) {
-            report.mistake("wrong reply", || Finding {
+            report.violation("wrong reply", || Finding {
                 what: format!(
-                    "n{} answered client {} at {} with other steps than it was asked for, or with a value of the \
-                     wrong type.",
+                    "n{} answered client {} at {} with steps that differ from the request, or with a \
+                     value of the wrong type.",
                     operation.node,
                     operation.client,
                     operation.answered(),
                 ),
-                operations: vec![place],
+                operations: vec![index],
             });
         }
         transactions.push(Transaction {
-            place,
+            index,
             status,
             begun_ns: operation.begun_ns,
-            over_ns: if status == Status::Unsure { u64::MAX } else { operation.over_ns() },
+            completed_ns: if status == Status::Unsure { u64::MAX } else { operation.completed_ns() },
             steps: answered.flatten().unwrap_or_else(|| writes().collect()),
             client: operation.client,
             node: operation.node,
@@ -214,7 +218,7 @@ pub(super) fn parse<F: Found>(report: &mut Report, history: &[TransactionOperati
     transactions
 }
 
-fn parse_answer<F: Found>(call: &[Step], answer: &[Step]) -> Option<Vec<Access<F>>> {
+fn parse_answer<F: ReadResult>(call: &[Step], answer: &[Step]) -> Option<Vec<Access<F>>> {
     if call.len() != answer.len() {
         return None;
     }

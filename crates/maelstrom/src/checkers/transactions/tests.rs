@@ -1,6 +1,9 @@
-//! Short histories in the notation of Elle's own tests: `wx1` writes 1 to x, `ax1` appends it, `rx12` reads `[1, 2]` (or,
-//! from a register, 1), `rx` an empty list and `rx_` no value. `!` before a transaction means that it failed, `?` that it
-//! got no answer.
+//! Short histories in the notation of Elle's own tests:
+//!
+//! - `wx1` writes 1 to x, and `ax1` appends 1 to x.
+//! - `rx12` reads the list `[1, 2]`, and `rx` reads an empty list.
+//! - On a register, `rx1` reads 1, and `rx_` reads no value.
+//! - A leading `!` marks a failed transaction, and `?` an indeterminate one.
 
 mod lists;
 mod registers;
@@ -64,9 +67,9 @@ fn steps(text: &str, kind: TransactionKind) -> Vec<Step> {
     steps
 }
 
-/// Transactions with the times when they begin and end.
+/// Builds a history from transactions with their start and completion times.
 fn timed(kind: TransactionKind, texts: &[(&str, u64, u64)]) -> History {
-    let operations = texts.iter().enumerate().map(|(number, (text, begun_ns, over_ns))| {
+    let operations = texts.iter().enumerate().map(|(number, (text, begun_ns, completed_ns))| {
         let answer = steps(text.trim_start_matches(['!', '?']), kind);
         let call = answer.iter().map(|step| match step {
             Step::Read { key, .. } => Step::Read { key: *key, found: Value::Null },
@@ -77,7 +80,7 @@ fn timed(kind: TransactionKind, texts: &[(&str, u64, u64)]) -> History {
             node: 0,
             call: call.collect(),
             begun_ns: begun_ns * 1_000_000,
-            ended_ns: Some(over_ns * 1_000_000),
+            ended_ns: Some(completed_ns * 1_000_000),
             outcome: match text.as_bytes().first() {
                 Some(b'!') => Outcome::Failed("aborted".to_owned()),
                 Some(b'?') => Outcome::Unsure("timeout".to_owned()),
@@ -88,25 +91,26 @@ fn timed(kind: TransactionKind, texts: &[(&str, u64, u64)]) -> History {
     operations.collect()
 }
 
-/// Transactions that all overlap.
-fn together(kind: TransactionKind, texts: &[&str]) -> History {
+/// Builds a history in which all transactions are concurrent.
+fn concurrent(kind: TransactionKind, texts: &[&str]) -> History {
     timed(kind, &texts.iter().map(|text| (*text, 1, 100)).collect::<Vec<_>>())
 }
 
-/// Transactions one after the other.
-fn in_turn(kind: TransactionKind, texts: &[&str]) -> History {
+/// Builds a history in which the transactions run one after another.
+fn sequential(kind: TransactionKind, texts: &[&str]) -> History {
     let texts = texts.iter().zip(1..).map(|(text, turn)| (*text, turn * 10, turn * 10 + 5));
     timed(kind, &texts.collect::<Vec<_>>())
 }
 
 fn anomalies(verdict: &Verdict) -> Vec<String> {
-    let mistakes = verdict.figures.get("mistakes").and_then(Value::as_object);
-    let names = mistakes.map(|mistakes| mistakes.keys().cloned().collect()).unwrap_or_default();
+    let violations = verdict.figures.get("mistakes").and_then(Value::as_object);
+    let names = violations.map(|violations| violations.keys().cloned().collect()).unwrap_or_default();
     assert_eq!(verdict.validity == Validity::Invalid, !Vec::is_empty(&names), "{verdict:?}");
     names
 }
 
-/// Checks that exactly these models forbid the history, and that the last one names this anomaly.
+/// Asserts that exactly the models in `forbidden_by` reject the history, and that the last of them reports
+/// `anomaly`.
 #[track_caller]
 fn expect(kind: TransactionKind, history: &History, forbidden_by: &[Model], anomaly: &str) {
     for model in MODELS {

@@ -1,83 +1,91 @@
-//! The order of a key's values that follows from real time, if transactions are strictly serializable.
+//! Infers the version order of a key from real time, for strict serializability.
 //!
-//! A transaction that read or wrote a value shows that the value was there at some moment between its beginning and its
-//! end. So a value was written before the earliest of these ends, and was still there after the latest of these
-//! beginnings. If the first of these moments of one value is before the second one of another value, the one is older.
-//! Source: Gibbons and Korach, "Testing Shared Memories" (1997), whose zones these are.
+//! If a transaction read or wrote a value, the key held that value at some point between the transaction's
+//! start and its completion. The value was therefore written before the earliest completion of any such
+//! transaction, and was still current after the latest start. Value A is older than value B if A's earliest
+//! completion precedes B's latest start.
+//!
+//! These intervals are the *zones* of Gibbons and Korach, "Testing Shared Memories" (1997).
 
 use super::Register;
-use crate::checkers::OVERLOOKED;
-use crate::checkers::transactions::graph::{Dependency, Why};
+use crate::checkers::MAELSTROM_ACCEPTS;
+use crate::checkers::transactions::graph::{Dependency, Evidence};
 use crate::checkers::transactions::reads::Writers;
 use crate::checkers::transactions::{Anomaly, Check};
 
-/// To how many next values of the same key a value is compared. There are more only if more transactions than this write
-/// to one key at a time; then some circles may stay unnoticed.
+/// The maximum number of successors that a value is compared with. There are more only if more than this many
+/// transactions write one key concurrently, in which case some cycles may be missed.
 const NEXT_MAX: usize = 64;
 
-/// When a value was there.
+/// Bounds on the time during which the key held a value.
 #[derive(Clone, Copy, Debug)]
 struct Zone {
-    /// `None`: no value yet.
+    /// `None` stands for the unset key.
     value: Option<u64>,
-    /// It was written before this moment, at the end of this transaction.
+    /// The value was written before this time, at which the given transaction completed.
     written: (u64, usize),
-    /// It was still there after this moment, at the beginning of this transaction.
-    there: (u64, usize),
+    /// The value was still current after this time, at which the given transaction started.
+    current: (u64, usize),
 }
 
 impl Zone {
     fn is_before(&self, other: &Self) -> bool {
-        self.value.is_none() || self.written.0 < other.there.0
+        self.value.is_none() || self.written.0 < other.current.0
     }
 }
 
-/// Adds the order of the values, or finds a value that was there before and after another one.
+/// Adds the dependencies implied by the version order, or reports a value that was current both before and
+/// after another value.
 pub(super) fn add_order(check: &mut Check<Option<u64>>, writers: &Writers, key: u64, register: &Register) {
     let mut zones = zones(check, key, register);
-    zones.sort_by_key(|zone| zone.there);
-    if let Some((one, other)) = find_return(&zones) {
-        report_return(check, key, one, other);
+    zones.sort_by_key(|zone| zone.current);
+    if let Some((one, other)) = find_version_cycle(&zones) {
+        report_version_cycle(check, key, one, other);
         return;
     }
-    // From each place on, the values that were written first. Two of them may be those that are compared.
+    // For each suffix of `zones`, keep the three earliest writes, since two may be the pair being compared.
     let mut earliest = vec![Vec::new(); zones.len() + 1];
-    for place in (0..zones.len()).rev() {
-        let mut first: Vec<usize> = earliest[place + 1].clone();
-        first.insert(first.partition_point(|other| zones[*other].written < zones[place].written), place);
+    for index in (0..zones.len()).rev() {
+        let mut first: Vec<usize> = earliest[index + 1].clone();
+        first.insert(first.partition_point(|other| zones[*other].written < zones[index].written), index);
         first.truncate(3);
-        earliest[place] = first;
+        earliest[index] = first;
     }
-    let nobody = Vec::new();
+    let no_readers = Vec::new();
     for (number, zone) in zones.iter().enumerate() {
-        let later = zones.partition_point(|other| other.there.0 <= zone.written.0);
-        // A later value needs no edge if a third one is between the two.
-        let is_next = |place: &usize| {
+        let later = zones.partition_point(|other| other.current.0 <= zone.written.0);
+        // A later value needs no edge if a third value lies between the two.
+        let is_next = |index: &usize| {
             let mut between =
-                earliest[later].iter().filter(|between| **between != number && *between != place);
-            between.next().is_none_or(|between| !zones[*between].is_before(&zones[*place]))
+                earliest[later].iter().filter(|between| **between != number && *between != index);
+            between.next().is_none_or(|between| !zones[*between].is_before(&zones[*index]))
         };
         let first = earliest[later].iter().copied().find(|first| *first != number);
         let limit = first.map_or(0, |first| zones[first].written.0);
-        let near = (later..zones.len()).take_while(|place| zones[*place].there.0 <= limit).take(NEXT_MAX);
+        let near = (later..zones.len()).take_while(|index| zones[*index].current.0 <= limit).take(NEXT_MAX);
         let mut next: Vec<usize> = near.chain(first).filter(is_next).collect();
         next.sort_unstable();
         next.dedup();
         let next = next
             .into_iter()
-            .filter_map(|place| zones[place].value)
+            .filter_map(|index| zones[index].value)
             .filter(|value| Some(*value) != zone.value);
         let next: Vec<(usize, u64)> =
             next.filter_map(|value| Some((writers.of(key, value)?.transaction, value))).collect();
         if let Some(writer) = zone.value.and_then(|value| writers.of(key, value)) {
             for (to, value) in &next {
-                let why = Why { key, old: zone.value, new: Some(*value) };
-                check.order.add(Dependency::WriteWrite, (writer.transaction, *to), why);
+                let evidence = Evidence { key, old: zone.value, new: Some(*value) };
+                check.order.add(Dependency::WriteWrite, (writer.transaction, *to), evidence);
             }
         }
         let mut next: Vec<usize> = next.into_iter().map(|(writer, _)| writer).collect();
         next.sort_unstable();
-        check.order.replaced(key, zone.value, register.readers.get(&zone.value).unwrap_or(&nobody), &next);
+        check.order.add_anti_dependencies(
+            key,
+            zone.value,
+            register.readers.get(&zone.value).unwrap_or(&no_readers),
+            &next,
+        );
     }
 }
 
@@ -95,22 +103,23 @@ fn zones(check: &Check<Option<u64>>, key: u64, register: &Register) -> Vec<Zone>
         let numbers = || shown.iter().map(|(_, number)| *number);
         let value = shown[0].0;
         let written =
-            numbers().map(|number| (transactions[number].over_ns, number)).min().unwrap_or_default();
-        let there = numbers().map(|number| (transactions[number].begun_ns, number)).max().unwrap_or_default();
-        // Having no value is older than everything.
-        Zone { value, written: if value.is_some() { written } else { (0, written.1) }, there }
+            numbers().map(|number| (transactions[number].completed_ns, number)).min().unwrap_or_default();
+        let current =
+            numbers().map(|number| (transactions[number].begun_ns, number)).max().unwrap_or_default();
+        // The unset state is older than every value.
+        Zone { value, written: if value.is_some() { written } else { (0, written.1) }, current }
     });
     zones.collect()
 }
 
-/// Two values, each of which is older than the other. `zones` are in the order of [`Zone::there`].
-fn find_return(zones: &[Zone]) -> Option<(Zone, Zone)> {
+/// Finds two values that are each older than the other. `zones` must be sorted by [`Zone::current`].
+fn find_version_cycle(zones: &[Zone]) -> Option<(Zone, Zone)> {
     let mut by_written: Vec<usize> = (0..zones.len()).collect();
-    by_written.sort_by_key(|place| zones[*place].written);
-    // Among those written until a moment, the two that were there last.
+    by_written.sort_by_key(|index| zones[*index].written);
+    // Among the values written so far, the two that were current most recently.
     let mut latest = [None::<usize>; 2];
     let mut next = 0;
-    for (place, zone) in zones.iter().enumerate() {
+    for (index, zone) in zones.iter().enumerate() {
         while let Some(other) = by_written.get(next).copied().filter(|other| zones[*other].is_before(zone)) {
             latest = match latest {
                 [first, _] if first.is_none_or(|first| other > first) => [Some(other), first],
@@ -119,7 +128,7 @@ fn find_return(zones: &[Zone]) -> Option<(Zone, Zone)> {
             };
             next += 1;
         }
-        let other = latest.into_iter().flatten().find(|other| *other != place).map(|other| zones[other]);
+        let other = latest.into_iter().flatten().find(|other| *other != index).map(|other| zones[other]);
         if let Some(other) = other.filter(|other| zone.is_before(other)) {
             return Some((*zone, other));
         }
@@ -127,20 +136,20 @@ fn find_return(zones: &[Zone]) -> Option<(Zone, Zone)> {
     None
 }
 
-fn report_return(check: &mut Check<Option<u64>>, key: u64, one: Zone, other: Zone) {
+fn report_version_cycle(check: &mut Check<Option<u64>>, key: u64, one: Zone, other: Zone) {
     let transactions = check.transactions;
-    // The later sight is the stale one.
-    let (stale, new) = if one.there.0 > other.there.0 { (one, other) } else { (other, one) };
-    let (reader, shown_by) = (stale.there.1, new.written.1);
+    // The later observation is the stale one.
+    let (stale, new) = if one.current.0 > other.current.0 { (one, other) } else { (other, one) };
+    let (reader, shown_by) = (stale.current.1, new.written.1);
     check.anomaly(Anomaly::CyclicVersions, &[reader, shown_by], || {
         let text = |value: Option<u64>| value.map_or("nothing".to_owned(), |value| value.to_string());
-        let overlooked = if stale.value.is_some() { format!(" {OVERLOOKED}") } else { String::new() };
+        let overlooked = if stale.value.is_some() { format!(" {MAELSTROM_ACCEPTS}") } else { String::new() };
         format!(
-            "{} found {} in key {key}, although {} had been there since, as {} shows.{overlooked}",
-            transactions[reader].told(),
+            "{} found {} in key {key}, although {} had already replaced it, as {} shows.{overlooked}",
+            transactions[reader].describe(),
             text(stale.value),
             text(new.value),
-            transactions[shown_by].told(),
+            transactions[shown_by].describe(),
         )
     });
 }

@@ -1,97 +1,99 @@
-//! txn-rw-register. The histories and their anomalies are those of Elle's tests, if nothing else is said.
+//! Tests for txn-rw-register. Unless noted otherwise, the histories and anomalies come from Elle's tests.
 
 use super::*;
 
 const REGISTERS: TransactionKind = TransactionKind::Register;
 
 #[test]
-fn one_order_of_all_transactions_is_valid() {
+fn serializable_histories_are_valid() {
     let right = ["rx_wx1", "wy2rx1", "ry2wx2rx2wx3rx3", "rx3ry2", "wx4", "rx4"];
-    expect(REGISTERS, &in_turn(REGISTERS, &right), &[], "");
-    expect(REGISTERS, &together(REGISTERS, &["rx1", "wx1", "rx2", "wx2", "rx_"]), &[], "");
+    expect(REGISTERS, &sequential(REGISTERS, &right), &[], "");
+    expect(REGISTERS, &concurrent(REGISTERS, &["rx1", "wx1", "rx2", "wx2", "rx_"]), &[], "");
 }
 
 #[test]
-fn g0_mixed_writes() {
-    // The history of issue 56 of Maelstrom, which accepts it.
-    let mixed = together(REGISTERS, &["rx1wx5rx3wx6", "wx1rx1rx5wx2wx3rx3"]);
+fn g0_dirty_write() {
+    // The history from Maelstrom issue 56, which Maelstrom accepts.
+    let mixed = concurrent(REGISTERS, &["rx1wx5rx3wx6", "wx1rx1rx5wx2wx3rx3"]);
     expect(REGISTERS, &mixed, &MODELS, "G0");
     let verdict = transactions(&mixed, ReadUncommitted, REGISTERS);
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");
-    expect(REGISTERS, &together(REGISTERS, &["rx3wx5rx5wx6", "wx1rx1wx2wx3rx3"]), &[], "");
-    // An old value after a write is no mixed write. It is a broken promise only where a transaction sees its own writes.
-    let old = in_turn(REGISTERS, &["wx1", "wx2rx1wx3"]);
+    expect(REGISTERS, &concurrent(REGISTERS, &["rx3wx5rx5wx6", "wx1rx1wx2wx3rx3"]), &[], "");
+    // Reading an old value after a write is not a dirty write. It violates only the levels at which a
+    // transaction must see its own writes.
+    let old = sequential(REGISTERS, &["wx1", "wx2rx1wx3"]);
     expect(REGISTERS, &old, &FROM_REPEATABLE_READ, "internal");
 }
 
 #[test]
 fn g1_dirty_reads() {
-    expect(REGISTERS, &together(REGISTERS, &["!wx2", "rx2"]), &FROM_READ_COMMITTED, "G1a");
-    expect(REGISTERS, &together(REGISTERS, &["?wx2", "rx2"]), &[], "");
-    expect(REGISTERS, &together(REGISTERS, &["wx2wx1", "rx2"]), &FROM_READ_COMMITTED, "G1b");
-    expect(REGISTERS, &together(REGISTERS, &["wx2wx1", "rx1"]), &[], "");
-    expect(REGISTERS, &together(REGISTERS, &["wx1ry1", "wy1rx1"]), &FROM_READ_COMMITTED, "G1c");
-    expect(REGISTERS, &together(REGISTERS, &["wx1ry_", "wy1rx1"]), &[], "");
+    expect(REGISTERS, &concurrent(REGISTERS, &["!wx2", "rx2"]), &FROM_READ_COMMITTED, "G1a");
+    expect(REGISTERS, &concurrent(REGISTERS, &["?wx2", "rx2"]), &[], "");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx2wx1", "rx2"]), &FROM_READ_COMMITTED, "G1b");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx2wx1", "rx1"]), &[], "");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1ry1", "wy1rx1"]), &FROM_READ_COMMITTED, "G1c");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1ry_", "wy1rx1"]), &[], "");
 }
 
 #[test]
 fn g_single_read_skew() {
-    expect(REGISTERS, &together(REGISTERS, &["rx_ry1", "wy1wx2"]), &FROM_REPEATABLE_READ, "G-single");
+    expect(REGISTERS, &concurrent(REGISTERS, &["rx_ry1", "wy1wx2"]), &FROM_REPEATABLE_READ, "G-single");
     // The first transaction replaced the 1 in y.
-    let replaced = together(REGISTERS, &["ry1wx1wy2", "rx1ry1", "wy1"]);
+    let overwritten = concurrent(REGISTERS, &["ry1wx1wy2", "rx1ry1", "wy1"]);
     let forbidden_by =
         [MonotonicAtomicView, RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
-    expect(REGISTERS, &replaced, &forbidden_by, "G-single");
-    expect(REGISTERS, &together(REGISTERS, &["ry1wx1wy2", "rx1ry2", "wy1"]), &[], "");
+    expect(REGISTERS, &overwritten, &forbidden_by, "G-single");
+    expect(REGISTERS, &concurrent(REGISTERS, &["ry1wx1wy2", "rx1ry2", "wy1"]), &[], "");
 }
 
 #[test]
 fn lost_update_and_write_skew() {
     expect(
         REGISTERS,
-        &together(REGISTERS, &["wx1", "rx1wx2", "rx1wx3"]),
+        &concurrent(REGISTERS, &["wx1", "rx1wx2", "rx1wx3"]),
         &FROM_REPEATABLE_READ,
         "lost-update",
     );
-    expect(REGISTERS, &together(REGISTERS, &["wx1", "rx1wx2", "rx2wx3"]), &[], "");
-    let skew = together(REGISTERS, &["rx_wy1", "ry_wx1"]);
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1", "rx1wx2", "rx2wx3"]), &[], "");
+    let skew = concurrent(REGISTERS, &["rx_wy1", "ry_wx1"]);
     expect(REGISTERS, &skew, &[RepeatableRead, Serializable, StrictSerializable], "G2-item");
 }
 
 #[test]
 fn a_second_read_finds_another_value() {
-    expect(REGISTERS, &together(REGISTERS, &["wx1", "wx2", "rx1rx2"]), &FROM_REPEATABLE_READ, "internal");
-    expect(REGISTERS, &together(REGISTERS, &["wx2", "rx_rx2"]), &FROM_REPEATABLE_READ, "internal");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1", "wx2", "rx1rx2"]), &FROM_REPEATABLE_READ, "internal");
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx2", "rx_rx2"]), &FROM_REPEATABLE_READ, "internal");
 }
 
 #[test]
 fn real_time_orders_values() {
-    // Elle finds these only if it is told that keys are linearizable, and Maelstrom does not tell it.
-    let stale = in_turn(REGISTERS, &["wx1", "wx2", "rx1"]);
+    // Elle finds these anomalies only if it may assume linearizable keys, an option that Maelstrom does not
+    // set.
+    let stale = sequential(REGISTERS, &["wx1", "wx2", "rx1"]);
     expect(REGISTERS, &stale, &[StrictSerializable], "cyclic-versions");
-    expect(REGISTERS, &in_turn(REGISTERS, &["wx1", "wx2", "rx2"]), &[], "");
+    expect(REGISTERS, &sequential(REGISTERS, &["wx1", "wx2", "rx2"]), &[], "");
     expect(REGISTERS, &timed(REGISTERS, &[("wx1", 1, 2), ("wx2", 3, 9), ("rx1", 4, 5)]), &[], "");
     let skew = timed(REGISTERS, &[("wx1wy1", 1, 2), ("rx1ry1", 3, 4), ("rx1wy2", 5, 9), ("ry1wx2", 6, 8)]);
     expect(REGISTERS, &skew, &[StrictSerializable], "G2-item");
-    expect(REGISTERS, &in_turn(REGISTERS, &["wx1", "rx_"]), &[StrictSerializable], "cyclic-versions");
+    expect(REGISTERS, &sequential(REGISTERS, &["wx1", "rx_"]), &[StrictSerializable], "cyclic-versions");
 }
 
 #[test]
-fn a_value_from_nowhere() {
-    // Elle's tests call it a bug that this passes there.
-    expect(REGISTERS, &in_turn(REGISTERS, &["wx1", "rx2"]), &MODELS, "invented");
-    expect(REGISTERS, &in_turn(REGISTERS, &["rx1", "wx1"]), &MODELS, "invented");
+fn garbage_read() {
+    // Elle accepts this history, which its own tests call a bug.
+    expect(REGISTERS, &sequential(REGISTERS, &["wx1", "rx2"]), &MODELS, "invented");
+    expect(REGISTERS, &sequential(REGISTERS, &["rx1", "wx1"]), &MODELS, "invented");
 }
 
 #[test]
-fn findings_say_who_saw_what() {
-    let verdict = transactions(&together(REGISTERS, &["wx1ry1", "wy1rx1"]), ReadCommitted, REGISTERS);
+fn a_finding_explains_each_dependency() {
+    let verdict = transactions(&concurrent(REGISTERS, &["wx1ry1", "wy1rx1"]), ReadCommitted, REGISTERS);
     let finding = &verdict.findings[0];
     assert_eq!(
         finding.what,
-        "T1 (client 1 on n0 at 0.001 s) wrote 1 to key 121, and T2 (client 0 on n0 at 0.001 s) read it; T2 wrote 1 to \
-         key 120, and T1 read it. So each of them comes before itself. This is G1c, circular information flow: each saw \
-         effects of the other."
+        "T1 (client 1 on n0 at 0.001 s) wrote 1 to key 121, and T2 (client 0 on n0 at 0.001 s) read it; \
+         T2 wrote 1 to key 120, and T1 read it. These dependencies form a cycle. This is G1c, circular \
+         information flow: each saw effects of the other."
     );
     assert_eq!(finding.operations, [1, 0]);
 }

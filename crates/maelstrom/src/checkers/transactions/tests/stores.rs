@@ -1,4 +1,5 @@
-//! Histories of simulated stores: what they promise is always valid, and a planted mistake is always found.
+//! Property tests with simulated stores. Their histories are always valid at the level that the store
+//! provides, and an injected anomaly is always detected.
 
 use std::collections::BTreeMap;
 
@@ -6,45 +7,47 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// What a client asks for: keys, and whether it writes there.
+/// A planned transaction. Each step is a key and a flag that says whether the step is a write.
 #[derive(Clone, Debug)]
 struct Plan {
     steps: Vec<(u64, bool)>,
-    /// How long before and after its moment the transaction begins and ends.
+    /// How long before its commit point the transaction starts, and how long after it the transaction
+    /// completes.
     slack: (u64, u64),
-    fate: Fate,
+    fate: Ending,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fate {
+enum Ending {
     Answered,
     Failed,
-    /// Without an answer; whether it took effect.
+    /// The client gets no reply. The flag says whether the transaction took effect.
     Unsure(bool),
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Store {
-    /// One transaction after the other.
+    /// Transactions run one at a time.
     Serial,
-    /// Each transaction reads from one moment and writes at another one, if nobody else wrote there in between.
+    /// Each transaction reads from a snapshot, and commits only if its writes do not conflict with a later
+    /// commit.
     Snapshot,
-    /// Each read finds what is committed at that moment.
+    /// Each read returns the latest committed value.
     Committed,
 }
 
 fn plans(overlap: u64) -> impl Strategy<Value = Vec<Plan>> {
     let fate = prop_oneof![
-        8 => Just(Fate::Answered),
-        1 => Just(Fate::Failed),
-        1 => any::<bool>().prop_map(Fate::Unsure),
+        8 => Just(Ending::Answered),
+        1 => Just(Ending::Failed),
+        1 => any::<bool>().prop_map(Ending::Unsure),
     ];
     let steps = prop::collection::vec((0_u64..3, any::<bool>()), 1..5);
     let plan = (steps, (0..=overlap, 0..=overlap), fate);
     prop::collection::vec(plan.prop_map(|(steps, slack, fate)| Plan { steps, slack, fate }), 1..40)
 }
 
-/// The committed values of each key, with the times when they came.
+/// The committed values of each key, with their commit times.
 type State = BTreeMap<u64, Vec<(u64, u64)>>;
 
 fn read(state: &State, key: u64, now: u64, kind: TransactionKind) -> Vec<u64> {
@@ -64,7 +67,7 @@ fn run(store: Store, plans: &[Plan], kind: TransactionKind) -> History {
         let (begun_ns, ended_ns) = (moment - plan.slack.0, moment + plan.slack.1);
         let mut own: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         let mut answer = Vec::new();
-        for (place, (key, is_write)) in plan.steps.iter().enumerate() {
+        for (index, (key, is_write)) in plan.steps.iter().enumerate() {
             if *is_write {
                 next += 1;
                 own.entry(*key).or_default().push(next);
@@ -74,7 +77,7 @@ fn run(store: Store, plans: &[Plan], kind: TransactionKind) -> History {
                 });
                 continue;
             }
-            let steps = u64::try_from(plan.steps.len() - place).expect("few");
+            let steps = u64::try_from(plan.steps.len() - index).expect("few");
             let seen = match store {
                 Store::Serial => moment,
                 Store::Snapshot => begun_ns,
@@ -90,8 +93,8 @@ fn run(store: Store, plans: &[Plan], kind: TransactionKind) -> History {
         }
         let is_newer = |key: &u64| state.get(key).into_iter().flatten().any(|(time, _)| *time > begun_ns);
         let is_refused = matches!(store, Store::Snapshot) && own.keys().any(is_newer);
-        let fate = if is_refused { Fate::Failed } else { plan.fate };
-        if matches!(fate, Fate::Answered | Fate::Unsure(true)) {
+        let fate = if is_refused { Ending::Failed } else { plan.fate };
+        if matches!(fate, Ending::Answered | Ending::Unsure(true)) {
             for (key, values) in own {
                 state.entry(key).or_default().extend(values.into_iter().map(|value| (moment, value)));
             }
@@ -107,9 +110,9 @@ fn run(store: Store, plans: &[Plan], kind: TransactionKind) -> History {
             begun_ns,
             ended_ns: Some(ended_ns),
             outcome: match fate {
-                Fate::Answered => Outcome::Ok(answer),
-                Fate::Failed => Outcome::Failed("conflict".to_owned()),
-                Fate::Unsure(_) => Outcome::Unsure("timeout".to_owned()),
+                Ending::Answered => Outcome::Ok(answer),
+                Ending::Failed => Outcome::Failed("conflict".to_owned()),
+                Ending::Unsure(_) => Outcome::Unsure("timeout".to_owned()),
             },
         });
     }
@@ -117,7 +120,7 @@ fn run(store: Store, plans: &[Plan], kind: TransactionKind) -> History {
     history
 }
 
-fn is_kept(history: &History, model: Model, kind: TransactionKind) -> Result<(), TestCaseError> {
+fn assert_satisfies(history: &History, model: Model, kind: TransactionKind) -> Result<(), TestCaseError> {
     let verdict = transactions(history, model, kind);
     prop_assert_ne!(
         verdict.validity,
@@ -137,37 +140,37 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn one_transaction_after_the_other_is_valid(plans in plans(60)) {
+    fn serial_execution_satisfies_every_model(plans in plans(60)) {
         for kind in KINDS {
             let history = run(Store::Serial, &plans, kind);
             for model in MODELS {
-                is_kept(&history, model, kind)?;
+                assert_satisfies(&history, model, kind)?;
             }
         }
     }
 
     #[test]
-    fn snapshots_are_valid_where_they_suffice(plans in plans(60)) {
+    fn a_snapshot_store_satisfies_snapshot_isolation(plans in plans(60)) {
         for kind in KINDS {
             let history = run(Store::Snapshot, &plans, kind);
             for model in [ReadUncommitted, ReadCommitted, MonotonicAtomicView, SnapshotIsolation] {
-                is_kept(&history, model, kind)?;
+                assert_satisfies(&history, model, kind)?;
             }
         }
     }
 
     #[test]
-    fn reads_of_committed_values_are_valid_where_they_suffice(plans in plans(60)) {
+    fn reading_committed_values_satisfies_read_committed(plans in plans(60)) {
         for kind in KINDS {
             let history = run(Store::Committed, &plans, kind);
             for model in [ReadUncommitted, ReadCommitted] {
-                is_kept(&history, model, kind)?;
+                assert_satisfies(&history, model, kind)?;
             }
         }
     }
 
     #[test]
-    fn a_planted_anomaly_is_found(plans in plans(60), at in 0_u64..400, pick in any::<prop::sample::Index>()) {
+    fn an_injected_anomaly_is_detected(plans in plans(60), at in 0_u64..400, pick in any::<prop::sample::Index>()) {
         use Model::{ReadCommitted, ReadUncommitted, Serializable, SnapshotIsolation};
         let planted = [
             (TransactionKind::ListAppend, ReadUncommitted, vec!["ax1ay1", "ax2ay2", "rx12ry21"]),
@@ -196,8 +199,8 @@ proptest! {
 
     #[test]
     fn a_wrong_read_is_found(plans in plans(4), pick in any::<prop::sample::Index>(), other in any::<prop::sample::Index>()) {
-        // What is unsure may be missing as well.
-        let is_sure = |plan: &&Plan| matches!(plan.fate, Fate::Answered | Fate::Failed);
+        // Exclude indeterminate transactions, whose writes may legitimately be missing.
+        let is_sure = |plan: &&Plan| matches!(plan.fate, Ending::Answered | Ending::Failed);
         let plans: Vec<Plan> = plans.iter().filter(is_sure).cloned().collect();
         for kind in KINDS {
             let mut history = run(Store::Serial, &plans, kind);
@@ -214,7 +217,8 @@ proptest! {
                 continue;
             }
             let pick = pick.index(reads.len());
-            // Something that another read of the same key found, or the beginning: plausible, but wrong here.
+            // Pick a plausible but incorrect result: the initial state, or the result of another read of the
+            // key.
             let empty = if kind == TransactionKind::Register { Value::Null } else { json!([]) };
             let (key, right) = (reads[pick].0, reads[pick].1.clone());
             let others: Vec<Value> = reads

@@ -1,24 +1,24 @@
-//! Circles of transactions, each of which comes before the next one.
+//! Finds and describes cycles in the dependency graph.
 
 use super::Anomaly;
 use super::graph::{Dependency, Edge, Graph, ReadWrite, View};
-use super::steps::{Found, Transaction};
+use super::steps::{ReadResult, Transaction};
 use crate::checkers::Report;
 use crate::history::{Finding, Model};
 
-/// How many steps of a circle are written out.
+/// The maximum number of steps of a cycle that a finding prints.
 const STEPS_MAX: usize = 8;
 
-/// What must have no circles at a level, from the worst circles to the mildest.
+/// The views of the graph that must be acyclic under `model`, from the most severe anomaly to the least.
 fn views(model: Model) -> Vec<View> {
     let view = |write_read, read_write| View { write_read, read_write, real_time: false };
     let mut views = vec![view(false, ReadWrite::Ignored)];
     if model != Model::ReadUncommitted {
         views.push(view(true, ReadWrite::Ignored));
     }
-    // Snapshot isolation allows a circle if two transactions that follow each other there each missed a write of the next.
+    // Snapshot isolation allows a cycle that contains two adjacent anti-dependencies.
     if !matches!(model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView) {
-        views.push(view(true, ReadWrite::Apart));
+        views.push(view(true, ReadWrite::Nonadjacent));
     }
     if matches!(model, Model::RepeatableRead | Model::Serializable | Model::StrictSerializable) {
         views.push(view(true, ReadWrite::Any));
@@ -30,9 +30,9 @@ fn views(model: Model) -> Vec<View> {
     views
 }
 
-/// Finds the worst kind of circles that the model forbids. Milder kinds are not reported beside them: most contain the
-/// same transactions.
-pub(super) fn check<F: Found>(
+/// Reports the most severe kind of cycle that the model forbids. Less severe kinds are omitted, because most
+/// of them involve the same transactions.
+pub(super) fn check<F: ReadResult>(
     report: &mut Report,
     graph: &Graph,
     transactions: &[Transaction<F>],
@@ -42,9 +42,9 @@ pub(super) fn check<F: Found>(
         let mut components = graph.components(view);
         components.sort_by_key(Vec::len);
         for component in &components {
-            let circle = from_wrong_reply(graph.circle(view, component));
-            let kind = anomaly(&circle);
-            report.mistake(name(kind, view), || describe(transactions, &circle, kind, view));
+            let cycle = rotate_to_wrong_reply(graph.cycle(view, component));
+            let kind = anomaly(&cycle);
+            report.violation(name(kind, view), || describe(transactions, &cycle, kind, view));
         }
         if !components.is_empty() {
             return;
@@ -52,23 +52,23 @@ pub(super) fn check<F: Found>(
     }
 }
 
-/// Turns a circle so that it begins with a transaction whose reply is wrong: one that missed something, or else one that
-/// read something.
-fn from_wrong_reply(mut circle: Vec<Edge>) -> Vec<Edge> {
-    let position = |dependency| circle.iter().position(|edge| edge.dependency == dependency);
+/// Rotates a cycle so that it starts with a transaction whose reply is incorrect: one that missed a write or,
+/// failing that, one that read a write.
+fn rotate_to_wrong_reply(mut cycle: Vec<Edge>) -> Vec<Edge> {
+    let position = |dependency| cycle.iter().position(|edge| edge.dependency == dependency);
     let missed = position(Dependency::ReadWrite);
-    let read = || position(Dependency::WriteRead).map(|read| (read + 1) % circle.len());
+    let read = || position(Dependency::WriteRead).map(|read| (read + 1) % cycle.len());
     let first = missed.or_else(read).unwrap_or_default();
-    circle.rotate_left(first);
-    circle
+    cycle.rotate_left(first);
+    cycle
 }
 
-/// What a circle is called, by its dependencies.
-fn anomaly(circle: &[Edge]) -> Anomaly {
-    let dependencies: Vec<Dependency> = circle
+/// Classifies a cycle by its dependencies.
+fn anomaly(cycle: &[Edge]) -> Anomaly {
+    let dependencies: Vec<Dependency> = cycle
         .iter()
         .map(|edge| edge.dependency)
-        .filter(|dependency| *dependency != Dependency::Onward)
+        .filter(|dependency| *dependency != Dependency::FromRelay)
         .collect();
     let is_missed = |dependency: &&Dependency| **dependency == Dependency::ReadWrite;
     let missed = dependencies.iter().filter(is_missed).count();
@@ -97,28 +97,29 @@ fn name(kind: Anomaly, view: View) -> &'static str {
     }
 }
 
-fn describe<F: Found>(
+fn describe<F: ReadResult>(
     transactions: &[Transaction<F>],
-    circle: &[Edge],
+    cycle: &[Edge],
     kind: Anomaly,
     view: View,
 ) -> Finding {
-    // Each dependency goes on through relays to the transaction where the next one begins.
-    let steps: Vec<&Edge> = circle.iter().filter(|edge| edge.dependency != Dependency::Onward).collect();
+    // A dependency may pass through relays. It ends at the transaction where the next dependency starts.
+    let steps: Vec<&Edge> = cycle.iter().filter(|edge| edge.dependency != Dependency::FromRelay).collect();
     let mut numbers: Vec<usize> = Vec::new();
     let mut sentences = Vec::new();
-    for (place, step) in steps.iter().enumerate() {
-        let to = steps[(place + 1) % steps.len()].from;
+    for (index, step) in steps.iter().enumerate() {
+        let to = steps[(index + 1) % steps.len()].from;
         let mut called = |number: usize| {
             if let Some(known) = numbers.iter().position(|known| *known == number) {
                 return format!("T{}", known + 1);
             }
             numbers.push(number);
-            format!("T{} ({})", numbers.len(), transactions[number].told())
+            format!("T{} ({})", numbers.len(), transactions[number].describe())
         };
         let (from, other) = (called(step.from), called(to));
-        let (key, old) = (step.why.key, step.why.old.map_or("nothing".to_owned(), |old| old.to_string()));
-        let new = step.why.new.or_else(|| transactions[to].written(key)).unwrap_or_default();
+        let (key, old) =
+            (step.evidence.key, step.evidence.old.map_or("nothing".to_owned(), |old| old.to_string()));
+        let new = step.evidence.new.or_else(|| transactions[to].written(key)).unwrap_or_default();
         sentences.push(match step.dependency {
             Dependency::WriteWrite => {
                 format!("{from} wrote {old} to key {key}, and {other} wrote {new} after it")
@@ -127,7 +128,7 @@ fn describe<F: Found>(
             Dependency::ReadWrite => {
                 format!("{from} found {old} in key {key}, and not yet the {new} that {other} wrote")
             }
-            Dependency::RealTime | Dependency::Onward => format!("{from} was over before {other} began"),
+            Dependency::RealTime | Dependency::FromRelay => format!("{from} completed before {other} began"),
         });
     }
     if sentences.len() > STEPS_MAX {
@@ -135,10 +136,10 @@ fn describe<F: Found>(
         sentences.splice(STEPS_MAX - 1..STEPS_MAX - 1 + left_out, [format!("{left_out} more steps follow")]);
     }
     let meaning = if view.real_time {
-        format!("{}: only the order in real time contradicts it", name(kind, view))
+        format!("{}: the cycle includes a real-time dependency", name(kind, view))
     } else {
         kind.meaning().to_owned()
     };
-    let what = format!("{}. So each of them comes before itself. This is {meaning}.", sentences.join("; "));
-    Finding { what, operations: numbers.iter().map(|number| transactions[*number].place).collect() }
+    let what = format!("{}. These dependencies form a cycle. This is {meaning}.", sentences.join("; "));
+    Finding { what, operations: numbers.iter().map(|number| transactions[*number].index).collect() }
 }

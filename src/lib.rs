@@ -1,10 +1,11 @@
 //! A toolkit for teaching, testing and running distributed systems.
 //!
-//! Write a service as an [`agent`], test it in a deterministic simulation ([`sim`]), and run it with the commands of
-//! [`cli`]. [`member`] joins a program to an overlay network. [`agents`] has wrappers that shard a service or put
-//! it on an overlay. The modules shown here are the supported interface; the `ovid-*` crates behind them promise none.
+//! Write a service as an [`agent`], test it in a deterministic simulation ([`sim`]), and run it with the
+//! commands of [`cli`]. [`member`] joins a program to an overlay network. [`agents`] has wrappers that shard
+//! a service or run it on an overlay. The modules shown here are the supported interface. The underlying
+//! `ovid-*` crates are internal and have no stability guarantees.
 //!
-//! Without the feature `full` the library has only what a server of the chatroom lab needs.
+//! Without the feature `full`, the library contains only the code for a server of the chat room lab.
 
 #[warn(missing_docs)]
 pub mod cli;

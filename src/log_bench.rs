@@ -1,4 +1,5 @@
-//! The engines of the log benchmark. The list names the chat, which the benchmark's own crate does not know.
+//! The engines of the log benchmark. They are listed here because they include the chat, which the
+//! benchmark's own crate cannot depend on.
 
 use std::path::PathBuf;
 
@@ -21,7 +22,7 @@ pub enum Engine {
 }
 
 impl Engine {
-    /// The name in tables.
+    /// The engine's name in result tables.
     pub fn name(&self) -> &'static str {
         self.resolve().name()
     }

@@ -1,5 +1,8 @@
-//! The built-in agent types. Only this package knows all systems, and an inherent method cannot be added to another
-//! crate's type, so [`Registry`] wraps the one that the other crates use, as do the functions that take one.
+//! The built-in agent types.
+//!
+//! Only this package depends on all systems, and Rust does not allow adding an inherent method to another
+//! crate's type. [`Registry`] therefore wraps the registry that the other crates use, and this module also
+//! wraps the functions that take a registry.
 
 use std::fmt;
 use std::ops::Deref;
@@ -7,10 +10,10 @@ use std::ops::Deref;
 use ovid_agent::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
 use ovid_server::config::{Configuration, Finding, Format};
 
-/// What a box is made from.
+/// The inputs needed to create a box.
 pub type BoxSetup = ovid_server::server::BoxSetup<Registry>;
 
-/// The agent types, by their names in configurations.
+/// Maps the type names used in configurations to agent types.
 #[derive(Clone, Default)]
 pub struct Registry(ovid_agent::Registry);
 
@@ -20,13 +23,13 @@ impl Registry {
         Self::default()
     }
 
-    /// The built-in types of agents.
+    /// A registry with the built-in agent types.
     #[cfg(not(feature = "full"))]
     pub fn builtin() -> Self {
         Self::empty()
     }
 
-    /// The built-in types of agents.
+    /// A registry with the built-in agent types.
     #[cfg(feature = "full")]
     pub fn builtin() -> Self {
         Self::empty()
@@ -58,18 +61,19 @@ impl Registry {
         Self(self.0.with::<A>(name))
     }
 
-    /// Lets configurations call the type `name` by a former name. A type that has that name now takes precedence.
+    /// Registers `former` as an alias of the type `name`. A type that is itself named `former` takes
+    /// precedence.
     #[must_use]
     pub fn with_former_name(self, former: &str, name: &str) -> Self {
         Self(self.0.with_former_name(former, name))
     }
 
-    /// Makes an agent of the type `name`; `None` if there is no such type.
+    /// Creates an agent of the type `name`, or returns `None` if there is no such type.
     pub fn make(&self, name: &str, setup: &mut Setup<'_>) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
         self.0.make(name, setup)
     }
 
-    /// How a service of the type `name` can be divided among shards, if it can.
+    /// How a service of the type `name` is divided among shards, or `None` if it cannot be sharded.
     pub fn division(&self, name: &str) -> Option<Division> {
         self.0.division(name)
     }
@@ -87,13 +91,13 @@ impl Registry {
     }
 }
 
-/// Reads and checks a configuration that uses the agent types in `registry`.
+/// Parses and validates a configuration that uses the agent types in `registry`.
 pub fn read(text: &str, format: Format, registry: &Registry) -> Result<Configuration, Vec<Finding>> {
     ovid_server::config::read(text, format, registry)
 }
 
-/// Returns a function that makes the boxes of a configuration, which was read with this registry. `tune` may change the
-/// settings of each.
+/// Returns a factory for the boxes of a configuration that was read with `registry`. `tune` may change the
+/// settings of each box.
 ///
 /// ```
 /// use std::time::Duration;

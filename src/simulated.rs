@@ -1,8 +1,9 @@
-//! Workloads in virtual time: scenarios for `ovid sim` in which agents of this project are the nodes.
+//! Maelstrom workloads in virtual time: scenarios for `ovid sim` in which ovid's own agents are the nodes.
 //!
-//! The agents, their world and its faults are those of another scenario of [`sim`](ovid_sim). Its users and its rules are
-//! replaced: a [`Run`](ovid_maelstrom::run::Run) sends the requests of a workload, and the workload's checker judges the answers.
-//! Requests are JSON, and agents have commands of their own. An [`Adapter`] translates, one a workload.
+//! Each scenario reuses the agents, world and faults of another [`sim`](ovid_sim) scenario, but replaces its
+//! clients and checkers. A [`Run`](ovid_maelstrom::run::Run) sends the workload's requests, and the
+//! workload's checker verifies the replies. One [`Adapter`] per workload translates between Maelstrom's JSON
+//! and the agents' commands.
 
 mod broadcast;
 mod g_counter;
@@ -26,9 +27,9 @@ use ovid_sim::{
 };
 use ovid_trace::Event;
 
-use self::users::{Judge, Users};
+use self::users::{HistoryChecker, Users};
 
-/// All workloads that agents of this project serve.
+/// One scenario for each workload that ovid's agents can serve.
 pub fn scenarios() -> Vec<Box<dyn Scenario>> {
     vec![
         Box::new(Simulated(PhantomData::<broadcast::Broadcast>)),
@@ -38,37 +39,38 @@ pub fn scenarios() -> Vec<Box<dyn Scenario>> {
     ]
 }
 
-/// A workload, and the agents that serve it.
+/// Connects a workload to the agents that serve it.
 trait Adapter: Sync + 'static {
-    /// The agents with their world.
+    /// The simulated service, which creates the agents and their world.
     type Service: Service;
 
     /// The workload's name.
     const WORKLOAD: &'static str;
-    /// `maelstrom-` and the workload's name.
+    /// The scenario's name: `maelstrom-` followed by the workload's name.
     const NAME: &'static str;
     const ABOUT: &'static str;
-    /// The scenario whose agents these are. It says which plans are possible.
+    /// The scenario that the agents come from. It determines the supported carriers, faults and sizes.
     const AGENTS: &'static dyn Scenario;
-    /// The number of servers, unless the user wants another one.
+    /// The default number of servers.
     const SERVERS: u32;
     const CLIENTS_PER_NODE: u32 = 1;
 
     fn service(plan: &Plan) -> Self::Service;
 
-    /// The agents that clients ask.
+    /// The agents that receive client requests.
     fn nodes(service: &Self::Service, plan: &Plan) -> Vec<Peer>;
 
     fn load(nodes: u32) -> Box<dyn Load>;
 
-    /// The command for a request. `None`: the agents have nothing like it.
+    /// Translates a request into a command, or returns `None` if the agents do not support it.
     fn command(request: &Body) -> Option<String>;
 
-    /// What a line of an agent answers to a request. `None`: it belongs to another one.
+    /// Translates an agent's output line into the reply to `request`, or returns `None` if the line is
+    /// unrelated.
     fn reply(request: &Body, line: &str) -> Option<Reply>;
 }
 
-/// The fields of an answer besides its `type`, or why the request was refused.
+/// The fields of a successful reply, excluding `type`, or an error code.
 type Reply = Result<Body, Code>;
 
 /// The scenario of a workload.
@@ -109,7 +111,7 @@ fn run<A: Adapter>(service: A::Service, plan: &Plan, trace: Option<&mut Vec<Even
     run_service(&mut Served::<A> { service, users: Rc::new(RefCell::new(users)) }, plan, trace)
 }
 
-/// A service whose users are the clients of a workload.
+/// A service driven by the clients of a workload.
 struct Served<A: Adapter> {
     service: A::Service,
     users: Rc<RefCell<Users<A>>>,
@@ -135,7 +137,7 @@ impl<A: Adapter> Service for Served<A> {
     }
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Self::Agent>>> {
-        vec![Box::new(Judge::new(Rc::clone(&self.users)))]
+        vec![Box::new(HistoryChecker::new(Rc::clone(&self.users)))]
     }
 
     fn pace(&self) -> Delay {

@@ -31,29 +31,34 @@ enum Bench {
     Startup(StartupArgs),
     /// Measure failure detection: how fast killed, frozen and resumed servers are detected.
     Detect(DetectArgs),
-    /// Measure processor time, memory and wake-ups of an idle grid.
+    /// Measure the CPU time, memory and wake-ups of an idle grid.
     Idle(IdleArgs),
-    /// Measure a grid on an overlay: all servers join through one contact and broadcast, then half of them are killed at once.
+    /// Measure a grid on an overlay: all servers join through one contact and broadcast, then half of them
+    /// are killed at once.
     Overlay(OverlayArgs),
-    /// Measure replicated logs, optionally beside etcd and nats-server: latency, throughput, failover and restart.
+    /// Measure replicated logs, optionally against etcd and nats-server: latency, throughput, failover and
+    /// restart.
     Log(log::LogArgs),
     /// Measure the key-value store on one box, with replicas and with shards, and how fast a shard moves.
     Shards(ShardsArgs),
-    /// Measure the gossip daemon, optionally beside Serf: joining, failure detection, events and the bytes of each member.
+    /// Measure the gossip daemon, optionally against Serf: joining, failure detection, events and traffic per
+    /// member.
     Gossip(GossipArgs),
-    /// Measure groups without a server, optionally beside an IRC server: messages, a new node that fetches the history, and many groups.
+    /// Measure Herd, optionally against an IRC server: messages, fetching the history on a new node, and many
+    /// groups.
     Herd(HerdArgs),
-    /// Measure the chat beside the bare log: messages between clients, to other clusters and between many clients.
+    /// Measure the chat against the bare replicated log: messages between clients, between clusters and among
+    /// many clients.
     Chat(ChatArgs),
     /// Measure the chat's archive in Postgres: its lag, how fast it catches up, and searches.
     Archive(ArchiveArgs),
-    /// Run a server of a baseline.
+    /// Run a baseline server.
     #[command(hide = true)]
     Node(NodeArgs),
 }
 
 pub(super) fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    // A server of a baseline has no child processes to stop.
+    // A baseline server has no child processes to stop.
     if !matches!(args.bench, Bench::Node(_)) {
         groups::end_on_signals()?;
     }

@@ -16,9 +16,9 @@ enum Service {
     Kvs,
     /// Two clusters of chat servers
     Chat,
-    /// An overlay of gossip daemons
+    /// A cluster of gossip daemons
     Gossip,
-    /// Nodes of groups without a server
+    /// Herd nodes
     Herd,
 }
 

@@ -32,7 +32,8 @@ pub(super) enum TraceCommand {
         /// The file to write the log to; - for standard output
         #[arg(short, long, default_value = "-", value_name = "FILE")]
         output: PathBuf,
-        /// Write every entry of every vector clock, for programs that compare them; the log of many servers gets very long
+        /// Write complete vector clocks, for programs that compare them; with many servers the log gets very
+        /// long
         #[arg(long)]
         whole_clocks: bool,
     },
@@ -95,7 +96,7 @@ fn print_remark(remark: &str) {
     eprintln!("ovid: {}", printable(remark, ""));
 }
 
-/// Lets `fill` write to `path`. It is no error if the reader of standard output closes it early.
+/// Calls `fill` to write to `path`, where `-` is standard output. A broken pipe there is not an error.
 fn write(path: &Path, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
     if path == Path::new("-") {
         let mut out = BufWriter::new(text::stdout());

@@ -21,7 +21,7 @@ fn plan(carrier: Carrier) -> Plan {
     Plan { servers: 3, seed: 1, faults, steps: 5, carrier, failure_model, wire: false }
 }
 
-/// The events of a message: its send, and its receives or drops.
+/// The indexes of a message's send, receive and drop events.
 fn of_message(run: &SteppedRun, id: u64) -> Vec<usize> {
     let is_it = |event: &Event| match &event.what {
         What::Send { id: other, .. } | What::Receive { id: other, .. } | What::Drop { id: other, .. } => {
@@ -32,7 +32,7 @@ fn of_message(run: &SteppedRun, id: u64) -> Vec<usize> {
     (0..run.events.len()).filter(|&event| is_it(&run.events[event])).collect()
 }
 
-/// A message in the middle of the run, with its send and its receive.
+/// Picks a message in the middle of the run. Returns its ID and the indexes of its send and receive events.
 fn some_message(run: &SteppedRun) -> (u64, usize, usize) {
     let messages = &run.steps.as_ref().expect("a world of agents").messages;
     let id = messages[messages.len() / 3];
@@ -52,7 +52,7 @@ fn recording_steps_changes_nothing_about_a_run() {
 }
 
 #[test]
-fn a_dropped_message_does_not_arrive_and_its_past_stays() {
+fn a_dropped_message_does_not_arrive_and_earlier_events_are_unchanged() {
     for carrier in [Carrier::Datagram, Carrier::Stream] {
         let before = run("paxos", carrier, &[]);
         let (id, _, arrival) = some_message(&before);
@@ -62,7 +62,7 @@ fn a_dropped_message_does_not_arrive_and_its_past_stays() {
         assert!(matches!(after.events[arrival].what, What::Drop { .. }), "{:?}", after.events[arrival]);
         let steps = after.steps.as_ref().expect("steps");
         assert_eq!(steps.edited, [id].into());
-        // A link loses nothing while it is up.
+        // A stream loses nothing while it is up, so dropping a message must break the link.
         let is_down = matches!(after.events[arrival + 1].what, What::Down { .. } | What::Drop { .. });
         assert_eq!(is_down, carrier == Carrier::Stream, "{:?}", after.events[arrival + 1]);
         assert_eq!(after.outcome.violation, None);
@@ -92,7 +92,7 @@ fn a_delayed_message_arrives_later_by_that_much() {
 }
 
 #[test]
-fn no_service_is_blamed_for_a_message_that_a_person_has_changed() {
+fn editing_a_message_causes_no_violation() {
     for (name, carrier, fates) in [
         ("paxos", Carrier::Datagram, &[Edit::Drop, Edit::Delay(LONGEST)][..]),
         ("paxos", Carrier::Stream, &[Edit::Drop, Edit::Delay(LONGEST)]),
@@ -129,12 +129,12 @@ fn states_belong_to_the_inputs_that_have_changed_them() {
         for StateChange { event, server, state } in &steps.states {
             assert!(steps.inputs.contains(event), "{name}: {event}");
             assert_eq!(run.events[*event].server, *server, "{name}");
-            assert!(!state.is_empty(), "{name}: nobody has crashed");
+            assert!(!state.is_empty(), "{name}: the state is empty although no server crashed");
         }
     }
 }
 
-/// Panics at the second message.
+/// An agent that panics on its second message.
 #[derive(Default)]
 struct Fragile(u32);
 
@@ -198,7 +198,7 @@ fn a_run_that_ends_by_a_panic_keeps_its_steps() {
     let steps = run.steps.expect("steps");
     assert_eq!(steps.states.last().map(|change| &*change.state[0].1), Some("1"));
 
-    // Without the second message all is well.
+    // Dropping the second message avoids the panic.
     let second = steps.messages[1];
     let run = step_through(&FragileScenario, &plan, &[(second, Edit::Drop)].into());
     assert_eq!(run.outcome.violation, None);

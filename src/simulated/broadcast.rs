@@ -1,4 +1,5 @@
-//! `broadcast` on the chat of the lab Paxos: each value is a message, and all servers show all messages.
+//! `broadcast` on the chat servers of the Paxos lab. Each value is a chat message, which every server must
+//! show.
 
 use ovid_agent::Peer;
 use ovid_labs::paxos::sim::{ChatServers, PaxosScenario};
@@ -16,7 +17,8 @@ impl Adapter for Broadcast {
 
     const WORKLOAD: &'static str = "broadcast";
     const NAME: &'static str = "maelstrom-broadcast";
-    const ABOUT: &'static str = "Maelstrom's broadcast on the chat servers of paxos: each acknowledged value is at all servers in the end";
+    const ABOUT: &'static str = "Maelstrom's broadcast on the chat servers of paxos: every acknowledged \
+                                 value eventually reaches all servers";
     const AGENTS: &'static dyn Scenario = &PaxosScenario;
     const SERVERS: u32 = 5;
 
@@ -46,7 +48,7 @@ impl Adapter for Broadcast {
             let values: Vec<Value> = texts.filter_map(|text| text.parse().ok()).collect();
             return Some(Ok(body(json!({ "messages": values }))));
         };
-        // Servers announce which message has got which place.
+        // Servers acknowledge a message with its ID and its position in the log.
         let id: u64 = line.strip_prefix("ack ")?.split_once(' ')?.0.parse().ok()?;
         (message.as_u64() == Some(id)).then(|| Ok(Body::new()))
     }

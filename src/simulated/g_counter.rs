@@ -1,4 +1,4 @@
-//! `g-counter` on the counters of the scenario `gossip`, which tell each other their counts.
+//! `g-counter` on the counters of the `gossip` scenario, which gossip their counts.
 
 use ovid_agent::Peer;
 use ovid_maelstrom::codes::Code;
@@ -18,7 +18,7 @@ impl Adapter for GCounter {
     const WORKLOAD: &'static str = "g-counter";
     const NAME: &'static str = "maelstrom-g-counter";
     const ABOUT: &'static str =
-        "Maelstrom's g-counter on the counters of gossip: all show the sum of what was added in the end";
+        "Maelstrom's g-counter on the counters of gossip: all converge to the sum of the additions";
     const AGENTS: &'static dyn Scenario = &GossipScenario;
     const SERVERS: u32 = 5;
 
@@ -43,7 +43,8 @@ impl Adapter for GCounter {
     }
 
     fn reply(_: &Body, line: &str) -> Option<Reply> {
-        // An error of the disk: the record may be there after a restart.
+        // Any other line is a disk error. It is indeterminate, because the record may reappear after a
+        // restart.
         Some(line.parse().map_err(|_| Code::Crash).map(|value: u64| body(json!({ "value": value }))))
     }
 }

@@ -1,5 +1,5 @@
-//! `lin-kv` on the replicated key-value store. The nodes are the clients of the store, as they run beside programs that use
-//! it. The store has no `cas`, which is refused.
+//! `lin-kv` on the replicated key-value store. The nodes are the store's client agents, which normally run
+//! next to the application. The store does not support `cas`, so those requests are rejected.
 
 use ovid_agent::Peer;
 use ovid_kvs::KvsMessage;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::{Adapter, Reply, kind};
 
-/// The messages between stores with a replicated log.
+/// The message type of stores on a replicated log.
 pub(super) type StoreMessage = ReplicatedMessage<Message, KvsMessage>;
 
 pub(super) struct Kvs;
@@ -28,7 +28,7 @@ impl Adapter for Kvs {
         "Maelstrom's lin-kv, without cas, on the stores and clients of kvs-replicated: linearizable";
     const AGENTS: &'static dyn Scenario = &ReplicatedKvsScenario;
     const SERVERS: u32 = 7;
-    /// One reads, the other one writes.
+    /// One reader and one writer.
     const CLIENTS_PER_NODE: u32 = 2;
 
     fn service(plan: &Plan) -> Self::Service {
@@ -56,7 +56,7 @@ impl Adapter for Kvs {
             None if line == "ok" => Ok(Body::new()),
             None if line == "nothing" => Err(Code::KeyDoesNotExist),
             Some(("value", value)) => {
-                // What is no number goes on as text, and the checker finds it.
+                // Pass a non-numeric value on as a string, so that the workload reports it.
                 let value = value.parse::<i64>().map_or_else(|_| json!(value), |value| json!(value));
                 Ok(body(json!({ "value": value })))
             }

@@ -1,4 +1,4 @@
-//! Runs of all workloads, and of agents with a mistake that the workload's checker finds.
+//! Runs every workload, and verifies that each checker detects agents with an injected bug.
 
 use std::collections::BTreeMap;
 
@@ -28,23 +28,23 @@ fn plans(scenario: &dyn Scenario, seeds: u64) -> impl Iterator<Item = Plan> {
 }
 
 #[test]
-fn the_agents_keep_what_the_workloads_demand() {
+fn the_agents_satisfy_every_workload() {
     let seeds = std::env::var("SEEDS").map_or(5, |seeds| seeds.parse().expect("a number"));
     for scenario in scenarios() {
         for plan in plans(scenario.as_ref(), seeds) {
             let replay = replay_command("ovid", scenario.as_ref(), &plan);
-            assert_eq!(run_safely(scenario.as_ref(), &plan, None).violation, None, "see it again: {replay}");
+            assert_eq!(run_safely(scenario.as_ref(), &plan, None).violation, None, "replay with: {replay}");
         }
     }
 }
 
-/// A store that answers reads from its own state, without the log: another store may have newer values.
-struct ReadsAlone {
+/// A buggy store that serves reads from local state, bypassing the log, so its reads can be stale.
+struct StaleReads {
     store: kvs::Kvs,
     values: BTreeMap<String, String>,
 }
 
-impl Agent for ReadsAlone {
+impl Agent for StaleReads {
     type Msg = KvsMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
@@ -78,16 +78,16 @@ fn is_found<A: Adapter>(service: impl Fn(&Plan) -> A::Service) -> bool {
 }
 
 #[test]
-fn each_checker_finds_agents_with_a_mistake() {
+fn each_checker_detects_an_injected_bug() {
     assert!(is_found::<Broadcast>(|plan| ChatServers::new(plan, Some(paxos::Flaw::Forgetful))));
     assert!(is_found::<GCounter>(|_| Counters::new(Some(gossip::Flaw::Deaf))));
-    let store = |clients| ReadsAlone { store: kvs::Kvs::new(clients), values: BTreeMap::new() };
+    let store = |clients| StaleReads { store: kvs::Kvs::new(clients), values: BTreeMap::new() };
     assert!(is_found::<Kvs>(|plan| Cluster::replicated_of(plan, store)));
-    assert!(is_found::<ListAppend>(txn_list_append::hasty));
+    assert!(is_found::<ListAppend>(txn_list_append::bypassing_the_log));
 }
 
 #[test]
-fn a_seed_is_one_run() {
+fn the_seed_determines_the_run() {
     for scenario in scenarios() {
         let plan = Plan { steps: 50, ..scenario.default_plan() };
         let digest = |seed| scenario.run(&Plan { seed, ..plan.clone() }, None).figures.digest;

@@ -1,4 +1,5 @@
-//! `txn-list-append` on the replicated log: transactions are its records, and [`Lists`] is the service that carries them out.
+//! `txn-list-append` on the replicated log. Each record is a transaction, which the service [`Lists`]
+//! executes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +44,7 @@ impl Adapter for ListAppend {
         Box::new(Recorder::new(Transactions::new(kind, model, limits)))
     }
 
-    /// The request itself. Its `msg_id` makes it unique.
+    /// The command is the request itself, which its `msg_id` makes unique.
     fn command(request: &Body) -> Option<String> {
         Some(Value::from(request.clone()).to_string())
     }
@@ -57,10 +58,10 @@ impl Adapter for ListAppend {
     }
 }
 
-/// Servers that carry out transactions before they are in the log.
+/// Buggy servers that execute transactions without committing them to the log.
 #[cfg(test)]
-pub(super) fn hasty(plan: &Plan) -> Cluster<StoreMessage> {
-    Cluster::replicated_of(plan, |_| Lists { is_hasty: true, ..Lists::default() }).without_clients()
+pub(super) fn bypassing_the_log(plan: &Plan) -> Cluster<StoreMessage> {
+    Cluster::replicated_of(plan, |_| Lists { bypasses_log: true, ..Lists::default() }).without_clients()
 }
 
 const REFUSED: &str = "refused";
@@ -70,19 +71,20 @@ const UNKNOWN: &str = "unknown";
 #[derive(Debug, Default)]
 struct Lists {
     lists: BTreeMap<u64, Vec<u64>>,
-    /// The keys whose lists the log has not taken as rows yet.
+    /// The keys that have changed since the log last took rows (the key-value pairs of an incremental
+    /// snapshot).
     changed: BTreeSet<u64>,
     /// The transactions that this server has proposed, by their `msg_id`.
     waiting: BTreeMap<u64, Request>,
-    /// A deliberate mistake: it carries out transactions when it proposes them.
-    is_hasty: bool,
+    /// An injected bug: transactions are executed immediately instead of being proposed.
+    bypasses_log: bool,
 }
 
 impl Lists {
     fn obey(&mut self, mut commands: Commands<'_>, out: &mut Outbox<KvsMessage>) {
         let Some(line) = commands.take() else { return };
         let request = commands.will_answer();
-        if self.is_hasty {
+        if self.bypasses_log {
             out.reply(request, self.carry_out(line).1.to_string());
         } else {
             self.waiting.insert(number(line), request);
@@ -90,7 +92,7 @@ impl Lists {
         out.propose(line.to_vec());
     }
 
-    /// The number of a transaction, and its steps with what was read.
+    /// Executes a transaction. Returns its `msg_id` and its steps with the read results filled in.
     fn carry_out(&mut self, record: &[u8]) -> (u64, Value) {
         let mut transaction: Value = serde_json::from_slice(record).unwrap_or_default();
         for step in transaction["txn"].as_array_mut().into_iter().flatten() {
@@ -107,8 +109,9 @@ impl Lists {
 
     fn restore(&mut self, rows: &[Row], first: bool) {
         if first {
-            // The rows may include what this server has proposed, and then it is not committed here again.
-            *self = Self { is_hasty: self.is_hasty, ..Self::default() };
+            // Forget pending proposals: the snapshot may include them, and they would then never be delivered
+            // as committed.
+            *self = Self { bypasses_log: self.bypasses_log, ..Self::default() };
         }
         for row in rows {
             let key = std::str::from_utf8(&row.key).ok().and_then(|key| key.parse().ok());
@@ -130,7 +133,7 @@ impl Agent for Lists {
         match input {
             Input::Commands { commands } => self.obey(commands, out),
             Input::Committed { record, .. } => {
-                if self.is_hasty {
+                if self.bypasses_log {
                     return;
                 }
                 let (number, steps) = self.carry_out(record);

@@ -1,6 +1,6 @@
-//! The clients of a [`Run`], as users of a simulated world.
+//! Connects the clients of a [`Run`] to a simulated world.
 //!
-//! Each request is a session of its own, so that an answer to an earlier request is never taken for one to a later.
+//! Each request uses its own session, so a late reply is never mistaken for the reply to a newer request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,42 +23,42 @@ use super::{Adapter, Reply, kind};
 
 pub(super) struct Users<A> {
     run: Run,
-    /// What the run wants, and is not done yet.
+    /// The outputs of the run that have not been carried out yet.
     outputs: Vec<Output>,
-    /// The requests without an answer, by agent and session.
-    open: BTreeMap<(Peer, Session), Asked>,
+    /// The pending requests, by agent and session.
+    open: BTreeMap<(Peer, Session), PendingRequest>,
     adapter: PhantomData<A>,
 }
 
-struct Asked {
+struct PendingRequest {
     client: Party,
     request: Body,
 }
 
-/// Requests a second. Usually there are more than one client can send.
+/// Requests per second. This is usually more than one client can send.
 const RATE: f64 = 100.0;
-/// How long the agents are left alone after the faults, before they are asked what they know.
-const QUIET: Duration = Duration::from_secs(5);
-/// Longer than any run: the load ends when the steps do.
+/// The recovery time between the end of the faults and the final reads.
+const RECOVERY_TIME: Duration = Duration::from_secs(5);
+/// Longer than any run, because the load phase ends when the simulation runs out of steps.
 const TIME_LIMIT: Duration = Duration::from_secs(1_000_000);
-/// An arbitrary number that seeds are unlikely to be close to.
-const CLIENTS: u64 = 0x6D61_656C_7374_726D;
+/// A salt for the clients' seed, chosen to be far from typical seeds.
+const CLIENT_SEED_SALT: u64 = 0x6D61_656C_7374_726D;
 
 impl<A: Adapter> Users<A> {
     pub(super) fn new(nodes: &[Peer], seed: u64) -> Self {
-        let count = u32::try_from(nodes.len()).expect("agents have numbers of 32 bits");
+        let count = u32::try_from(nodes.len()).expect("the agent count fits in a u32");
         let settings = Settings {
             nodes: nodes.iter().map(|peer| peer.0).collect(),
             concurrency: count * A::CLIENTS_PER_NODE,
             rate: RATE,
             time_limit: TIME_LIMIT,
-            quiet: QUIET,
+            quiet: RECOVERY_TIME,
             // The simulated world has its own network and its own faults.
             conditions: Conditions::default(),
             faults: [].into(),
             nemesis_interval: TIME_LIMIT,
             traces_messages: false,
-            seed: seed ^ CLIENTS,
+            seed: seed ^ CLIENT_SEED_SALT,
         };
         let run = Run::new(settings, A::load(count));
         Self { run, outputs: Vec::new(), open: BTreeMap::new(), adapter: PhantomData }
@@ -70,7 +70,8 @@ impl<A: Adapter> Users<A> {
         self.carry_out(world);
     }
 
-    /// After the faults: waits for answers, leaves the agents alone for a while, and asks them what they know.
+    /// Finishes the run after the faults have ended: waits for pending replies, lets the agents recover, and
+    /// performs the final reads.
     pub(super) fn finish<N: Agent>(&mut self, world: &mut World<N>) {
         while self.run.phase() != Phase::Over {
             self.outputs.extend(self.run.end_load(world.now()));
@@ -100,16 +101,16 @@ impl<A: Adapter> Users<A> {
         let message: Value = serde_json::from_slice(line).expect("the run writes JSON");
         let client = message["src"].as_str().and_then(|name| name.parse().ok()).expect("a client");
         let request = body(message["body"].clone());
-        let session = Session(request["msg_id"].as_u64().expect("clients want an answer"));
+        let session = Session(request["msg_id"].as_u64().expect("client requests have a msg_id"));
         let now = world.now();
-        // The agents know this from the start.
+        // The agents already know the cluster, so acknowledge setup requests on their behalf.
         if ["init", "topology"].contains(&kind(&request)) {
-            return self.answer(now, peer, &Asked { client, request }, Ok(Body::new()));
+            return self.answer(now, peer, &PendingRequest { client, request }, Ok(Body::new()));
         }
         let Some(command) = A::command(&request) else {
-            return self.answer(now, peer, &Asked { client, request }, Err(Code::NotSupported));
+            return self.answer(now, peer, &PendingRequest { client, request }, Err(Code::NotSupported));
         };
-        let asked = Asked { client, request };
+        let asked = PendingRequest { client, request };
         match world.command(peer, session, &command) {
             CommandOutcome::Taken(_) | CommandOutcome::Later => {
                 self.open.insert((peer, session), asked);
@@ -119,7 +120,7 @@ impl<A: Adapter> Users<A> {
         }
     }
 
-    /// Passes on what the last events have brought.
+    /// Forwards the replies and crashes of the latest simulation step to the run.
     fn observe<N: Agent>(&mut self, world: &World<N>) {
         let (now, happened) = (world.now(), world.happened());
         for answer in &happened.answers {
@@ -152,7 +153,7 @@ impl<A: Adapter> Users<A> {
         }
     }
 
-    fn answer(&mut self, now: Time, node: Peer, asked: &Asked, reply: Reply) {
+    fn answer(&mut self, now: Time, node: Peer, asked: &PendingRequest, reply: Reply) {
         let mut answer = match reply {
             Ok(mut fields) => {
                 fields.insert("type".to_owned(), format!("{}_ok", kind(&asked.request)).into());
@@ -171,19 +172,19 @@ impl<A: Adapter> Users<A> {
     }
 }
 
-/// Passes answers on when they come, and judges them in the end.
-pub(super) struct Judge<A> {
+/// A checker that forwards replies as they arrive, and checks the history when the run is over.
+pub(super) struct HistoryChecker<A> {
     users: Rc<RefCell<Users<A>>>,
     verdict: Option<Verdict>,
 }
 
-impl<A: Adapter> Judge<A> {
+impl<A: Adapter> HistoryChecker<A> {
     pub(super) fn new(users: Rc<RefCell<Users<A>>>) -> Self {
         Self { users, verdict: None }
     }
 }
 
-impl<A: Adapter, N: Agent> Checker<N> for Judge<A> {
+impl<A: Adapter, N: Agent> Checker<N> for HistoryChecker<A> {
     fn name(&self) -> &'static str {
         A::WORKLOAD
     }

@@ -11,16 +11,18 @@ use ovid_testbed::cli::bench::OutputArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct LogArgs {
-    /// The systems to compare; ratios are those of the first system to each other one [default: rows, ovid and those of --peer].
+    /// The systems to compare; ratios are relative to the first [default: rows, ovid and the systems in
+    /// --peer].
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     systems: Option<Vec<SystemName>>,
     /// Also measure these installed systems.
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     peer: Vec<Peer>,
-    /// The program of a system in --peer, such as `nats=/opt/nats-server`; the name can be left out if there is only one.
+    /// The executable of a system in --peer, such as `nats=/opt/nats-server`; omit the name if there is only
+    /// one peer.
     #[arg(long, value_delimiter = ',', value_name = "[PEER=]PATH", requires = "peer")]
     peer_bin: Vec<String>,
-    /// The numbers of servers to measure with.
+    /// The cluster sizes to measure.
     #[arg(long, value_delimiter = ',', default_values_t = [3], value_name = "LIST")]
     servers: Vec<usize>,
     /// The length of a record, in bytes.
@@ -38,19 +40,21 @@ pub(crate) struct LogArgs {
     /// The duration of each phase in seconds, after a warm-up of 0.5 s.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// How often the leader is killed, over all repeats.
+    /// The total number of times that the leader is killed, across all repeats.
     #[arg(long, default_value_t = 20, value_name = "COUNT")]
     failovers: usize,
-    /// How often the leader is frozen until another one has accepted a record, over all repeats.
+    /// The total number of times that the leader is frozen until a new leader accepts a record, across all
+    /// repeats.
     #[arg(long, default_value_t = 10, value_name = "COUNT")]
     freezes: usize,
-    /// The number of records in the log of a cluster that is killed and restarted; 0 skips this phase.
+    /// The number of records in the log for the restart phase, which kills and restarts the cluster; 0 skips
+    /// this phase.
     #[arg(long, default_value_t = 1_000_000, value_name = "COUNT")]
     records: u64,
-    /// How often that cluster is restarted.
+    /// The number of restarts in the restart phase.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     restarts: usize,
-    /// How often each measurement is repeated.
+    /// The number of times that each measurement is repeated.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     repeats: usize,
     /// The data folder of the servers, on the disk to measure [default: the system's temporary folder].
@@ -119,7 +123,7 @@ impl LogArgs {
         let peers = self.peer.iter().map(|&peer| Ok((peer, peer.engine(self.program(peer)?))));
         let peers = peers.collect::<anyhow::Result<Vec<(Peer, Engine)>>>()?;
         let Some(names) = &self.systems else {
-            // Peers are stores, so the first system, to which they are compared, keeps its records too.
+            // The peers store their records, so the system that they are compared with must do so too.
             return Ok([Engine::Rows, Engine::Ours]
                 .into_iter()
                 .chain(peers.into_iter().map(|(_, engine)| engine))
@@ -153,9 +157,13 @@ impl LogArgs {
             match given.split_once('=') {
                 Some((whose, path)) if whose == name => return Ok(path.into()),
                 Some((whose, _)) if self.peer.iter().any(|other| other.names().0 == whose) => {}
-                Some((whose, _)) => anyhow::bail!("--peer-bin names `{whose}`, which is no --peer"),
+                Some((whose, _)) => {
+                    anyhow::bail!("--peer-bin names `{whose}`, which is not listed in --peer")
+                }
                 None if self.peer.len() == 1 => return Ok(given.into()),
-                None => anyhow::bail!("--peer-bin must say whose program `{given}` is: {name}={given}"),
+                None => {
+                    anyhow::bail!("--peer-bin must name the peer if there are several, as in {name}={given}")
+                }
             }
         }
         Ok(program.into())

@@ -1,7 +1,8 @@
-//! The integration tests. They are one program, so that it is linked once and tests that wait run concurrently.
+//! The integration tests. They form one binary, so that it is linked only once and tests that mostly wait can
+//! run concurrently.
 //!
-//! Tests share no ports and no folders, and wait for conditions instead of sleeping; [`support`] has the helpers. To run
-//! some of them, name a module: `cargo test --test all server::tls`.
+//! Tests share no ports or folders, and wait for conditions instead of sleeping. [`support`] has the helpers.
+//! To run a subset, name a module: `cargo test --test all server::tls`.
 
 mod bench;
 mod configs;

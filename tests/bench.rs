@@ -1,5 +1,5 @@
-//! Runs each benchmark with the smallest possible options and real processes. The figures do not matter: a benchmark has to end, count correctly, detect
-//! a faulty grid, and leave no processes behind.
+//! Runs each benchmark with real processes and the smallest possible options. The figures do not matter: a
+//! benchmark must terminate, count correctly, detect a faulty grid, and leave no processes behind.
 
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
@@ -70,15 +70,15 @@ fn startup_measures_both_orders() {
 }
 
 #[test]
-fn detect_sees_a_killed_server_go() {
-    // The baselines dial only once, so only the highest id can come back, and they know no heartbeat.
+fn detect_notices_a_killed_server() {
+    // The baselines have no heartbeats and dial only once, so only the server with the highest id can rejoin.
     let samples = samples("detect --systems bare --servers 3 --kills 1 --stops 0");
     assert_eq!(samples.len(), 1);
     assert_eq!(samples[0]["victim"], 2);
 }
 
 #[test]
-fn detect_sees_our_servers_go_and_come_back() {
+fn detect_notices_our_servers_failing_and_recovering() {
     let samples = samples("detect --servers 3 --kills 3 --stops 1");
     let events: Vec<_> = samples.iter().map(|sample| sample["event"].as_str().expect("a name")).collect();
     assert_eq!(events.iter().filter(|event| event.starts_with("SIGKILL")).count(), 3);

@@ -1,6 +1,8 @@
-//! Tests the example configurations: they are valid, and their agents behave as docs/build/configurations.md describes.
+//! Tests the example configurations: they are valid, and their agents behave as docs/build/configurations.md
+//! describes.
 //!
-//! The agents run in a test host without boxes or a network, where every message arrives at once and in order. Other tests cover real boxes.
+//! The agents run in a test host without boxes or a network, where every message arrives immediately and in
+//! order. Other tests cover real boxes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -158,7 +160,7 @@ fn every_example_is_valid_and_printed_by_check() {
 }
 
 #[test]
-fn mistakes_are_printed_with_their_places_and_end_with_status_1() {
+fn errors_are_printed_with_their_positions_and_exit_with_status_1() {
     let scratch = temp_dir();
     let path = scratch.path().join("grid.json");
     let text = fs::read_to_string(folder().join("dummy.json")).expect("an example");
@@ -252,7 +254,7 @@ fn a_ledger_needs_a_log_on_a_disk_to_keep_rows() {
         assert!(ledger(log).is_ok(), "{log}");
     }
     let findings = ledger(r#", "log": "none""#).expect_err("no such log");
-    assert_eq!(findings.len(), 1, "there is no second mistake about the rows: {findings:?}");
+    assert_eq!(findings.len(), 1, "there is no second error about the rows: {findings:?}");
 }
 
 /// The output of `ovid grid check` for a file, and its exit status.
@@ -290,7 +292,7 @@ fn a_configuration_can_be_saved_in_many_encodings_and_formats() {
 }
 
 #[test]
-fn the_demonstration_can_be_named_as_in_earlier_versions() {
+fn the_demo_agent_accepts_its_former_type_name() {
     let text = fs::read_to_string(folder().join("chat.json")).expect("an example");
     let former = text.replace("talk-demo", "chat");
     let configuration = config::read(&former, Format::Json, &Registry::builtin()).expect("valid");

@@ -1,4 +1,5 @@
-//! Tests the server core without sockets, over simulated byte streams: dialling, links, heartbeats, failure detection and masters.
+//! Tests the server core without sockets, over simulated byte streams: dialling, links, heartbeats, failure
+//! detection and masters.
 
 mod boxes;
 mod clients;

@@ -13,7 +13,8 @@ use crate::support::{Finished, Run, free_ports, ovid, replace_file, root, skip};
 /// The files that `src/main.rs` includes.
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/course.rs"));
 
-/// A scratch folder with a home folder in it. The users under which the grader runs submissions can enter it.
+/// A scratch folder that contains a home folder. It is accessible to the accounts under which the grader runs
+/// submissions.
 struct Scratch {
     folder: TempDir,
 }
@@ -105,12 +106,12 @@ fn the_starter_code_of_a_lab_passes_a_test() {
 }
 
 #[test]
-fn every_lab_can_be_begun_and_copied() {
+fn every_lab_can_be_initialised_and_copied() {
     let scratch = Scratch::new();
     let list = scratch.run("", &["lab", "list"]);
     let names: Vec<&str> = list.lines().filter_map(|line| line.split_whitespace().next()).collect();
     assert!(names.contains(&"chatroom") && names.contains(&"paxos"), "{list}");
-    // A folder that is called like a lab gets that one.
+    // If the folder is named after a lab, that lab is selected.
     let next = scratch.run("", &["lab", "init", "paxos"]);
     assert!(next.contains("ovid grade --lab paxos --submission ."), "{next}");
     let assignment = fs::read_to_string(scratch.path().join("paxos/ASSIGNMENT.md")).expect("an assignment");
@@ -170,7 +171,7 @@ fn the_master_starts_servers_of_this_program() {
     let mut master = scratch.command("", &["master", "story"]);
     master.env("OVID_SERVER_FLAGS", format!("--link-base {link_base}"));
     assert_eq!(master.run().ok(), file("tests/chatroom/story.output"));
-    // The processes are recorded in the user's state folder, and have ended.
+    // The processes were recorded in the user's state folder, and have exited.
     assert!(scratch.path().join("home/.local/state/ovid/run").is_dir());
     assert_eq!(scratch.run("", &["killall", "--dry-run"]), "");
 }

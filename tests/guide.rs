@@ -1,6 +1,7 @@
-//! Tests the guide `docs/build/agents.md`: its code is that of the examples, and a real grid behaves as it says.
+//! Tests the guide `docs/build/agents.md`: its code matches the examples, and a real grid behaves as
+//! described.
 //!
-//! The examples have their own tests in the simulated world.
+//! The examples have their own simulation tests.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -40,12 +41,12 @@ fn blocks(page: &str, language: &str) -> Vec<String> {
 const GUIDE: &str = "docs/build/agents.md";
 
 #[test]
-fn the_code_of_the_guide_is_the_code_of_the_examples() {
+fn the_guide_matches_the_examples() {
     let files =
         ["counter/main.rs", "counter/scenario.rs", "counter/broken.rs", "notes/main.rs", "notes/scenario.rs"];
     let files = files.map(|name| text(&format!("examples/{name}")));
     let (guide, mut simulation) = (blocks(GUIDE, "rust"), blocks("docs/build/simulation.md", "rust"));
-    // The other code on this page is from the documentation of types. It is not indented.
+    // Skip the unindented blocks on this page, which come from the API documentation.
     simulation.retain(|block| block.starts_with(' '));
     assert!(guide.len() >= 8 && simulation.len() >= 3, "{guide:#?} {simulation:#?}");
     for block in guide.iter().chain(&simulation) {
@@ -84,12 +85,14 @@ fn an_agent_with_a_documented_api_is_as_short_as_the_guide_says() {
     );
 }
 
-/// Builds the example if needed, and returns its path. Cargo builds it for `cargo test`, but not if only this test is selected.
+/// Builds the example if needed, and returns its path. Cargo builds it for `cargo test`, but not if only this
+/// test is selected.
 fn program() -> PathBuf {
     let target = Path::new(OVID).parent().expect("a folder");
     let profile = if target.ends_with("debug") { "dev" } else { "release" };
     let mut cargo = Command::new(env!("CARGO"));
-    // These variables, which cargo sets for a test, would make build scripts run again and rebuild half of all crates.
+    // These variables, which cargo sets for a test, would make build scripts run again and rebuild half of
+    // all crates.
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name == "OUT_DIR" || name.starts_with("CARGO_MANIFEST_") || name.starts_with("CARGO_PKG_") {
@@ -108,7 +111,7 @@ fn program() -> PathBuf {
 
 /// The example's grid on free ports, with its data in a temporary folder.
 struct CounterGrid {
-    /// The boxes end with this process.
+    /// The `grid up` process. The boxes exit when it does.
     up: Option<Process>,
     program: PathBuf,
     folder: TempDir,
@@ -156,7 +159,7 @@ impl CounterGrid {
         self.folder.path().join("traces")
     }
 
-    /// Stops the grid as Ctrl-C does, and checks that all boxes have ended.
+    /// Stops the grid as Ctrl-C does, and checks that all boxes have exited.
     fn stop(&mut self) {
         let mut up = self.up.take().expect("started");
         up.signal(Signal::INT);
@@ -193,16 +196,16 @@ fn counters_of_a_real_grid_agree_and_survive_a_restart() {
     assert_eq!(ben.ask("add four"), "error expected add <number> or value, not \"add four\"");
     grid.wait_until_all_say("7");
     grid.stop();
-    // The traces match all sent and received messages, and a stopped box does not count as crashed.
+    // The traces pair up all sends and receives, and a stopped box does not count as crashed.
     let stats = Command::new(&grid.program).args(["trace", "stats"]).arg(grid.traces()).run();
     let report = &stats.stdout;
     assert!(report.contains("at 3 servers") && report.contains("crashes: 0"), "{report}");
-    // The clocks of processes can differ by as long as a busy machine suspends one of them.
+    // Ignore clock skew, which a busy machine can cause by suspending a process.
     let odd: Vec<&str> =
         report.lines().filter(|line| line.contains("odd:") && !line.contains("clocks")).collect();
     assert!(odd.is_empty(), "{odd:#?}");
     assert!(!stats.stderr.contains("last word"), "{stats:?}");
-    // The added numbers are in the logs.
+    // The additions were persisted in the logs.
     grid.start();
     grid.wait_until_all_say("7");
     let mut attached =

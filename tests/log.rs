@@ -53,7 +53,7 @@ fn an_undamaged_log_is_printed_as_text_and_json_and_verified() {
 }
 
 #[test]
-fn damage_is_reported_with_its_place_and_status_1() {
+fn damage_is_reported_with_its_position_and_status_1() {
     let folder = folder();
     flip_bit(&folder.path().join("0000000001.segment"), b"record 7");
     let Finished { code, stdout: lines, .. } = log("verify", folder.path());

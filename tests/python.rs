@@ -1,5 +1,5 @@
-//! Runs the Python tests of the master and the grader. They mostly wait, so several files run at once if sandboxes can
-//! have their own networks.
+//! Runs the Python tests of the master and the grader. They mostly wait, so several files run at once if
+//! sandboxes can have their own networks.
 
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
@@ -16,9 +16,10 @@ fn the_python_tests_pass() {
         .filter(|(_, name)| name.starts_with("test_") && !ON_SHARED_PORTS.contains(&&**name))
         .collect();
     assert!(!files.is_empty());
-    // The longest files run first, so that all threads end at about the same time.
+    // The longest files run first, so that all threads finish at about the same time.
     files.sort_unstable();
-    // The tests start hundreds of graders, and each would compile its source if PYTHONDONTWRITEBYTECODE is set.
+    // The tests start hundreds of graders, and each would compile its source if PYTHONDONTWRITEBYTECODE is
+    // set.
     python(&["-m", "compileall", "-q", "grading", "master"]);
     let (files, reports) = (Mutex::new(files), Mutex::new(Vec::new()));
     let run = |name: &str| {
@@ -46,7 +47,8 @@ fn the_python_tests_pass() {
     lines.filter(|line| line.contains("... skipped ") && !line.contains(NEEDS_CGROUP_V2)).for_each(skip);
 }
 
-/// Without network namespaces, graded servers use the lab's ports on this machine, so only one test may run them.
+/// Without network namespaces, graded servers use the lab's ports on this machine, so only one test may run
+/// them.
 pub(crate) fn lock_lab_ports() -> Option<MutexGuard<'static, ()>> {
     static LAB_PORTS: Mutex<()> = Mutex::new(());
     (!*HAS_OWN_NETWORKS).then(|| lock(&LAB_PORTS))
@@ -56,7 +58,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether Python succeeds, and its standard error.
+/// Runs Python, and returns whether it succeeded and its standard error.
 fn python(arguments: &[&str]) -> (bool, String) {
     let output =
         Command::new("python3").args(arguments).current_dir(root()).output().expect("python3 is installed");
@@ -72,10 +74,11 @@ static HAS_OWN_NETWORKS: LazyLock<bool> = LazyLock::new(|| {
 
 const THREADS: usize = 5;
 
-/// The only skip that CI accepts: a machine has one version of control groups, and the other is tested with files.
+/// The only skip that CI accepts. A machine has only one cgroup version, so the other is tested with mock
+/// files.
 const NEEDS_CGROUP_V2: &str = "no control groups of version 2";
 
-/// Files whose tests use ports of the whole machine, and therefore run one after the other.
+/// Test files that use machine-wide ports, and must therefore run one at a time.
 const ON_SHARED_PORTS: [&str; 5] = [
     "test_grading_autograder.py",
     "test_grading_ovid_program.py",

@@ -1,8 +1,8 @@
 //! Programs written for the released commits d053322 and e5f38d5 keep compiling.
 //!
-//! The files in `released/` name each public item with its fields, variants and methods, except generic methods.
-//! `d053322.in` has the names that e5f38d5 replaced. Both were generated from rustdoc's JSON output and do not change:
-//! if a name fails to compile, restore it.
+//! The files in `released/` name each public item with its fields, variants and methods, except generic
+//! methods. `d053322.in` has the names that e5f38d5 replaced. Both were generated from rustdoc's JSON output
+//! and do not change: if a name fails to compile, restore it.
 
 #![allow(deprecated, reason = "the old names are the subject")]
 
@@ -23,7 +23,8 @@ use ovid::sim::servers::{Maker, ServerWorld, Streams, box_addresses, boxes};
 use ovid::store::Folder;
 use ovid::time::Time;
 
-/// Names the items of a module: `Item`, `Type<Arguments>[.field |Variant(field) method]` or `Trait<Arguments>(method)`.
+/// Names the items of a module: `Item`, `Type<Arguments>[.field |Variant(field) method]` or
+/// `Trait<Arguments>(method)`.
 macro_rules! module {
     ($($path:ident)::+: $($item:ident $(<$($argument:ty),+>)? $([$($member:tt)*])? $(($($method:ident)*))?)*) => {
         #[allow(unused, irrefutable_let_patterns, reason = "it only has to compile")]
@@ -60,7 +61,8 @@ impl Application for Silent {
 include!("released/d053322.in");
 include!("released/e5f38d5.in");
 
-// These accept the root package's `Registry` through a wrapper or a type parameter, so their types are checked too.
+// These accept the root package's `Registry` through a wrapper or a type parameter, so their types are
+// checked too.
 const _: fn(&str, Format, &Registry) -> Result<Configuration, Vec<Finding>> = config::read;
 const _: fn(Settings, BoxSetup, Time) -> Server = Server::of_box;
 const _: fn(Settings, BoxSetup, &config::AgentId, Time) -> Server = Server::of_lab_agent;

@@ -38,7 +38,7 @@ use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use crate::server::grid::TestGrid;
 use crate::support::{Console, Master, Run, has_ipv6, localhost, ovid, wait_until};
 
-/// For tests in which no server falls silent: on a busy machine, a server can miss the default limit.
+/// Flags for tests in which no server goes silent. On a busy machine, a server can miss the default timeout.
 const LONG_SILENCE: [&str; 2] = ["--silence-ms-max", "120000"];
 
 #[test]
@@ -53,7 +53,7 @@ fn a_grid_broadcasts_detects_a_kill_and_accepts_the_restarted_server() {
     grid.wait_until_sees(0, &[0, 2]);
     grid.wait_until_sees(2, &[0, 2]);
     assert_eq!(masters[2].ask("get"), "messages first, of all");
-    // The server can use its ports again at once, and starts with an empty log.
+    // The server can rebind its ports immediately, and starts with an empty message log.
     grid.start(1);
     grid.wait_until_all_see(&[0, 1, 2]);
     assert_eq!(grid.master(1).ask("get"), "messages ");
@@ -69,7 +69,7 @@ fn a_stopped_server_is_not_alive_until_it_continues() {
     grid.signal(2, Signal::CONT);
     grid.wait_until_all_see(&[0, 1, 2]);
     let mut master = grid.master(2);
-    wait_until("what was queued has arrived", || master.ask("get") == "messages while you slept");
+    wait_until("the queued data has arrived", || master.ask("get") == "messages while you slept");
 }
 
 #[test]
@@ -147,8 +147,8 @@ fn two_hundred_thousand_pipelined_broadcasts_arrive_everywhere_in_order() {
     let expected = format!("messages {}", numbers.join(","));
     for id in 0..3 {
         let mut master = grid.master(id);
-        wait_until("all have come", || master.message_count() == COUNT);
-        assert!(master.ask("get") == expected, "lost, doubled or out of order at server {id}");
+        wait_until("all have arrived", || master.message_count() == COUNT);
+        assert!(master.ask("get") == expected, "lost, duplicated or out of order at server {id}");
     }
 }
 
@@ -168,7 +168,7 @@ fn a_server_that_knows_only_ping_and_msg_is_a_full_member() {
     }
     grid.master(0).send("broadcast to elsewhere");
     let mut received = String::new();
-    wait_until("the message has come", || {
+    wait_until("the message has arrived", || {
         let mut buffer = [0; 1000];
         let count = links[0].read(&mut buffer).expect("in time");
         received.push_str(std::str::from_utf8(&buffer[..count]).expect("UTF-8"));

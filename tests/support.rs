@@ -14,7 +14,7 @@ use tempfile::TempDir;
 pub(crate) use self::net::{Master, connect, free_ports, has_ipv6, http, localhost, loopback_network};
 pub(crate) use self::process::{Console, Finished, OVID, Process, Run, in_own_process, ovid};
 
-/// The time limit of each wait. Only a failing test reaches it, even on a busy machine.
+/// The timeout for every wait. Only a failing test reaches it, even on a busy machine.
 pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 
 /// Polls until `probe` returns a value.
@@ -27,7 +27,7 @@ pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T
             return value;
         }
         assert!(start.elapsed() < LIMIT, "not within {LIMIT:?}: {what}");
-        // Backing off leaves the processor to the other tests.
+        // Back off to leave CPU time for the other tests.
         thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(2), Duration::from_millis(100)));
     }
 }
@@ -38,7 +38,8 @@ pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     wait_for(what, || holds().then_some(()));
 }
 
-/// Reports that the current test cannot run on this machine; the caller then returns. Fails the test if `CI` is set.
+/// Reports that the current test cannot run on this machine; the caller then returns. Fails the test if `CI`
+/// is set.
 #[track_caller]
 pub(crate) fn skip(why: &str) {
     assert!(env::var_os("CI").is_none(), "no test is skipped when CI is set: {why}");
@@ -63,7 +64,7 @@ pub(crate) fn temp_dir() -> TempDir {
     tempfile::tempdir().expect("a temporary folder")
 }
 
-/// Replaces a file atomically, so that a running process never reads a part of it.
+/// Replaces a file atomically, so that a running process never reads a partial file.
 pub(crate) fn replace_file(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).and_then(|()| fs::rename(new, path)).expect("the file is replaced");

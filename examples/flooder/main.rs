@@ -1,4 +1,4 @@
-//! Flooding: each member passes a new message on to all its neighbours.
+//! Flooding: each member forwards every new message to all its neighbours.
 //!
 //! ```console
 //! $ cargo run --example flooder 127.0.0.1:7000
@@ -10,10 +10,10 @@ use std::collections::BTreeSet;
 use ovid::member::{Application, Member, MemberEvent, MemberSettings, RunningApplication};
 use ovid::time::Time;
 
-/// A message is the address of its sender, its number and the text, in one line.
+/// A message is one line with the sender's address, a sequence number and the text.
 #[derive(Debug, Default)]
 struct Flooder {
-    /// The messages that were passed on. A program that runs for long would forget old ones.
+    /// The messages that have been forwarded. A long-running program would evict old entries.
     seen: BTreeSet<String>,
     sent: u64,
     lines: Vec<String>,
@@ -23,7 +23,7 @@ impl Flooder {
     fn pass_on(&mut self, message: String, member: &mut Member) {
         if self.seen.insert(message.clone()) {
             for peer in member.peers() {
-                // A neighbour that is lost now gets the message from another one.
+                // Ignore errors: a neighbour that has just disconnected gets the message from another member.
                 let _ = member.send(peer, message.as_bytes());
             }
             self.lines.push(message);

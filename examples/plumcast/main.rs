@@ -1,4 +1,5 @@
-//! Broadcasts along a tree (Plumtree): each member gets each message once, in order, and few are sent twice.
+//! Broadcasts along a tree (Plumtree): each member delivers each message once and in order, with few
+//! redundant transmissions.
 //!
 //! ```console
 //! $ cargo run --example plumcast 127.0.0.1:7000

@@ -13,7 +13,8 @@ use ovid::time::Time;
 
 use crate::core::world::World;
 
-/// An agent that sends the lines of its sessions to the route `to`, and prints received messages, link changes and committed records.
+/// An agent that sends the lines of its sessions to the route `to`, and prints received messages, link
+/// changes and committed records.
 struct Relay {
     lines: u64,
     /// Whether it forwards received messages to `to`.
@@ -21,7 +22,7 @@ struct Relay {
     /// Whether its deadline is always in the past.
     restless: bool,
     started: bool,
-    /// Requests that it answers only at the command `now`.
+    /// Requests that stay unanswered until the command `now`.
     owed: Vec<Request>,
 }
 
@@ -136,7 +137,7 @@ pub(crate) fn address(id: u16) -> BoxAddress {
     format!("127.0.0.1:{}", LINK_BASE_DEFAULT + id).parse().expect("valid")
 }
 
-/// A configuration with one relay on each of the boxes `on`, which sends to all others.
+/// A configuration with one relay on each of the boxes in `on`. Each relay sends to all the others.
 pub(crate) fn relays(on: &[u16]) -> String {
     let relay = |id: &u16| {
         let others = on.iter().filter(|other| *other != id);
@@ -270,7 +271,8 @@ fn an_endless_exchange_between_agents_does_not_block_their_box() {
     start(&mut world, 0, configuration);
     let a = attach(&mut world, 0, "a");
     world.send(a, b"begin\n");
-    // Turns of a simulated machine take no time, so all these messages are exchanged at the same simulated time.
+    // A turn of the event loop takes no simulated time, so all these messages are exchanged at the same
+    // instant.
     for _ in 0..100 {
         world.advance(Time::from_nanos(u64::MAX));
     }
@@ -371,7 +373,7 @@ fn proposed_records_survive_in_a_local_log() {
     assert_eq!(lines(&mut world, session), ["committed 1: x", "committed 2: y"]);
     world.kill(0);
     start(&mut world, 0, configuration);
-    // Until its log is read, a session would see the records once more.
+    // Wait until the log has been replayed. Otherwise the session would see the replayed records too.
     world.run_ms(100);
     let session = attach(&mut world, 0, "a");
     world.send(session, b"count\npropose z\n");
@@ -400,7 +402,7 @@ fn frames_are_dropped_with_the_configured_probability() {
 fn connections_with_an_unknown_or_wrong_name_are_closed() {
     let mut world = World::of_machines(3, 8);
     start(&mut world, 0, &relays(&[0, 1]));
-    // The last one is the start of a TLS handshake, which is detected without waiting for the end of a line.
+    // The last case is the start of a TLS handshake, which is detected without waiting for a newline.
     let tls = "\u{16}\u{3}\u{1}\0";
     for hello in ["ping 1\n", "ping 127.0.0.1:3002\n", "msg 1 x\n", "frame r1 r0 7 1\nx", tls] {
         let conn = world.connect(0, PortKind::Links);
@@ -408,7 +410,7 @@ fn connections_with_an_unknown_or_wrong_name_are_closed() {
         world.run_ms(50);
         assert!(world.is_closed(conn), "{hello:?}");
     }
-    // A box can send only for its own agents, and invalid data after its name closes the link.
+    // A box may send only on behalf of its own agents, and invalid data after its greeting closes the link.
     let session = attach(&mut world, 0, "r0");
     let conn = world.connect(0, PortKind::Links);
     world.send(

@@ -1,4 +1,5 @@
-//! Tests clients of agents' ports over simulated streams and datagrams: connections, HTTP, and the faults of both.
+//! Tests clients of agents' ports over simulated streams and datagrams: connections and HTTP, with and
+//! without faults.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use ovid::sim::servers::{Datagrams, ServerWorld, Streams, Visitor, box_addresses
 use crate::core::boxes::{attach, lines};
 use crate::core::outside::doorkeeper::{Doorkeeper, frame};
 
-/// Boxes with a doorkeeper each, from 10.0.0.1 on. They listen on port 80 of all addresses.
+/// Boxes with one `Doorkeeper` agent each, at addresses starting from 10.0.0.1. They listen on port 80 of all
+/// interfaces.
 fn keepers(count: u16, streams: Streams, seed: u64) -> ServerWorld {
     let keeper = |number: u16| {
         let ip = format!("10.0.0.{}", number + 1);
@@ -131,7 +133,7 @@ fn agents_dial_each_other_and_notice_faults_of_the_network() {
     let mut world = keepers(2, Streams::default(), 5);
     let (one, other) = (attach(&mut world, 0, "k0"), attach(&mut world, 1, "k1"));
     world.send(one, b"dial 10.0.0.2:80\n");
-    // Both greet the other side, and answer each greeting with the same words.
+    // Each agent sends a greeting, and echoes every greeting that it receives.
     world.run_for(Duration::from_millis(3));
     world.break_between(0, 1);
     let output = lines(&mut world, one);
@@ -196,7 +198,7 @@ fn datagrams_are_lost_duplicated_reordered_and_sent_to_groups() {
         answers.iter().map(|(_, bytes)| bytes[0]).collect::<Vec<u8>>()
     };
     let mut answers = exchange(&mut world);
-    assert!(!answers.is_sorted(), "they overtake each other");
+    assert!(!answers.is_sorted(), "they are reordered");
     answers.sort_unstable();
     assert_eq!(answers, numbers.clone().collect::<Vec<u8>>(), "and none is lost");
     let half = Probability::percent(50);
@@ -273,7 +275,7 @@ fn http_requests_are_checked_limited_and_answered() {
     let status = |response: Option<HttpResponse>| response.map(|response| (response.status, response.open));
     assert_eq!(status(web.after(100, long)), Some((413, false)));
     assert_eq!(status(web.after(100, stranger)), Some((401, false)));
-    assert_eq!(web.output(), [""; 0], "the agent is not troubled");
+    assert_eq!(web.output(), [""; 0], "the agent is not notified");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! Tests servers that speak the protocol of `gen_hypar`: a single server whose peers are simulated byte by byte, as the Erlang implementation behaves, and
-//! whole grids over simulated streams.
+//! Tests servers that speak the `gen_hypar` protocol. Some tests run a single server and imitate its Erlang
+//! peers byte by byte. Others run whole grids over simulated streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ struct Alone {
     dials: Vec<(ConnId, SocketAddr)>,
     /// The connections that the server has closed.
     closed: BTreeSet<ConnId>,
-    /// The bytes that it has sent and the test has not read yet.
+    /// The bytes that the server has sent and the test has not read yet.
     sent: BTreeMap<ConnId, Vec<u8>>,
     master: ConnId,
 }
@@ -69,7 +69,7 @@ impl Alone {
         }
     }
 
-    /// The connection of the next dial, which has to be to `address`.
+    /// Returns the connection of the next dial, which must be to `address`.
     fn dialled(&mut self, address: &str) -> ConnId {
         self.carry_out();
         assert!(!self.dials.is_empty(), "{address} is not dialled");
@@ -96,7 +96,7 @@ impl Alone {
         }
     }
 
-    /// Lets the next dial succeed, which has to be to `address`.
+    /// Completes the next dial, which must be to `address`.
     fn connected(&mut self, address: &str) -> ConnId {
         let conn = self.dialled(address);
         self.server.connected(conn, self.now);
@@ -105,7 +105,7 @@ impl Alone {
         conn
     }
 
-    /// A peer connects and sends these bytes one at a time.
+    /// Accepts a peer that sends `bytes` one byte at a time.
     fn accept(&mut self, bytes: &[u8]) -> ConnId {
         let conn = self.server.accepted(PortKind::Links, self.now);
         for byte in bytes {
@@ -220,7 +220,8 @@ fn a_server_becomes_a_neighbour_only_after_its_answer() {
     let mut alone = Alone::with_contact(Some(ERLANG));
     let contact = alone.connected(ERLANG);
     alone.take_sent(contact);
-    // The shuffle ends here and is answered. The active view has room, so its origin also gets a neighbour request.
+    // The shuffle ends here and is answered. The active view has room, so its origin also gets a neighbour
+    // request.
     let shuffle = HyparFrame::Shuffle { origin: id(OTHER), ttl: 0, ids: vec![id(OTHER)] };
     alone.receive(contact, &frame(&shuffle));
     let question = first_bytes(&HyparFrame::Neighbour { asker: id(ME), high: false });
@@ -228,7 +229,7 @@ fn a_server_becomes_a_neighbour_only_after_its_answer() {
     let asked = conns.into_iter().find(|conn| alone.sent.get(conn) == Some(&question));
     let conn = asked.expect("it is asked");
     assert!(alone.ask("peers").ends_with(&format!("peers {ERLANG}\n")), "not before it has agreed");
-    // The answer and an empty message have the same bytes.
+    // The reply and an empty message have the same encoding.
     alone.receive(conn, b"\0\0\0\x01\x01\0\0\0\x01\x01");
     let output = alone.ask("peers");
     assert!(
@@ -283,7 +284,7 @@ fn a_neighbour_without_keep_alives_is_kept() {
 }
 
 #[test]
-fn of_two_simultaneous_dials_one_link_remains_with_one_request() {
+fn simultaneous_dials_leave_one_link_with_one_request() {
     // This server has the larger address, 127.0.0.1, so its own dial is kept.
     let mut alone = Alone::with_contact(Some(ERLANG));
     let ours = alone.connected(ERLANG);
@@ -302,7 +303,8 @@ fn of_two_simultaneous_dials_one_link_remains_with_one_request() {
     assert!(alone.ask("peers").ends_with(&format!("peers {larger}\n")));
 }
 
-/// A server that has joined `ERLANG` and has sent a neighbour request to `other`, with the connections to both.
+/// A server that has joined `ERLANG` and has sent a neighbour request to `other`, with the connections to
+/// both.
 fn with_pending_request(other: &str) -> (Alone, ConnId, ConnId) {
     let mut alone = Alone::with_contact(Some(ERLANG));
     let contact = alone.connected(ERLANG);
@@ -314,7 +316,8 @@ fn with_pending_request(other: &str) -> (Alone, ConnId, ConnId) {
     (alone, contact, asked.expect("it is asked"))
 }
 
-/// An Erlang node that gets an acceptance before it reads our request would add us as a neighbour twice, and crash when it loses one of them.
+/// An Erlang node that gets an acceptance before it reads our request would add us as a neighbour twice, and
+/// crash when it loses one of them.
 #[test]
 fn a_server_with_a_pending_request_refuses_the_request_of_the_same_peer() {
     for other in [OTHER, "200.0.0.1:5000"] {
@@ -404,7 +407,7 @@ fn an_invalid_or_unexpected_frame_closes_the_connection() {
     assert!(alone.closed.contains(&conn), "an incomplete greeting times out");
     let output = alone.ask("alive");
     assert!(output.ends_with("alive 0\n"), "{output}");
-    // A peer that used this server's own address has not affected it.
+    // The server still works after a peer has claimed the server's own address.
     alone.ask(&format!("join {ERLANG}"));
     alone.refuse_all_but(ERLANG);
     let link = alone.connected(ERLANG);
@@ -415,7 +418,8 @@ fn an_invalid_or_unexpected_frame_closes_the_connection() {
 enum PeerReader {
     /// A link, whose frames are parsed.
     Link(HyparCutter),
-    /// A connection on which the server must send nothing: the peer has sent a one-shot message or invalid data.
+    /// A connection on which the server must send nothing: the peer has sent a one-shot message or invalid
+    /// data.
     Silent,
 }
 

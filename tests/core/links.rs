@@ -1,4 +1,5 @@
-//! Tests links between servers over unreliable streams: which links are up, which servers are alive, and what is in the logs.
+//! Tests links between servers over unreliable streams: which links are up, which servers are alive, and what
+//! is in the logs.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ fn numbered(sender: u16, count: usize) -> Vec<String> {
     (0..count).map(|number| format!("{sender}:{number}")).collect()
 }
 
-/// The messages of one sender, in the order of a log.
+/// Filters a message log by sender, preserving the order.
 fn of_sender(log: &[String], sender: u16) -> Vec<String> {
     log.iter().filter(|message| message.starts_with(&format!("{sender}:"))).cloned().collect()
 }
@@ -107,7 +108,7 @@ proptest! {
                     .collect();
                 prop_assert!(numbers.windows(2).all(|pair| pair[0] < pair[1]), "{:?}", numbers);
                 prop_assert_eq!(numbers.last(), Some(&60));
-                prop_assert!(id != sender || numbers.len() == 61, "its own log lacks something");
+                prop_assert!(id != sender || numbers.len() == 61, "its own log is incomplete");
             }
         }
     }
@@ -163,7 +164,7 @@ fn a_frozen_server_is_suspected_and_gets_everything_once_it_thaws() {
     world.resume(1);
     world.run_ms(400);
     world.assert_all_see(&[0, 1, 2]);
-    assert!(of_sender(&world.log(1), 0) == long, "lost, doubled or out of order");
+    assert!(of_sender(&world.log(1), 0) == long, "lost, duplicated or out of order");
     assert_eq!(world.status(0).links_dropped, 0);
 }
 
@@ -231,7 +232,8 @@ fn messages_of_the_old_connection_are_read_before_the_new_one_is_up() {
     world.send(old, b"ping 2\n");
     world.run_ms(10);
     let new = world.connect(0, PortKind::Links);
-    // Both connections become readable in the same turn. The old messages have to come first, whichever the host reads first.
+    // Both connections become readable in the same turn. The old messages have to come first, whichever the
+    // host reads first.
     world.pause(0);
     let lines: Vec<String> = (0..500).map(|number| format!("msg 2 2:{number}\n")).collect();
     world.send(old, lines.concat().as_bytes());
@@ -245,16 +247,18 @@ fn messages_of_the_old_connection_are_read_before_the_new_one_is_up() {
 }
 
 #[test]
-fn of_two_simultaneous_dials_that_of_the_larger_id_is_kept() {
+fn the_larger_id_wins_simultaneous_dials() {
     let mut world = World::new(3, 5);
     world.start(1);
-    // Server 0 of another implementation dials although its id is smaller. Its connection is used while there is no other.
+    // Server 0, imitating another implementation, dials although its id is smaller. Its connection is used as
+    // long as there is no other.
     let wrong_way = world.connect(1, PortKind::Links);
     world.send(wrong_way, b"ping 0\nmsg 0 0:0\n");
     world.run_ms(20);
     assert_eq!(world.ask(1, "alive"), "alive 0,1");
     assert!(!world.is_closed(wrong_way));
-    // Server 2 has the larger id and dials correctly. A second connection replaces the first one, as after a restart.
+    // Server 2 has the larger id and dials correctly. A second connection replaces the first one, as after a
+    // restart.
     let first = world.connect(1, PortKind::Links);
     world.send(first, b"ping 2\n");
     world.run_ms(20);
@@ -263,7 +267,8 @@ fn of_two_simultaneous_dials_that_of_the_larger_id_is_kept() {
     world.run_ms(20);
     assert!(world.is_closed(first));
     assert!(!world.is_closed(second));
-    // Now server 0 runs and is dialled: its own connection is closed, but messages on it are kept.
+    // Now the real server 0 runs and is dialled. The wrong-way connection is closed, but its messages are
+    // kept.
     world.hang_up(wrong_way);
     world.start(0);
     world.run_ms(100);
@@ -299,7 +304,7 @@ fn connections_that_send_no_name_are_closed_after_a_while() {
     assert!(!world.is_closed(silent));
     world.run_ms(200);
     assert!(world.is_closed(silent));
-    // Of a thousand at once, the oldest are closed.
+    // If a thousand arrive at once, the oldest are closed.
     let crowd: Vec<_> = (0..1000).map(|_| world.connect(0, PortKind::Links)).collect();
     world.run_ms(10);
     let open = crowd.iter().filter(|conn| !world.is_closed(**conn)).count();
@@ -355,7 +360,7 @@ fn a_ping_comes_at_least_every_500_ms_whatever_the_traffic() {
 #[test]
 fn a_server_that_was_suspended_does_not_suspect_its_peers() {
     let mut world = World::linked(3, 10);
-    // All servers are suspended, as when their machine is.
+    // All servers are suspended together, as when their machine sleeps.
     world.skip(Duration::from_secs(30));
     world.run_ms(1);
     world.assert_all_see(&[0, 1, 2]);
@@ -385,7 +390,7 @@ fn a_peer_that_only_knows_ping_and_msg_is_a_full_member() {
     let got = String::from_utf8(world.take(links[0])).expect("UTF-8");
     assert!(got.contains("msg 0 to you, too\n"), "{got:?}");
     assert_eq!(world.ask(1, "get").matches("grüße  an alle ").count(), 1);
-    // Then it sends nothing more.
+    // Then the peer goes silent.
     world.run_ms(900);
     world.assert_all_see(&[0, 1]);
 }
@@ -464,7 +469,7 @@ fn many_due_dials_do_not_hide_a_silent_peer() {
     world.run_ms(5);
     world.assert_all_see(&[0, 6999]);
     world.pause(0);
-    // Turns of this host take 20 ms, so dials stay due for longer than the silence limit.
+    // Each turn of the event loop takes 20 ms here, so dials stay due for longer than the silence timeout.
     for _ in 0..50 {
         world.skip(Duration::from_millis(19));
         world.run_ms(1);
@@ -473,10 +478,10 @@ fn many_due_dials_do_not_hide_a_silent_peer() {
 }
 
 #[test]
-fn a_peer_that_always_disconnects_is_dialled_less_and_less_often() {
+fn dials_back_off_if_a_peer_always_disconnects() {
     let mut world = World::new(2, 14);
     world.start(1);
-    // Server 0 sends its name and disconnects, like a server of a grid with another n.
+    // Server 0 sends its name and disconnects, like a server that was started with a different grid size.
     world.start(0);
     let mut links = 0;
     for _ in 0..200 {
@@ -488,7 +493,7 @@ fn a_peer_that_always_disconnects_is_dialled_less_and_less_often() {
         }
     }
     assert!((5..60).contains(&links), "{links} links in 4 s");
-    // Once a link has lasted for a while, the server is dialled as soon as before.
+    // Once a link has been stable for a while, the backoff is reset.
     world.run_ms(1200);
     world.assert_all_see(&[0, 1]);
     world.run_ms(1000);

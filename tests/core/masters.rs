@@ -1,4 +1,5 @@
-//! Tests masters: answers come in the order of the commands, and invalid input affects nobody else.
+//! Tests master connections: replies follow the order of the commands, and invalid input affects no other
+//! master.
 
 use ovid::server::{PortKind, ReplyFraming};
 use proptest::prelude::*;
@@ -45,7 +46,7 @@ proptest! {
         seed in any::<u64>(),
         rubbish in proptest::collection::vec(prop_oneof![3 => any::<u8>(), 1 => Just(b'\n')], 0..2000),
     ) {
-        // `crash` is the one command that ends the server.
+        // `crash` is the only command that terminates the server.
         prop_assume!(!String::from_utf8_lossy(&rubbish).contains("crash"));
         let mut world = World::new(1, seed);
         world.start(0);
@@ -109,7 +110,7 @@ fn a_master_that_does_not_read_its_answers_is_not_read_either() {
     let lazy = world.connect(0, PortKind::Masters);
     world.send(lazy, &b"get\n".repeat(1000));
     world.run_ms(300);
-    // It occupies only its stream and its bounded queue. Other masters are still served.
+    // The stalled master occupies only its stream and its bounded queue. Other masters are still served.
     assert_eq!(world.ask(0, "alive"), "alive 0");
     let mut came = Vec::new();
     for _ in 0..20_000 {
@@ -140,7 +141,7 @@ fn a_new_master_above_the_limit_replaces_the_longest_idle_one() {
     world.start(0);
     let mut masters: Vec<_> = (0..8).map(|_| world.connect(0, PortKind::Masters)).collect();
     world.run_ms(10);
-    // The first one sends a command, so the second has been idle for longest when a ninth connects.
+    // The first master sends a command, so the second has been idle longest when a ninth connects.
     world.send(masters[0], b"alive\n");
     world.run_ms(10);
     masters.push(world.connect(0, PortKind::Masters));
@@ -158,7 +159,8 @@ fn a_line_that_is_too_long_is_answered_in_order_unless_it_is_a_broadcast() {
     world.tune(|settings| settings.server.links.line_bytes_max = 1000);
     world.start(0);
     let master = world.connect(0, PortKind::Masters);
-    // Longer than one read: a line that arrives in a single read is accepted at any length.
+    // The line must span several reads, because a line that arrives in a single read is accepted at any
+    // length.
     let long = "x".repeat(300_000);
     world.send(master, format!("alive\nsend {long}\nalive\n  broadcast {long}\nget\n").as_bytes());
     world.run_ms(2_000);

@@ -1,4 +1,5 @@
-//! Tests connections between agents and other programs. The test is the host of the box, and splits the byte streams at any place.
+//! Tests connections between agents and external programs. The test acts as the host of the box, and splits
+//! the byte streams at arbitrary positions.
 
 pub(crate) mod doorkeeper;
 
@@ -18,7 +19,8 @@ use crate::core::boxes::box_with;
 /// The port for connections, which is the first one that the box opens.
 const PORT: ListenerId = ListenerId(1);
 
-/// A box with the agent [`Doorkeeper`], a session with that agent, and the actions that the box has requested.
+/// A box with the agent [`Doorkeeper`], a session with that agent, and the actions that the box has
+/// requested.
 struct Host {
     server: Server,
     session: ConnId,
@@ -88,7 +90,7 @@ impl Host {
         assert!(String::from_utf8(self.sent(control)).expect("UTF-8").starts_with("reloaded"));
     }
 
-    /// A client connects to the port for connections.
+    /// Connects a client to the agent's stream port.
     fn client(&mut self) -> ConnId {
         let conn = self.server.accepted_for_agent(PORT, address(9), self.now).expect("there is room");
         assert_eq!(self.output(), ["opened accepted 1 127.0.0.1:9"]);
@@ -173,7 +175,7 @@ fn a_port_that_cannot_be_opened_is_reported_and_can_be_retried() {
     host.command("shut");
     assert_eq!(host.take_actions(), [Action::Shut(again[0])]);
     host.server.listening(again[0], address(4000), host.now);
-    assert!(host.output().is_empty(), "it is shut already");
+    assert!(host.output().is_empty(), "it is already closed");
     assert_eq!(host.server.accepted_for_agent(again[0], address(9), host.now), None);
 }
 
@@ -235,7 +237,8 @@ fn closing_a_connection_sends_the_queue_first_and_ignores_further_input() {
     assert_eq!(host.take_actions(), [Action::Close(conn)]);
     assert!(host.output().is_empty());
 
-    // With an empty queue the connection is finished at once, and closed after a while if the client does not react.
+    // With an empty queue, the connection is shut down immediately, and closed after a timeout if the client
+    // does not react.
     let conn = host.client();
     host.server.received(conn, &frame("bye"), host.now);
     assert_eq!(host.output(), ["frame bye", "closed closed"]);
@@ -243,7 +246,7 @@ fn closing_a_connection_sends_the_queue_first_and_ignores_further_input() {
     host.after(3);
     assert_eq!(host.take_actions(), [Action::Close(conn)]);
 
-    // A client that does not read is closed after a time limit.
+    // A client that does not read is disconnected after a timeout.
     let conn = host.client();
     host.server.received(conn, &[frame("one"), frame("bye")].concat(), host.now);
     host.after(11);
@@ -275,7 +278,7 @@ fn an_agent_is_notified_when_a_long_or_blocked_queue_is_drained() {
     let conn = host.client();
     host.server.received(conn, &frame("flood 60"), host.now);
     host.sent(conn);
-    assert_eq!(host.output(), ["frame flood 60"], "too little for a notification");
+    assert_eq!(host.output(), ["frame flood 60"], "too little data for a notification");
     host.server.received(conn, &frame("flood 8"), host.now);
     let waiting = host.server.outgoing(conn).expect("it is there").bytes();
     host.server.wrote(conn, waiting - 1, host.now);

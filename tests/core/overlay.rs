@@ -19,9 +19,9 @@ use crate::core::world::World;
 /// A difference between the connections and the active views of servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Difference {
-    /// A connection to a server that is no neighbour, or a second one to the same neighbour.
+    /// A connection to a server that is not a neighbour, or a second connection to the same neighbour.
     Connection { server: u16, connection: u64 },
-    /// A neighbour without a connection, or one that does not have the server as its neighbour.
+    /// A neighbour without a connection, or a neighbour relation that is not mutual.
     Neighbour { server: u16, neighbour: u16 },
 }
 
@@ -117,8 +117,10 @@ fn messages_reach_all_servers_in_the_order_of_their_senders() {
     }
 }
 
-/// One-shot messages use separate connections, and neighbours change, so there can be more connections than neighbours for a moment. No such difference may
-/// last. The test checks every millisecond: one-shot messages are sent at the same moment of each second here, so checks at whole seconds would always see one.
+/// One-shot messages use separate connections, and neighbours change, so there can briefly be more
+/// connections than neighbours. No such difference may persist. The test checks every millisecond, because
+/// one-shot messages are sent at the same point in each second here, so checking once per second would always
+/// see one.
 #[test]
 fn connections_match_the_active_views() {
     const LASTS_MS_MAX: u32 = 50;
@@ -210,13 +212,14 @@ fn take_lines(server: &mut Server, conn: ConnId, now: Time) -> Vec<String> {
     String::from_utf8(bytes).expect("UTF-8").lines().map(str::to_owned).collect()
 }
 
-/// A frame: its length, then the bytes.
+/// Encodes a length-prefixed frame.
 fn frame(parts: &[&[u8]]) -> Vec<u8> {
     let body = parts.concat();
     [&u32::try_from(body.len()).expect("short").to_be_bytes()[..], &body].concat()
 }
 
-/// The first bytes of a connection: the number of the overlay, and the greeting of a server with this address.
+/// The first bytes of a connection: the number of the overlay, and the greeting of a server with this
+/// address.
 fn greeting(purpose: u8, from: &str) -> Vec<u8> {
     const SERVERS: &[u8] = b"ovid server";
     let from: SocketAddrV4 = from.parse().expect("an address");
@@ -243,8 +246,9 @@ fn gossip(seq: u64, text: &str) -> Vec<u8> {
     message_frame(&Message::Payload(ServiceMessage::Broadcast(BroadcastMessage::Tree(gossip))))
 }
 
-/// The active view has room for one neighbour. The second one replaces the first, which watchers see as down when it has not closed its link within the
-/// request timeout. At the same moment a gap in the broadcasts is skipped, so that the message after it is delivered in the same turn.
+/// The active view has room for one neighbour, so the second replaces the first. Watchers see the first as
+/// down once it has failed to close its link within the request timeout. At the same moment a gap in the
+/// broadcasts is skipped, so the message after the gap is delivered in the same turn.
 #[test]
 fn watchers_get_link_events_and_broadcasts_in_order() {
     let mut now = Time::ZERO;
@@ -434,7 +438,7 @@ fn invalid_data_from_unknown_peers_does_not_affect_the_grid() {
         }
         world.run_ms(20);
     }
-    // More addresses without a server than a server has connections for.
+    // Announce more unreachable addresses than the server's connection limit.
     for port in 20_000..25_000 {
         let stranger = world.connect(0, PortKind::Links);
         world.send(stranger, &greeting(LINK, &format!("127.0.0.1:{port}")));

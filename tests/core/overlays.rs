@@ -8,7 +8,7 @@ use ovid::server::{BoxStatus, PortKind};
 use ovid::sim::servers::{ServerWorld, Streams, Visitor, box_addresses, boxes};
 use ovid::time::Time;
 
-/// Sends what its user says to all others on its overlay, and shows what they say.
+/// An agent that broadcasts its commands on its overlay, and prints the broadcasts of the others.
 struct Caller;
 
 impl Configure for Caller {

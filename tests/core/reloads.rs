@@ -51,7 +51,7 @@ impl SingleBox {
         self.ask(control, &format!("reload {}", read(configuration).to_line())).concat()
     }
 
-    /// The log that the box has last requested to open.
+    /// The log that the box most recently asked to open.
     fn log(&mut self) -> LogId {
         let actions = std::iter::from_fn(|| self.server.next_action());
         let opened = actions.filter_map(|action| match action {

@@ -5,7 +5,7 @@ use ovid::sim::servers::Visitor;
 use crate::core::boxes::{address, attach, lines, read, start, status};
 use crate::core::world::World;
 
-/// The boxes of the log. The client's box follows them.
+/// The boxes that host the log's members. The client's box has the next id.
 const MEMBERS: [u16; 3] = [0, 1, 2];
 const CLIENT: u16 = 3;
 

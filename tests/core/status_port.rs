@@ -1,4 +1,5 @@
-//! Tests the HTTP port of a box itself: the status page, the status as JSON, metrics and events. The test is the host of the box.
+//! Tests the HTTP port of a box itself: the status page, the status as JSON, metrics and events. The test is
+//! the host of the box.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ struct Host {
     port: Option<ListenerId>,
 }
 
-/// What the host had to do.
+/// The actions that the box has requested from its host.
 #[derive(Debug, Default)]
 struct Done {
     responses: Vec<(Exchange, HttpResponse)>,
@@ -81,7 +82,7 @@ impl Host {
         String::from_utf8(response.body.to_vec()).expect("UTF-8")
     }
 
-    /// Begins to listen to events. Returns the first ones, too.
+    /// Subscribes to the event stream. Returns the exchange and the initial events.
     fn watch(&mut self) -> (Exchange, String) {
         let port = self.port.expect("a port");
         let exchange = self.server.http_request(port, &HttpRequest::new("GET", "/events"), self.now);
@@ -115,7 +116,7 @@ impl Host {
 }
 
 #[test]
-fn the_status_is_that_of_the_control_port() {
+fn the_status_matches_the_control_port() {
     let mut host = Host::new();
     let answer = host.ask("status");
     assert_eq!(host.get("/status"), answer);
@@ -134,7 +135,7 @@ fn the_status_is_that_of_the_control_port() {
 }
 
 #[test]
-fn the_description_for_programs_fits_the_status() {
+fn the_api_description_matches_the_status() {
     let mut host = Host::new();
     let description: Value = serde_json::from_str(&host.get("/openapi.json")).expect("JSON");
     let status: Value = serde_json::from_str(&host.get("/status")).expect("JSON");

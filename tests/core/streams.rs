@@ -105,7 +105,7 @@ fn a_dial_to_a_dead_process_is_refused_and_one_to_a_dead_machine_is_not_answered
     world.assert_all_see(&[0, 1]);
     world.vanish(0);
     world.run_ms(1000);
-    // The link to the vanished machine only looks silent.
+    // The link to the vanished machine is still open, and merely appears silent.
     assert_eq!(world.status(1).peers[0].state, PeerState::Suspected);
     assert_eq!(world.connections(1).count(), 1);
     world.start(0);
@@ -138,7 +138,7 @@ fn dials_to_a_full_backlog_are_not_answered() {
     let alive =
         |world: &World| world.status(0).peers.iter().filter(|peer| peer.state == PeerState::Alive).count();
     world.run_ms(20);
-    // The dials in the backlog succeed at once. The others succeed at their next attempt, a second after the first one.
+    // The dials in the backlog succeed immediately. The others succeed when they retry, one second later.
     assert_eq!(alive(&world), 4);
     world.run_ms(200);
     assert_eq!(alive(&world), 11);
@@ -149,7 +149,7 @@ fn an_idle_grid_has_few_inputs_per_second() {
     let mut world = World::linked(5, 8);
     let before = world.inputs();
     world.run_ms(60_000);
-    // 20 pings about every 200 ms are 6,000 per minute. One in four is split into two reads.
+    // 20 pings about every 200 ms make 6,000 per minute. One ping in four is split across two reads.
     let inputs = world.inputs() - before;
     assert!((5_000..12_000).contains(&inputs), "{inputs} inputs in a minute");
     world.assert_all_see(&[0, 1, 2, 3, 4]);

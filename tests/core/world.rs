@@ -1,4 +1,4 @@
-//! A wrapper of the simulated world of servers for these tests, with times in milliseconds and answers as text.
+//! A convenience wrapper around the simulated server world, with times in milliseconds and replies as text.
 
 use std::cell::{Cell, RefCell};
 use std::ops::{Deref, DerefMut};
@@ -9,8 +9,8 @@ use ovid::rng::Rng;
 use ovid::server::{PortKind, Server};
 use ovid::sim::servers::{LabSettings, ServerWorld, Streams, lab, lab_addresses, overlay_lab};
 
-/// The time limit for an answer.
-const ANSWER_LIMIT_MS: u64 = 1000;
+/// The timeout for a reply.
+const REPLY_TIMEOUT_MS: u64 = 1000;
 
 /// The servers of a lab and the network between them.
 pub(crate) struct World {
@@ -40,7 +40,7 @@ impl World {
         Self::over(Streams::default(), n, seed)
     }
 
-    /// Like [`World::new`], with other settings of the streams.
+    /// Like [`World::new`], with custom stream settings.
     pub(crate) fn over(streams: Streams, n: u16, seed: u64) -> Self {
         let tune: Rc<Cell<fn(&mut LabSettings)>> = Rc::new(Cell::new(|_| {}));
         let tuned = Rc::clone(&tune);
@@ -95,7 +95,7 @@ impl World {
         Self { servers, rng, tune: Rc::new(Cell::new(|_| {})), next }
     }
 
-    /// Starts `server` on machine `id` of a world of machines.
+    /// Starts `server` on machine `id` of a world created by [`World::of_machines`].
     pub(crate) fn host(&mut self, id: u16, server: Server) {
         *self.next.borrow_mut() = Some(server);
         self.start(id);
@@ -110,7 +110,7 @@ impl World {
         let master = self.connect(id, PortKind::Masters);
         self.send(master, format!("{command}\n").as_bytes());
         let mut answer = Vec::new();
-        for _ in 0..ANSWER_LIMIT_MS {
+        for _ in 0..REPLY_TIMEOUT_MS {
             self.run_ms(1);
             answer.extend(self.take(master));
             if answer.ends_with(b"\n") {
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Waits until every running server reports exactly these as alive.
+    /// Waits until every running server reports exactly `ids` as alive.
     pub(crate) fn await_all_see(&mut self, ids: &[u16]) {
         let ids: Vec<String> = ids.iter().map(u16::to_string).collect();
         let expected = format!("alive {}", ids.join(","));
@@ -161,7 +161,7 @@ impl World {
         panic!("not within a minute: {what}");
     }
 
-    /// The answer to a command that is passed to the server directly, without simulated time.
+    /// Passes a command directly to the server, without advancing simulated time, and returns the reply.
     pub(crate) fn ask_now(&mut self, id: u16, command: &str) -> String {
         let answer = self.ask_inside(id, command).concat();
         String::from_utf8(answer).expect("UTF-8").trim_end_matches('\n').to_owned()

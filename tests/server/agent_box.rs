@@ -1,4 +1,4 @@
-//! A box that runs in a thread of the test, with agents of the test.
+//! A box that runs in a thread of the test process and hosts test agents.
 
 use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
@@ -47,7 +47,7 @@ impl AgentBox {
         found["ports"][number].clone()
     }
 
-    /// The address of that port. Waits until it is open.
+    /// Waits until an agent's port `number` is open, and returns its address.
     pub(crate) fn address(&self, agent: &str, number: usize) -> SocketAddr {
         wait_for("the port is open", || self.port(agent, number)["at"].as_str()?.parse().ok())
     }

@@ -19,14 +19,15 @@ pub(crate) fn assert_refused(output: &Finished, reason: &str) {
     assert!(!output.is_ok() && output.to_string().contains(reason), "{output}");
 }
 
-/// A moment after all that has happened, and before all that will.
+/// Returns a timestamp that is strictly after all past events and before all future ones.
 pub(crate) fn moment() -> Timestamp {
     let now = Timestamp::now();
     wait_until("time passes", || Timestamp::now().as_millisecond() > now.as_millisecond() + 1);
     now
 }
 
-/// Waits until a restore without `--at` has all that has happened. A fixed moment would not do: the backup of a new shard may begin after it.
+/// Waits until a restore without `--at` would include all writes so far. A fixed timestamp would not work,
+/// because the backup of a new shard may start after it.
 pub(crate) fn wait_for_all_shards(boxes: &Boxes) {
     let now = moment();
     wait_until("the backups of all shards reach the present", || {
@@ -37,7 +38,7 @@ pub(crate) fn wait_for_all_shards(boxes: &Boxes) {
     });
 }
 
-/// The counter `name` of all agents on these boxes that lead a log with a backup.
+/// The value of the counter `name` for each agent on these boxes that leads a log with a backup.
 fn counters(boxes: &Boxes, ids: &[u16], name: &str) -> Vec<u64> {
     let agents = ids
         .iter()
@@ -56,12 +57,12 @@ pub(crate) fn lose(boxes: &mut Boxes, running: &[u16]) {
     fs::remove_dir_all(boxes.folder().join("data")).expect("removed");
 }
 
-/// One test for both, since the store takes seconds to start.
+/// Runs both scenarios in one test, because the object store takes seconds to start.
 #[test]
-fn services_come_back_from_a_real_store() {
+fn services_are_restored_from_a_real_object_store() {
     let Some(store) = Seaweed::start() else { return };
     std::thread::scope(|scope| {
-        scope.spawn(|| crate::server::chat::backup::a_chat_comes_back_as_it_was_at_a_chosen_moment(&store));
+        scope.spawn(|| crate::server::chat::backup::a_chat_is_restored_to_a_point_in_time(&store));
         keys_come_back_at_a_chosen_moment_and_the_old_history_stays(&store);
     });
 }
@@ -78,7 +79,7 @@ fn keys_come_back_at_a_chosen_moment_and_the_old_history_stays(store: &Seaweed) 
     let early = moment();
 
     store.server.signal(Signal::STOP);
-    // The store may take an upload before the signal has stopped it.
+    // The object store may still accept an upload before the signal stops it.
     wait_until("the lag shows", || {
         assert_eq!(client.ask("put city Rome"), "ok");
         counters(&boxes, &MEMBERS, "backup_lag_ms").iter().any(|ms| *ms > 100)
@@ -163,7 +164,8 @@ fn a_restore_of_local_logs_replaces_nothing_and_can_be_repeated_after_a_kill() {
     assert_refused(&boxes.ovid(restore), "a.local exists");
     lose(&mut boxes, &[0]);
 
-    // What a kill leaves while logs are written, and then while they get their names.
+    // Simulate the files left by a kill, first while the logs are being written and then while they are being
+    // renamed.
     let folder = boxes.data_of(0);
     fs::create_dir_all(folder.join("a.local.restoring")).expect("made");
     fs::write(folder.join("a.local.restoring/rows.redb"), "half").expect("written");

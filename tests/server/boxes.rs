@@ -22,7 +22,7 @@ pub(crate) struct Boxes {
     /// Small file systems for the data of some boxes, if the test uses them.
     disks: Option<SmallDisks>,
     folder: TempDir,
-    /// Variables of the environment for all processes.
+    /// Environment variables for all processes.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 
@@ -154,7 +154,7 @@ impl Boxes {
         self.program().args(arguments.split_whitespace()).run()
     }
 
-    /// Applies the file to the running boxes, and waits until all data is in its place.
+    /// Applies the file to the running boxes, and waits until all data has been moved.
     pub(crate) fn reload_and_wait(&self) {
         wait_until("the file is applied", || {
             let output = self.ovid("grid reload grid.json");
@@ -164,7 +164,8 @@ impl Boxes {
         assert!(self.command(&["reload", "--wait", "grid.json"]).start().wait_for_exit().success());
     }
 
-    /// Waits until all members on the first `n` boxes have their logs. Only then they take part in elections.
+    /// Waits until all members on the first `n` boxes have their logs. Only then do they take part in
+    /// elections.
     pub(crate) fn wait_for_all_members(&self, n: u16) {
         for id in 0..n {
             let mut control = self.control_session(id);
@@ -211,7 +212,7 @@ fn a_store_with_a_local_log_gets_replicas_and_shards_and_outlives_its_box() {
     let mut boxes = Boxes::new(3, KVS);
     boxes.start(0, &[]);
     boxes.start(1, &[]);
-    // So much that the first keys are in rows, and the last ones only in records.
+    // Write enough that the first keys are in the snapshot and the last ones only in the log.
     let value = |key: u32| key.to_string().repeat(30_000);
     let mut client = boxes.attach(1, "client");
     (10..99).for_each(|key| assert_eq!(client.ask(&format!("put k{key} {}", value(key))), "ok"));
@@ -266,7 +267,7 @@ fn running_boxes_apply_a_changed_file() {
     boxes.write(3, KVS);
     boxes.ovid("grid reload grid.json").ok();
     assert_eq!(client.ask("get a"), "value 1", "the first store was never restarted");
-    // A file with mistakes changes nothing.
+    // An invalid file changes nothing.
     boxes.write(3, r#""client": {"type": "clinet", "box": "{1}"}"#);
     let output = boxes.ovid("grid reload grid.json");
     assert!(!output.is_ok() && output.stderr.contains("clinet"), "{output}");

@@ -47,7 +47,7 @@ fn nodes(folder: &TempDir, base: u16, discovery: u16) -> String {
 }
 
 #[test]
-fn mistakes_in_a_nodes_file_are_reported_with_their_places() {
+fn errors_in_a_nodes_file_are_reported_with_their_positions() {
     let folder = temp_dir();
     let file = nodes(&folder, 4001, 4003);
     let fails = |file: &str, id: &str, parts: &[&str]| {

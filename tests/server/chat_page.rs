@@ -1,4 +1,4 @@
-//! Tests the page of the chat: two people talk in two browsers, through two servers.
+//! Tests the chat's web page: two users talk in two browsers, through two servers.
 
 use serde_json::Value;
 
@@ -16,12 +16,12 @@ fn submit(browser: &mut Browser, field: &str, text: &str) {
     browser.evaluate(&format!("document.querySelector({field:?}).form.requestSubmit()"));
 }
 
-/// Registers somebody on the page of a server.
+/// Registers a user on a server's page.
 fn register(boxes: &Boxes, server: u16, browser: &mut Browser, name: &str) {
     let mut session = boxes.attach(server, &format!("s{server}"));
     let at = wait_for("the server has a page", || session.ask("page").strip_prefix("ok ").map(str::to_owned));
     browser.open_address(&format!("{at}/"));
-    wait_until("one can log in", || !browser.text("#enter").is_empty());
+    wait_until("a user can log in", || !browser.text("#enter").is_empty());
     browser.evaluate(&format!(
         "document.querySelector('#nick').value = {name:?}; document.querySelector('#register').checked = true"
     ));
@@ -30,7 +30,7 @@ fn register(boxes: &Boxes, server: u16, browser: &mut Browser, name: &str) {
 }
 
 #[test]
-fn two_people_talk_in_two_browsers_through_two_servers() {
+fn two_users_talk_in_two_browsers_through_two_servers() {
     let (Some(mut ann), Some(mut bob)) = (browser(), browser()) else { return };
     let mut boxes = Boxes::new(3, &configuration_with("messenger", ATTRS, ""));
     start(&mut boxes, &MEMBERS);
@@ -66,6 +66,6 @@ fn two_people_talk_in_two_browsers_through_two_servers() {
     assert_eq!(bob.evaluate("document.querySelectorAll('#messages .text').length"), 1);
     assert_eq!(bob.evaluate("'broken' in window"), false);
     for browser in [&mut ann, &mut bob] {
-        assert_eq!(browser.complaints(), Vec::<Value>::new());
+        assert_eq!(browser.problems(), Vec::<Value>::new());
     }
 }

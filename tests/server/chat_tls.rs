@@ -1,4 +1,5 @@
-//! Tests `ovid chat` with TLS: connections are encrypted as the nodes file requires, and both sides report what is wrong with a connection.
+//! Tests `ovid chat` with TLS: connections are encrypted as the nodes file requires, and both sides report
+//! what is wrong with a connection.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

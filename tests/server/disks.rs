@@ -16,7 +16,8 @@ const LINE_BYTES: usize = 4000;
 /// More lines than fit on a disk.
 const LINES_MAX: u64 = 4000;
 
-/// Boxes with the configuration `text`, of which those in `small` have their own small file systems. If this user cannot mount any, the test is skipped.
+/// Boxes with the configuration `text`, of which those in `small` have their own small file systems. If this
+/// user cannot mount any, the test is skipped.
 fn on_small_disks(text: &str, small: &[u16]) -> Option<Boxes> {
     let mut boxes = Boxes::new(3, text);
     let folders: Vec<_> = small.iter().map(|id| boxes.data_of(*id)).collect();
@@ -40,7 +41,7 @@ fn make_room(boxes: &Boxes, id: u16) {
 #[derive(Default)]
 struct Lines {
     sent: u64,
-    /// By place in the log.
+    /// The acknowledged lines, by position in the log.
     acknowledged: BTreeMap<u64, String>,
 }
 
@@ -162,7 +163,7 @@ fn with_all_disks_full_no_line_is_acknowledged_and_none_is_lost() {
     }
     let mut sessions: Vec<Master> = MEMBERS.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect();
     let mut lines = Lines::default();
-    // The last member may have free space left, but it is no majority.
+    // The last member may have free space left, but it is not a majority.
     let mut session = boxes.attach(1, "s1");
     lines.append_until(&mut session, || {
         let mut failed = 0;
@@ -201,7 +202,7 @@ fn a_client_of_a_member_with_a_full_disk_is_served_by_the_others() {
     let (mut full, mut client) = (boxes.attach(0, "s0"), boxes.attach(1, "client"));
     let mut lines = 0;
     let value = "x".repeat(40_000);
-    // The client uses s0 as long as that one answers.
+    // The client uses s0 for as long as s0 responds.
     wait_until("the disk is full", || {
         lines += 1;
         assert_eq!(client.ask(&format!("put key-{lines} {lines}-{value}")), "ok");

@@ -1,4 +1,4 @@
-//! Gossip daemons as processes, with the command line and real clients' requests.
+//! Tests gossip daemons as processes, through the command line and with the requests of real clients.
 
 use std::path::Path;
 
@@ -66,7 +66,7 @@ fn three_hosts_find_each_other_and_their_services() {
 }
 
 #[test]
-fn a_host_with_the_name_of_another_one_ends() {
+fn a_host_with_a_duplicate_name_exits() {
     let (network, folder) = (loopback_network(), temp_dir());
     let (first, line) = Daemon::start(network, 11, folder.path(), &[]);
     let mut words: Vec<&str> = line.split_whitespace().skip_while(|word| *word != "--join").collect();

@@ -1,4 +1,5 @@
-//! Tests the page of the gossip daemon in a real browser. The agent that serves it has nothing else of the daemon.
+//! Tests the gossip daemon's page in a real browser. A stub agent serves the page without the rest of the
+//! daemon.
 
 use std::net::SocketAddr;
 
@@ -16,10 +17,10 @@ use crate::support::{wait_for, wait_until};
 
 struct Host {
     page: Page,
-    /// For the choice of overlays.
+    /// The overlays that the page offers for selection.
     overlays: Vec<Directory>,
     at: Option<SocketAddr>,
-    /// Sends nothing to open pages, like a daemon that is frozen.
+    /// Whether to stop updating open pages, like a frozen daemon.
     is_silent: bool,
 }
 
@@ -92,7 +93,7 @@ fn count(browser: &mut Browser, selector: &str) -> usize {
 }
 
 #[test]
-fn the_page_follows_the_overlay() {
+fn the_page_updates_as_the_overlay_changes() {
     let Some((daemon, mut browser)) = open(&["anna", "ben", "clara"]) else { return };
     assert_eq!(browser.text("#verdict-title"), "No failures");
     browser.evaluate("location.hash = '#member/ben'");
@@ -120,11 +121,11 @@ fn the_page_follows_the_overlay() {
     browser.press("ArrowDown");
     browser.press("ArrowDown");
     assert_eq!(browser.evaluate("document.activeElement.textContent"), "clara");
-    assert_eq!(browser.complaints(), Vec::<Value>::new());
+    assert_eq!(browser.problems(), Vec::<Value>::new());
 }
 
 #[test]
-fn a_chosen_overlay_stays_in_the_address() {
+fn the_selected_overlay_is_kept_in_the_url() {
     let Some((daemon, mut browser)) = open(&["anna"]) else { return };
     assert_eq!(browser.text("#title"), "test");
     let overlays = ["test", "a & b"].map(|name| Directory::new("anna", name));
@@ -134,11 +135,11 @@ fn a_chosen_overlay_stays_in_the_address() {
     browser.evaluate("(choice => { choice.value = 'a & b'; choice.dispatchEvent(new Event('change')); })(document.querySelector('#choice'))");
     let asked = "performance.getEntriesByType('resource').some(({ name }) => name.endsWith('ui/state?overlay=a+%26+b'))";
     wait_until("the page asks for the other overlay", || browser.evaluate(asked) == true);
-    assert_eq!(browser.complaints(), Vec::<Value>::new());
+    assert_eq!(browser.problems(), Vec::<Value>::new());
 }
 
 #[test]
-fn texts_of_users_stay_text() {
+fn user_text_is_escaped() {
     let attack = "<img src=x onerror='window.broken = 1'><script>window.broken = 1</script>";
     let Some((daemon, mut browser)) = open(&["anna", attack]) else { return };
     change(&daemon, move |page, now| {
@@ -169,7 +170,7 @@ fn texts_of_users_stay_text() {
     }
     assert_eq!(browser.evaluate("'broken' in window"), false);
     assert_eq!(count(&mut browser, "img, body script"), 0);
-    assert_eq!(browser.complaints(), Vec::<Value>::new());
+    assert_eq!(browser.problems(), Vec::<Value>::new());
 }
 
 #[test]
@@ -188,5 +189,5 @@ fn the_page_says_when_the_connection_is_lost_and_when_it_is_back() {
         browser.text("#lost") == "Connected to this daemon again."
             && count(&mut browser, "#member-rows a") == 2
     });
-    wait_until("the sign goes", || browser.text("#lost").is_empty());
+    wait_until("the indicator disappears", || browser.text("#lost").is_empty());
 }

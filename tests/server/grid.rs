@@ -87,7 +87,7 @@ impl TestGrid {
         self.servers.remove(&id).expect("started");
     }
 
-    /// Waits until a server has ended by itself.
+    /// Waits until a server exits on its own.
     pub(crate) fn wait_for_end(&mut self, id: u16) -> ExitStatus {
         self.servers.remove(&id).expect("started").wait_for_exit()
     }
@@ -100,7 +100,7 @@ impl TestGrid {
         Master::connect(self.master_port(id))
     }
 
-    /// Waits until each of these servers reports exactly these as alive.
+    /// Waits until each server in `ids` reports exactly `ids` as alive.
     pub(crate) fn wait_until_all_see(&self, ids: &[u16]) {
         for id in ids {
             self.wait_until_sees(*id, ids);

@@ -1,6 +1,7 @@
-//! The seven scenarios with which Herd was demonstrated in 2012. The managers are processes; a client sends exactly what the original's clients send.
+//! The seven scenarios of the 2012 Herd demonstration. The managers are real processes, and the test client
+//! sends exactly the requests of the original clients.
 //!
-//! Each scenario has the addresses of the demonstration, from .1 to .4, in a network of its own on this machine.
+//! Each scenario uses the demonstration's addresses, .1 to .4, in its own loopback network.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -20,7 +21,7 @@ struct Herd {
     nodes: BTreeMap<u8, AgentBox>,
 }
 
-/// The port of a node for others.
+/// The port on which a node listens for other nodes.
 const NODE: u16 = 7870;
 const GROUPS: &str = r#"{"data": null, "command": "groups"}"#;
 
@@ -35,7 +36,7 @@ impl Herd {
         Self { network, managers: Boxes::new(2, &managers), nodes: BTreeMap::new() }
     }
 
-    /// With both managers, which know each other.
+    /// Starts both managers, which know each other.
     fn with_managers() -> Self {
         let mut herd = Self::new();
         herd.managers.start(0, &[]);
@@ -76,12 +77,12 @@ impl Herd {
         self.nodes.insert(host, node);
     }
 
-    /// As `HerdClient`: reads until the manager ends the connection. `null` stands for no answer.
+    /// Like `HerdClient`, reads until the manager closes the connection. Returns `null` if there is no reply.
     fn ask_manager(&self, host: u8, request: &str) -> Value {
         let mut stream = connect(self.address(host, 8338));
         stream.write_all(format!("{request}\n").as_bytes()).expect("taken");
         let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("an end in order");
+        stream.read_to_string(&mut answer).expect("a graceful close");
         if answer.is_empty() { Value::Null } else { serde_json::from_str(&answer).expect("JSON") }
     }
 
@@ -102,7 +103,7 @@ impl Herd {
         assert_eq!(self.ask_manager(manager, &request), Value::Null);
     }
 
-    /// As `HerdClusterClient`: reads until an empty line, and closes.
+    /// Like `HerdClusterClient`, reads until an empty line and then closes the connection.
     fn ask_node(&self, host: u8, key: &str, value: &str) -> Value {
         let mut stream = connect(self.address(host, 8888));
         stream.write_all(format!("{{\"{key}\": {value}}}\n\n").as_bytes()).expect("taken");
@@ -187,7 +188,8 @@ fn scenario_5_a_message_outlives_the_node_that_it_was_given_to() {
     let mut herd = Herd::with_all();
     let other = serde_json::json!([herd.address(2, NODE)]);
     wait_until("the node knows the other one", || herd.ask_node(3, "get_seeds", "null") == other);
-    // Right after two nodes have found each other, a message can need a moment longer. In the demonstration there are two seconds.
+    // Right after two nodes have found each other, delivery can take a little longer. The demonstration
+    // allows two seconds.
     for text in ["Hello", "How are you?"] {
         herd.say(3, "phalliday", text);
         herd.wait_for_text(2, "phalliday", text);
@@ -203,7 +205,7 @@ fn scenario_6_a_node_gets_the_messages_of_a_group_from_when_it_follows_it() {
     let herd = Herd::with_all();
     herd.wait_for_followers(2, "phalliday");
     herd.say(3, "drizzt51", "What about now?");
-    // What is sent later to a group of both has arrived, so the first message would be there, too.
+    // Once a later message to a shared group has arrived, the first message would have arrived too.
     herd.say(3, "phalliday", "Hello");
     herd.wait_for_text(2, "phalliday", "Hello");
     assert_eq!(herd.newest(2, "drizzt51"), Value::Null);

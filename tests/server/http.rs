@@ -22,13 +22,13 @@ fn registry() -> Registry {
     Registry::builtin().with::<Web>("web")
 }
 
-/// A request with its head, without the line that ends it.
+/// Sends a request line and a `host` header, followed by `more`, which must terminate the headers.
 fn send(mut stream: impl Write, first_line: &str, more: &str) {
     let request = format!("{first_line} HTTP/1.1\r\nhost: localhost\r\n{more}");
     stream.write_all(request.as_bytes()).expect("taken");
 }
 
-/// Sends a request on a connection of its own. Returns the response.
+/// Sends a request on a new connection, and returns the response.
 fn ask(at: SocketAddr, first_line: &str, more: &str) -> String {
     std::io::read_to_string(http(at, first_line, more)).expect("a response in time")
 }
@@ -37,7 +37,7 @@ fn get(at: SocketAddr, path: &str) -> String {
     ask(at, &format!("GET {path}"), "\r\n")
 }
 
-/// The lines up to the first one that `is_last`.
+/// Reads lines until one satisfies `is_last`.
 fn lines(stream: &mut impl BufRead, is_last: impl Fn(&str) -> bool) -> Vec<String> {
     let mut lines = Vec::new();
     loop {
@@ -93,7 +93,7 @@ fn a_body_above_the_limit_is_refused_however_it_is_sent() {
     for more in [
         format!("content-length: 1001\r\n\r\n{body}"),
         format!("transfer-encoding: chunked\r\n\r\n3e9\r\n{body}\r\n0\r\n\r\n"),
-        // The client is still sending when it is refused, and gets the answer nevertheless.
+        // The client is still sending when the request is rejected, but still receives the response.
         format!("content-length: 4000000\r\n\r\n{}", "x".repeat(4_000_000)),
     ] {
         let response = ask(at, "POST /echo", &more);
@@ -123,14 +123,14 @@ fn the_agent_is_notified_if_a_client_leaves_before_the_answer() {
 }
 
 #[test]
-fn pages_of_other_sites_are_refused_unless_the_agent_permits_them() {
+fn cross_origin_requests_are_rejected_unless_the_agent_permits_them() {
     let attrs = r#"{"origins": ["https://friend.example"], "users": {"anna": "secret"}}"#;
     let agents = web(attrs);
     let at = agents.address("web", 0);
     let response = ask(at, "GET /", "origin: https://foe.example\r\n\r\n");
     assert!(response.starts_with("HTTP/1.1 403 "), "{response}");
     let friend = "origin: https://friend.example\r\n";
-    // A browser asks first, without a password.
+    // A browser first sends a CORS preflight request, without credentials.
     let more = format!("{friend}access-control-request-method: PUT\r\n\r\n");
     let response = ask(at, "OPTIONS /", &more);
     assert!(response.contains("access-control-allow-methods: PUT"), "{response}");
@@ -162,7 +162,7 @@ fn a_stream_of_events_goes_on_until_the_agent_ends_it_or_the_client_leaves() {
     assert_eq!(session.answer(), "closed");
     session.send("second");
     session.send("end");
-    // The last chunk has no bytes.
+    // The final chunk is empty.
     let rest = lines(&mut stays, |line| line == "0");
     assert!(rest.contains(&"data: second".to_owned()), "{rest:?}");
 }
@@ -176,7 +176,7 @@ fn a_client_that_does_not_read_is_cut_off() {
     assert_eq!(session.answer(), "closed");
     let mut received = Vec::new();
     let _ = stream.read_to_end(&mut received);
-    assert!(!received.ends_with(b"0\r\n\r\n"), "a part is taken for the whole");
+    assert!(!received.ends_with(b"0\r\n\r\n"), "a truncated response looks complete");
 }
 
 #[test]
@@ -198,12 +198,12 @@ fn invalid_responses_of_agents_become_valid_ones() {
 }
 
 #[test]
-fn a_port_can_be_opened_again_at_once_and_errors_name_the_reason() {
+fn a_port_can_be_reopened_immediately_and_errors_name_the_reason() {
     in_own_process(|| {
         let at = localhost(free_ports(1).0);
         let agents = web(&format!(r#"{{"at": "{at}"}}"#));
         assert_eq!(agents.address("web", 0), at);
-        // An idle connection does not prevent it, and ends.
+        // An idle connection does not prevent reopening, and is closed.
         let stream = connect(at);
         send(&stream, "GET /", "\r\n");
         let mut stream = BufReader::new(stream);
@@ -211,7 +211,7 @@ fn a_port_can_be_opened_again_at_once_and_errors_name_the_reason() {
         let mut session = agents.session("web");
         session.send("reopen");
         let mut rest = String::new();
-        stream.read_to_string(&mut rest).expect("closed in order");
+        stream.read_to_string(&mut rest).expect("closed gracefully");
         assert_eq!(rest, "hello you");
         assert_eq!(agents.address("web", 0), at);
         assert!(get(at, "/").ends_with("hello you"));
@@ -223,7 +223,7 @@ fn a_port_can_be_opened_again_at_once_and_errors_name_the_reason() {
 }
 
 #[test]
-fn more_clients_than_places_are_served_one_after_the_other() {
+fn clients_above_the_limit_wait_their_turn() {
     let agents = web(r#"{"connections_max": 3}"#);
     let at = agents.address("web", 0);
     let clients = (0..40).map(|_| {
@@ -248,22 +248,22 @@ fn encrypted_clients_are_served_while_others_do_not_finish_their_handshake() {
     let mut client = client_of(at, folder.path());
     send(&mut client, "GET /", "connection: close\r\n\r\n");
     let mut response = String::new();
-    client.read_to_string(&mut response).expect("closed in order");
+    client.read_to_string(&mut response).expect("closed gracefully");
     assert!(response.ends_with("hello you"), "{response}");
 }
 
 #[test]
-fn a_response_is_sent_to_the_end_although_the_process_stops() {
+fn a_response_is_completed_during_shutdown() {
     const MEGABYTES: usize = 24;
     let agents = web("{}");
     let at = agents.address("web", 0);
     let mut stream = http(at, &format!("GET /long/{MEGABYTES}"), "\r\n");
     stream.peek(&mut [0]).expect("the response has begun");
     let stopping = thread::spawn(move || drop(agents));
-    // Much more than the buffers of both sides are left when the box stops.
+    // When the box stops, far more data remains than the socket buffers can hold.
     wait_until("the box has closed its port", || TcpStream::connect(at).is_err());
     let mut response = Vec::new();
-    stream.read_to_end(&mut response).expect("closed in order");
+    stream.read_to_end(&mut response).expect("closed gracefully");
     stopping.join().expect("no panic");
     assert!(response.len() > MEGABYTES << 20, "{} bytes", response.len());
 }

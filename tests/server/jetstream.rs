@@ -1,4 +1,4 @@
-//! Tests logs on JetStream with a real nats-server. `ovid chaos --engine jetstream` has a cluster of them.
+//! Tests logs on JetStream with a single real nats-server. `ovid chaos --engine jetstream` tests a cluster.
 
 use std::fs;
 use std::path::Path;
@@ -22,7 +22,7 @@ struct Nats {
 }
 
 impl Nats {
-    /// If no version is installed that can sync, the test is skipped.
+    /// Finds nats-server. The test is skipped if no installed version supports syncing.
     fn find() -> Option<Self> {
         let version =
             find_program(&["nats-server"]).map(|program| Command::new(program).arg("--version").run().ok());
@@ -35,7 +35,7 @@ impl Nats {
         Some(Self { folder: temp_dir(), port, monitor_port, process: None })
     }
 
-    /// Starts the server with these settings, after killing the one that runs.
+    /// Starts the server with these settings, after killing any running instance.
     fn start(&mut self, settings: &str) {
         self.process = None;
         let text =
@@ -67,7 +67,7 @@ fn ledger(name: &str, on: u16, log: &Value) -> String {
     format!(r#""{name}": {{"type": "ledger", "box": "{{{on}}}", "attrs": {attrs}}}"#)
 }
 
-/// A session with a member whose status has come to contain `text`.
+/// Waits until a member's status contains `text`, and returns a session with that member.
 fn await_status(boxes: &Boxes, on: u16, name: &str, text: &str) -> Master {
     let mut session = boxes.attach(on, name);
     wait_until(&format!("the status of {name} has {text:?}"), || session.ask("log status").contains(text));
@@ -91,8 +91,9 @@ fn records_survive_kills_an_emptied_disk_and_a_purged_and_a_deleted_stream() {
     }
     boxes.kill(1);
     fs::remove_dir_all(boxes.data_of(1)).expect("it has data");
-    // After a transfer and a read, no message is on its way that the purge would take from all members.
-    // All answers may have come before the restart, and then the member is still connecting.
+    // After a leadership transfer and a read, no message is in flight that the purge could remove before any
+    // member has it. Retry, because all replies may have arrived before the restart, in which case the member
+    // is still connecting.
     wait_until("m0 leads", || first.ask("log transfer m0") == "ok");
     let count = first.ask("count");
     nats.administer("STREAM.PURGE.s");

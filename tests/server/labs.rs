@@ -1,11 +1,11 @@
-//! Servers of other labs than the chatroom, here of three-phase commit.
+//! Tests servers of labs other than the chat room, using three-phase commit as the example.
 
 use std::io::Read as _;
 
 use crate::server::grid::TestGrid;
 use crate::support::{Run, temp_dir, wait_until};
 
-/// Servers of the lab `commit` that are connected. Their logs are in a folder of their own.
+/// Starts connected servers of the `commit` lab, with their logs in `folder`.
 fn servers(n: u16, folder: &tempfile::TempDir) -> TestGrid {
     let mut grid = TestGrid::new(n, &["--lab", "commit"]);
     grid.run_in(folder.path());
@@ -40,7 +40,7 @@ fn answers_can_begin_with_their_length() {
 }
 
 #[test]
-fn what_precedes_the_end_of_a_process_leaves() {
+fn messages_sent_before_a_process_exits_are_delivered() {
     let folder = temp_dir();
     for (verb, expected) in [("crashPartialPreCommit 2", "resp URL"), ("crashPartialPreCommit", "resp NONE")]
     {
@@ -52,7 +52,7 @@ fn what_precedes_the_end_of_a_process_leaves() {
         masters[0].send("add song URL");
         assert_eq!(grid.wait_for_end(0).code(), Some(0));
         assert_eq!(masters[1].answer(), "coordinator 1");
-        // The new coordinator answers after it has decided about the old change.
+        // The new coordinator replies only after it has decided the earlier transaction.
         assert_eq!(masters[1].ask("delete other"), "ack commit");
         wait_until("all know it", || masters[2].ask("get song") == expected);
         (1..3).for_each(|id| grid.kill(id));
@@ -61,7 +61,7 @@ fn what_precedes_the_end_of_a_process_leaves() {
 }
 
 #[test]
-fn mistakes_in_the_command_line_are_explained() {
+fn invalid_arguments_are_explained() {
     let error = |flags: &[&str]| TestGrid::new(1, flags).command(0).run().stderr;
     assert!(error(&["--lab", "comit"]).contains("there is no such lab; known are "));
     assert!(error(&["--lab", "commit", "--mistake", "none"]).starts_with("ovid: --mistake: "));

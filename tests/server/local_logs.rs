@@ -52,7 +52,7 @@ fn an_undamaged_log_in_the_old_format_is_migrated() {
     let mut boxes = Boxes::new(1, &ledger(""));
     let (folder, mut bytes) = (boxes.data_of(0), Vec::new());
     for (index, line) in (1..).zip(["one", "two", "three"]) {
-        // A line follows the id of the ledger's instance and the line's number in it.
+        // A record holds the id of the ledger instance, the line's sequence number, and then the line.
         encode(Index(index), &[&[7; 16], line.as_bytes()].concat(), &mut bytes);
     }
     let mut damaged = bytes.clone();

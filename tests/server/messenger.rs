@@ -49,7 +49,8 @@ fn messages_arrive_once_and_in_order_although_the_leader_is_killed() {
     bob.receive_upto(&mut received, 50);
     ann.send_all((51..=200).map(|number| post("bob", number)));
     boxes.kill(first);
-    // The client does not know which of those were accepted. Another server does, and accepts only the rest.
+    // The client does not know which of these messages were accepted. Another server does, and accepts only
+    // the rest.
     log_in(&boxes, rest[1], "ann", &[]).post_all("bob", 51..=250);
     bob.receive_upto(&mut received, 250);
     let expected = texts(1..=250);
@@ -64,8 +65,9 @@ fn messages_arrive_once_and_in_order_although_the_leader_is_killed() {
     let request = MessagesRequest { r#type: messages_request::Type::User.into(), id: "ann".into() };
     let history = History { before: Some(20), limit: Some(5), ..History::default() };
     let payload = Some(route::Payload::MessagesRequest(request));
-    let answer =
-        bob.ask(Route { payload, history: Some(history), ..Route::default() }).expect("the server lives");
+    let answer = bob
+        .ask(Route { payload, history: Some(history), ..Route::default() })
+        .expect("the server is running");
     let past: Vec<String> = messages_of(answer).into_iter().map(|message| message.payload).collect();
     assert_eq!(past, expected[14..19]);
 }

@@ -11,7 +11,8 @@ use ovid::time::Time;
 use crate::server::agent_box::AgentBox;
 use crate::support::{free_ports, has_ipv6};
 
-/// An agent in a group. It sends to the group what a session types, and prints what it receives.
+/// A member of a multicast group. It sends its session's lines to the group, and prints the datagrams that it
+/// receives.
 struct Member {
     at: SocketAddr,
     group: IpAddr,
@@ -94,7 +95,7 @@ fn groups_of_ipv6_can_be_joined() {
 }
 
 #[test]
-fn a_group_that_does_not_fit_is_refused_with_the_reason() {
+fn an_invalid_group_is_rejected_with_the_reason() {
     for (at, group, expected) in [
         ("0.0.0.0:0", "10.1.2.3", "10.1.2.3 is no multicast address"),
         ("[::]:0", "239.1.2.3", "different versions of IP"),

@@ -155,9 +155,10 @@ fn a_client_that_sends_everything_before_it_reads_gets_all_answers_in_order() {
     let mut writer = client.try_clone().expect("a socket");
     let text = |number: usize| format!("{number}{}", ".".repeat(number % 200));
     let stream: Vec<u8> = (0..COUNT).flat_map(|number| frame(text(number).as_bytes())).collect();
-    // Far more than the buffers of both sides and the queue limit of the box: the box stops reading, and the writer blocks.
+    // Far more than the buffers of both sides and the queue limit of the box: the box stops reading, and the
+    // writer blocks.
     assert!(stream.len() > 8 << 20);
-    let writing = thread::spawn(move || writer.write_all(&stream).expect("taken in time"));
+    let writing = thread::spawn(move || writer.write_all(&stream).expect("written before the timeout"));
     wait_until("the connection is open", || echo.port(0)["connections"] == 1);
     let mut other = echo.client();
     other.write_all(&frame(b"meanwhile")).expect("taken");
@@ -165,7 +166,7 @@ fn a_client_that_sends_everything_before_it_reads_gets_all_answers_in_order() {
     let frames = read_frames(&mut client, COUNT);
     writing.join().expect("no panic");
     let whole = frames.iter().enumerate().all(|(number, frame)| frame == text(number).as_bytes());
-    assert!(whole, "lost, doubled or out of order");
+    assert!(whole, "lost, duplicated or out of order");
 }
 
 #[test]
@@ -173,17 +174,18 @@ fn a_client_gets_all_answers_before_the_box_closes_the_connection() {
     let echo = EchoBox::start();
     let mut session = echo.session();
     let mut client = echo.client();
-    // The client sends more after "bye", which the box does not read. The answers in flight must still arrive.
+    // The client sends more after "bye", which the box does not read. The answers in flight must still
+    // arrive.
     let large = vec![7; 1 << 20];
     let stream = [frame(&large), frame(&large), frame(b"bye"), frame(b"late")].concat();
     let mut writer = client.try_clone().expect("a socket");
-    let writing = thread::spawn(move || writer.write_all(&stream).expect("taken in time"));
+    let writing = thread::spawn(move || writer.write_all(&stream).expect("written before the timeout"));
     let frames = read_frames(&mut client, 3);
     writing.join().expect("no panic");
     assert!(frames[..2].iter().all(|frame| *frame == large));
     assert_eq!(frames[2], b"bye");
     let mut rest = Vec::new();
-    client.read_to_end(&mut rest).expect("a peaceful end");
+    client.read_to_end(&mut rest).expect("a clean exit");
     drop(client);
     assert_eq!(session.answer(), "closed closed");
     wait_until("nothing is left", || echo.port(0)["connections"] == 0);
@@ -233,7 +235,7 @@ fn passwords_are_hashed_without_blocking_the_event_loop() {
 }
 
 #[test]
-fn a_command_that_takes_long_holds_up_neither_passwords_nor_other_commands() {
+fn a_slow_command_blocks_neither_password_hashing_nor_other_commands() {
     let folder = temp_dir();
     let go = folder.path().join("go");
     let echo = EchoBox::start();

@@ -1,4 +1,5 @@
-//! Tests server processes of an overlay: they join through one contact, broadcast, survive mass failures, and serve other programs.
+//! Tests server processes of an overlay: they join through one contact, broadcast, survive mass failures, and
+//! serve other programs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +11,8 @@ use rustix::process::Signal;
 use crate::server::grid::{TestGrid, with_master_ports};
 use crate::support::{Master, OVID, Run, free_ports, root, temp_dir, wait_until};
 
-/// Short periods, so that tests are fast. The keep-alive period keeps its default: on a busy machine a server may not run for a while, and would be dropped.
+/// Short periods, so that tests are fast. The keep-alive period keeps its default: on a busy machine a server
+/// may not run for a while, and would be dropped.
 const QUICK: [&str; 6] = ["--shuffle-period-ms", "1000", "--probe-period-ms", "500", "--timeout-ms", "2000"];
 
 /// A grid of `n` servers that join through server 0. Starts none.
@@ -57,7 +59,8 @@ fn read_until(master: &mut Master, is_wanted: impl Fn(&str) -> bool) -> String {
     }
 }
 
-/// Waits until each of these servers has `count` messages. Checks that the messages of each sender, `<sender>-<number>`, are numbered from 0 without a gap.
+/// Waits until each of these servers has `count` messages. Checks that the messages of each sender,
+/// `<sender>-<number>`, are numbered from 0 without a gap.
 fn check_logs(grid: &TestGrid, ids: &[u16], count: u64) {
     for &id in ids {
         let mut master = grid.master(id);
@@ -109,7 +112,7 @@ fn a_grid_survives_the_loss_of_half_its_servers_and_accepts_them_again() {
     check_logs(&grid, &living, 5 * u64::from(N) + 8);
     grid.wait_until_all_see(&living);
 
-    // They find the others, although their contact has just been restarted too.
+    // The restarted servers find the others, although their contact has just been restarted too.
     for &id in &dead {
         grid.start(id);
     }
@@ -133,7 +136,7 @@ fn programs_watch_a_server_and_send_to_its_neighbours() {
     wait_for_line(&mut watcher, "msg 2 to all, at once");
 
     grid.kill(0);
-    // A reset reports the failure, long before the silence limit.
+    // A connection reset reveals the failure long before the silence timeout.
     let down = format!("link_down {contact} ");
     let line = read_until(&mut watcher, |line| line.starts_with(&down));
     assert_ne!(line, format!("{down}silent"));
@@ -245,7 +248,8 @@ fn a_server_that_is_stopped_leaves_the_overlay() {
     let mut watcher = grid.master(1);
     assert_eq!(watcher.ask("watch"), "watching");
     grid.signal(2, Signal::TERM);
-    // It is not reported as lost: its disconnect message arrived before the connection was closed.
+    // The server is not reported as lost, because its disconnect message arrived before the connection
+    // closed.
     wait_for_line(&mut watcher, &format!("link_down {leaving} demoted"));
     grid.wait_for_end(2);
     grid.wait_until_all_see(&[0, 1]);

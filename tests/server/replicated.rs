@@ -110,7 +110,7 @@ fn a_store_is_replicated_by_its_configuration_and_a_status_shows_its_log() {
     assert_eq!(client.ask("get city"), "value Tomis by the sea");
     assert_eq!(client.ask("put river Hister"), "ok");
     let rest: Vec<u16> = MEMBERS.into_iter().filter(|id| *id != first).collect();
-    // One of three members is no majority, so it must not answer from its own data.
+    // One member of three is not a majority, so it must not answer from its own data.
     boxes.kill(rest[0]);
     client.send("get river");
     boxes.start(first, &[]);

@@ -1,5 +1,5 @@
-//! Small in-memory file systems for the data of boxes. They are in a separate mount namespace, so that other processes do not see them and the kernel removes
-//! them.
+//! Small in-memory file systems for the data of boxes. They live in a separate mount namespace, so other
+//! processes do not see them and the kernel cleans them up.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -30,7 +30,7 @@ impl SmallDisks {
         let script = r#"for folder; do mount -t tmpfs -o "size=$SIZE" tmpfs "$folder" || exit; done; echo ready; read -r _"#;
         command.args(["--mount", "sh", "-c", script, "sh"]).args(folders).env("SIZE", bytes.to_string());
         for folder in folders {
-            fs::create_dir_all(folder).expect("a folder to put it at");
+            fs::create_dir_all(folder).expect("a mount point");
         }
         let mut keeper = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).start();
         if keeper.stdout.as_mut().expect("piped").read_exact(&mut [0]).is_ok() {
@@ -43,7 +43,8 @@ impl SmallDisks {
         None
     }
 
-    /// A command that runs `program` in `folder` with these file systems, without arguments so far. It has the exit status of the program.
+    /// Builds a command that runs `program` in `folder` inside the namespace. The caller adds the arguments.
+    /// The command exits with the program's status.
     pub(crate) fn command(&self, folder: &Path, program: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.keeper.id().to_string(), "--mount"]);
@@ -75,7 +76,7 @@ impl SmallDisks {
         self.command(Path::new("/"), "mount").args(["-o", how]).arg(folder).run().ok();
     }
 
-    /// The path of a file inside the namespace for processes outside of it.
+    /// Translates a path inside the namespace for use outside it.
     fn path_from_outside(&self, path: &Path) -> PathBuf {
         let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
         root.join(path.strip_prefix("/").expect("an absolute path"))

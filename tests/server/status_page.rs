@@ -13,7 +13,7 @@ const STORE: &str = r#"
     "c": {"type": "kvs", "box": "{2}", "attrs": {"log": {"members": ["a", "b", "c"]}}}"#;
 
 #[test]
-fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
+fn the_page_reports_problems_and_their_recovery() {
     let Some(mut browser) = browser() else { return };
     let (_, port) = free_ports(3);
     let mut boxes = Boxes::with(3, STORE, |id| format!(r#", "http": "127.0.0.1:{}""#, port + id));
@@ -30,15 +30,15 @@ fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
     assert!(
         metrics.as_str().expect("text").contains("\novid_log_leader_known{agent=\"a\",type=\"kvs\"} 1\n")
     );
-    assert_eq!(browser.complaints(), Vec::<Value>::new());
+    assert_eq!(browser.problems(), Vec::<Value>::new());
 
     boxes.kill(2);
-    wait_until("the box is missed", || {
+    wait_until("the box is reported as missing", || {
         let verdict = browser.text("#verdict");
         verdict.contains("absent for") && verdict.contains("There: c.")
     });
     boxes.start(2, &[]);
-    wait_until("all is well again", || browser.text("#verdict").starts_with("All is well"));
+    wait_until("everything has recovered", || browser.text("#verdict").starts_with("All is well"));
 
     assert_eq!(browser.text("#lost"), "");
     boxes.kill(0);
@@ -46,7 +46,7 @@ fn the_page_says_what_is_wrong_and_notices_when_that_is_over() {
         browser.text("#lost").starts_with("No connection to this box since")
     });
     boxes.start(0, &[]);
-    wait_until("the page goes on", || {
+    wait_until("the page keeps updating", || {
         browser.text("#lost").is_empty() && browser.text("#connection") == "live"
     });
 }

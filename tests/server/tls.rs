@@ -91,7 +91,7 @@ fn encrypted_clients_are_served_like_others() {
     client.write_all(&stream).expect("taken");
     let found = read_frames(&mut client, texts.len());
     assert!(found.iter().zip(&texts).all(|(found, text)| found == text.as_bytes()));
-    // Longer than a TLS record, and than the data that is encrypted at a time.
+    // Larger than a TLS record, and larger than the amount that is encrypted at a time.
     let large: Vec<u8> = (0..1 << 20).map(|number: u32| number.to_le_bytes()[0]).collect();
     for _ in 0..4 {
         client.write_all(&frame(&large)).expect("taken");
@@ -115,7 +115,7 @@ fn an_unencrypted_client_on_an_encrypted_port_does_not_affect_others() {
     // The client gets a TLS alert, and the connection is closed.
     let _ = plain.read_to_end(&mut answer);
     assert!(answer.len() < 16, "{answer:?}");
-    // The agent gets no event for it. Its next connection is that of the encrypted client.
+    // The agent gets no event for the plaintext client, so the next connection it sees is the encrypted one.
     let mut client = client(&echo, folder.path());
     client.write_all(&frame(b"hello")).expect("taken");
     assert_eq!(read_frames(&mut client, 1), [b"hello"]);
@@ -134,7 +134,8 @@ fn agents_connect_only_to_peers_with_a_valid_certificate() {
     let answer = session.answer();
     assert!(answer.starts_with("unreachable 5: invalid peer certificate"), "{answer}");
 
-    // These certificates come from the right authority, but one has expired and the other is for another address.
+    // These certificates come from the right authority, but one has expired and the other is for another
+    // address.
     for (name, year, expected) in [("127.0.0.1", 2001, "expired"), ("127.0.0.9", 4000, "not valid for name")]
     {
         let worse = temp_dir();

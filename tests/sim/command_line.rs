@@ -13,7 +13,7 @@ fn a_report_names_the_plan_and_the_speed() {
     let output =
         sim(&["flood", "--servers", "5", "--seed", "3", "--runs", "4", "--steps", "20", "--jobs", "2"]);
 
-    assert_eq!(output.stderr, "", "no bar where nobody looks");
+    assert_eq!(output.stderr, "", "no progress bar without a terminal");
     let report = output.ok();
     for part in
         ["carrier stream", "failure model rst", "seeds 3 to 6", "events/s", "simulated", "nothing went wrong"]
@@ -51,7 +51,7 @@ fn a_trace_is_written_for_a_single_run() {
 }
 
 #[test]
-fn mistakes_are_explained() {
+fn invalid_arguments_are_explained() {
     let mistakes: [(&[&str], &str); 6] = [
         (&["fload"], "there is no scenario \"fload\"; known are"),
         (&["flood", "--faults", "fire"], "there is no fault \"fire\"; known are loss,"),

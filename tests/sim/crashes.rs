@@ -32,7 +32,7 @@ fn with_send_only_a_sender_detects_a_crash() {
     command(&mut world, 1, "throw 0 1 1");
     world.crash(B);
     wait(&mut world, 1_000);
-    assert_eq!(caught(&world, 0, 1), [1], "what the dead had sent arrives");
+    assert_eq!(caught(&world, 0, 1), [1], "messages sent before the crash arrive");
     assert_eq!(events(&world, 2).len(), 3, "nobody has noticed");
     command(&mut world, 0, "throw 1 5 2");
     wait(&mut world, 0);
@@ -72,7 +72,7 @@ fn a_restarted_agent_has_no_state_and_another_seed() {
     assert_ne!(world.seed_for(B), before);
     world.restart(B, Probe::default());
     wait(&mut world, 100);
-    assert_eq!(events(&world, 1), [Event::Start, Event::Up(0, 2)], "the old deadline died with it");
+    assert_eq!(events(&world, 1), [Event::Start, Event::Up(0, 2)], "the old deadline was discarded");
 }
 
 #[test]

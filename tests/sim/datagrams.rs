@@ -10,7 +10,7 @@ use crate::sim::probe::{Event, NOTHING, Probe, caught, command, events, wait, wo
 
 const COUNT: u64 = 10_000;
 
-/// The datagrams that arrive of ten thousand.
+/// Sends ten thousand datagrams, and returns those that arrive.
 fn arrived(change: impl FnOnce(&mut Settings)) -> Vec<u64> {
     let mut world = datagrams(change);
     for first in (0..COUNT).step_by(10) {
@@ -75,7 +75,7 @@ fn calm_ends_loss_duplication_and_reordering() {
 }
 
 #[test]
-fn a_partition_loses_datagrams_even_those_on_their_way() {
+fn a_partition_drops_datagrams_including_those_in_flight() {
     let mut world = datagrams(|settings| settings.delay = Delay::uniform_ms(10, 10));
     wait(&mut world, 1);
     command(&mut world, 0, "throw 1 1 1");
@@ -102,7 +102,7 @@ fn a_datagram_may_arrive_after_a_restart() {
     wait(&mut world, 20);
     world.restart(Peer(1), Probe::default());
     wait(&mut world, 20);
-    assert_eq!(caught(&world, 1, 0), NOTHING, "nobody was there when they came");
+    assert_eq!(caught(&world, 1, 0), NOTHING, "the receiver was down when they arrived");
     command(&mut world, 0, "throw 1 3 1");
     world.crash(Peer(1));
     world.restart(Peer(1), Probe::default());

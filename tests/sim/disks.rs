@@ -1,4 +1,4 @@
-//! Disks: what survives a crash.
+//! Tests which data on a simulated disk survives a crash.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ fn proposals_come_back_in_order_once_they_are_synced() {
     command(&mut world, 0, "propose c");
     assert_eq!(events(&world, 0), [Event::Start]);
     wait(&mut world, 1);
-    // The second syncing begins when the first is done.
+    // The second sync starts when the first has completed.
     assert_eq!(events(&world, 0)[1..], [Event::Committed(1, "a".into())]);
     wait(&mut world, 2);
     let rest = [Event::Committed(2, "b".into()), Event::Committed(3, "c".into())];

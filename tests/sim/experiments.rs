@@ -1,4 +1,4 @@
-//! The papers' experiments on the command line, with few nodes.
+//! Runs the experiments of the overlay papers through the command line, with few nodes.
 
 use serde_json::Value;
 
@@ -8,13 +8,13 @@ fn overlay(args: &[&str]) -> Finished {
     ovid(&["sim", "overlay"]).args(args).run()
 }
 
-/// The only value of `what` at `at` in a report of one seed.
+/// The value of the metric `what` at the point `at`, in a report with a single seed.
 fn value(report: &Value, what: &str, at: &str) -> f64 {
     report["values"][what][at][0].as_f64().unwrap_or_else(|| panic!("{what} at {at}: {report}"))
 }
 
 #[test]
-fn a_small_overlay_is_one_graph_of_short_paths_and_the_jobs_change_nothing() {
+fn a_small_overlay_is_connected_with_short_paths_for_any_job_count() {
     let report = |jobs: &str| {
         let args = ["--experiment", "paths", "--nodes", "100", "--seeds", "2", "--jobs", jobs, "--json"];
         let mut report = overlay(&args).json();
@@ -47,7 +47,7 @@ fn a_report_has_the_papers_figures_the_model_the_goals_and_a_plot() {
 }
 
 #[test]
-fn halves_that_were_cut_off_become_one_overlay_again() {
+fn partitioned_halves_merge_again() {
     let args = ["--experiment", "partition", "--nodes", "60", "--seeds", "1", "--json"];
     let report = overlay(&args).json();
     assert!(value(&report, "islands", "60") >= 2.0, "nobody heard the other half: {report}");
@@ -56,7 +56,7 @@ fn halves_that_were_cut_off_become_one_overlay_again() {
 }
 
 #[test]
-fn mistakes_are_explained() {
+fn invalid_arguments_are_explained() {
     let mistakes: [(&[&str], &str); 6] = [
         (
             &["--experiment", "degrees"],

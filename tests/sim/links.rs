@@ -15,7 +15,7 @@ fn a_link_comes_up_at_both_ends_and_carries_messages_in_order() {
     command(&mut world, 0, "throw 1 0 100");
     wait(&mut world, 10);
     command(&mut world, 0, "throw 1 100 100");
-    assert!(caught(&world, 1, 0).len() < 200, "messages take their time");
+    assert!(caught(&world, 1, 0).len() < 200, "messages have latency");
     wait(&mut world, 100);
     assert_eq!(events(&world, 0), [Event::Start, Event::Up(1, 1)]);
     assert_eq!(events(&world, 1)[..2], [Event::Start, Event::Up(0, 1)]);
@@ -101,7 +101,7 @@ fn a_one_way_partition_holds_up_one_direction() {
     world.heal(partition);
     wait(&mut world, 50);
     assert!(world.links_of(A).all(|link| link.up));
-    assert_eq!(caught(&world, 1, 0), NOTHING, "what was on its way is gone with the link");
+    assert_eq!(caught(&world, 1, 0), NOTHING, "messages in flight are lost with the link");
 }
 
 #[test]
@@ -195,7 +195,7 @@ fn commands_are_answered_counted_and_refused() {
         other => panic!("{other:?}"),
     };
     assert_eq!([ask(&mut world, 3), ask(&mut world, 3), ask(&mut world, 4)], [(3, 0), (3, 1), (4, 0)]);
-    assert_eq!(events(&world, 0), [Event::Start], "it starts before it hears a command");
+    assert_eq!(events(&world, 0), [Event::Start], "the agent starts before it receives a command");
     assert_eq!(world.command(A, Session(3), "nonsense"), CommandOutcome::NotUnderstood);
     command(&mut world, 0, "say hello");
     let happened = world.take_happened();

@@ -1,4 +1,4 @@
-//! Links that agents open and close, and one-shot messages, which need none.
+//! Tests links that agents open and close, and one-shot messages, which need no link.
 
 use ovid::agent::{Peer, Session, Why};
 use ovid::sim::{Carrier, FailureModel, World};
@@ -45,7 +45,11 @@ fn messages_sent_before_a_link_is_closed_arrive_and_none_come_back() {
     command(&mut world, 0, "unlink 1");
     command(&mut world, 0, "throw 1 3 1");
     wait(&mut world, 0);
-    assert_eq!(events(&world, 0)[2..], [Event::Down(1, 1, Why::Closed)], "the closer knows at once");
+    assert_eq!(
+        events(&world, 0)[2..],
+        [Event::Down(1, 1, Why::Closed)],
+        "the closing side is notified immediately"
+    );
     command(&mut world, 1, "throw 0 8 1");
     wait(&mut world, 100);
     assert_eq!(events(&world, 0)[2..], [Event::Down(1, 1, Why::Closed)]);
@@ -109,7 +113,7 @@ fn a_link_that_is_closed_before_it_comes_up_causes_no_events() {
     command(&mut world, 0, "unlink 1");
     wait(&mut world, 5);
     assert_eq!(links(&world), 0);
-    // Unless the other agent has requested it, too.
+    // The link does come up if the other agent has requested it too.
     command(&mut world, 0, "link 1");
     command(&mut world, 1, "link 0");
     command(&mut world, 0, "unlink 1");
@@ -165,7 +169,7 @@ fn a_crash_while_connecting_leaves_no_link() {
     wait(&mut world, 100);
     assert_eq!((events(&world, 0), events(&world, 1)), (vec![Event::Start], vec![Event::Start]));
     assert_eq!(links(&world), 0);
-    // Nor does an agent learn after a restart how an earlier link ended.
+    // After a restart, an agent is not told how an earlier link ended.
     command(&mut world, 0, "link 1");
     wait(&mut world, 10);
     command(&mut world, 0, "unlink 1");
@@ -302,7 +306,7 @@ fn a_link_to_a_paused_agent_comes_up_when_it_resumes() {
     world.resume(B);
     wait(&mut world, 10);
     assert_eq!(events(&world, 1), [Event::Start, Event::Up(0, 1)]);
-    // A paused agent is notified of its own closing when it resumes.
+    // A paused agent learns that its link has closed when it resumes.
     command(&mut world, 1, "unlink 0");
     world.pause(B);
     wait(&mut world, 100);
@@ -328,7 +332,7 @@ fn one_shot_messages_need_no_link_and_reach_running_agents() {
     command(&mut world, 0, "post 1 4");
     command(&mut world, 0, "post 0 6");
     wait(&mut world, 0);
-    assert_eq!(caught(&world, 0, 0), [6], "to oneself it is not far");
+    assert_eq!(caught(&world, 0, 0), [6], "a message to oneself has no network delay");
     wait(&mut world, 14);
     assert_eq!(caught(&world, 1, 0), NOTHING);
     wait(&mut world, 1);
@@ -360,7 +364,7 @@ fn agents_cannot_close_persistent_links() {
     }
     wait(&mut world, 100);
     assert_eq!(events(&world, 0), [Event::Start, Event::Up(1, 1)]);
-    // But the world's user can close them.
+    // The test that drives the world can still close them.
     world.unlink(A, B);
     command(&mut world, 0, "link 1");
     wait(&mut world, 100);

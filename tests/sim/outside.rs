@@ -1,5 +1,5 @@
-//! The network outside of the grid, as agents use it: ports, connections, datagrams and HTTP. Also their long
-//! computations.
+//! Tests how agents use the network outside the grid (ports, connections, datagrams and HTTP), and their
+//! background computations.
 
 mod caller;
 mod commands;
@@ -37,7 +37,7 @@ fn computations_run_one_after_the_other_and_are_lost_in_a_crash() {
 }
 
 /// The digest and the trace of a run with many faults.
-fn a_wild_run(seed: u64) -> (u64, String) {
+fn run_with_many_faults(seed: u64) -> (u64, String) {
     let mut settings = Settings::new(seed, Carrier::Stream);
     (settings.on_the_way_bytes_max, settings.reorder) = (300, true);
     settings.loss = Probability::percent(20);
@@ -79,9 +79,9 @@ fn a_wild_run(seed: u64) -> (u64, String) {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    let first = a_wild_run(5);
-    assert_eq!(first, a_wild_run(5));
-    assert_ne!(first.0, a_wild_run(6).0);
+    let first = run_with_many_faults(5);
+    assert_eq!(first, run_with_many_faults(5));
+    assert_ne!(first.0, run_with_many_faults(6).0);
     for word in ["frames", "datagram", "connection 3", "broken", "nobody is there", "closed"] {
         assert!(first.1.contains(word), "{word}");
     }

@@ -47,9 +47,9 @@ pub(crate) struct Probe {
     /// Its inputs and their times, in order.
     pub(crate) log: Vec<(u64, Event)>,
     pub(crate) deadline: Option<Time>,
-    /// Whether it requests each link that goes down again, closes it, and requests it once more.
+    /// Whether the probe reacts to a link going down by requesting it, closing it, and requesting it again.
     pub(crate) stubborn: bool,
-    /// Whether it keeps its deadline when that is due.
+    /// Whether the probe leaves an expired deadline in place.
     pub(crate) impatient: bool,
 }
 
@@ -68,8 +68,9 @@ impl Probe {
         self.log.iter().filter_map(ball).collect()
     }
 
-    /// `link <peer>`, `unlink <peer>`, `again <peer>` (both, in one go), `post <peer> <number>`, `throw
-    /// <peer> <first> <count>`, `multicast <number>`, `propose <text>`, `wake <ms>`, `say <text>`, `ask`.
+    /// Executes one command: `link <peer>`, `unlink <peer>`, `again <peer>` (both in one step),
+    /// `post <peer> <number>`, `throw <peer> <first> <count>`, `multicast <number>`, `propose <text>`,
+    /// `wake <ms>`, `say <text>` or `ask`.
     fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<Ball>) {
         let Some(line) = commands.peek() else { return };
         let line = std::str::from_utf8(line).expect("commands of tests are text");
@@ -166,7 +167,7 @@ pub(crate) fn world(count: u32, change: impl FnOnce(&mut Settings)) -> World<Pro
     world
 }
 
-/// The same without links.
+/// Like [`world`], but without links.
 pub(crate) fn apart(count: u32, change: impl FnOnce(&mut Settings)) -> World<Probe> {
     let mut settings = Settings::new(1, Carrier::Stream);
     settings.delay = Delay::Fixed(ms(5));

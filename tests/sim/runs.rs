@@ -22,7 +22,7 @@ fn traced(scenario: &dyn Scenario, plan: &Plan) -> (Outcome, Vec<Event>) {
     (outcome, trace)
 }
 
-/// Checks all scenarios on two threads. On one, they would outlast all other tests.
+/// Checks all scenarios on two threads. On a single thread this would take longer than all other tests.
 fn for_each_scenario(check: impl Fn(&dyn Scenario) + Sync) {
     let scenarios = scenarios();
     let (even, odd): (Vec<_>, Vec<_>) = scenarios.iter().enumerate().partition(|(index, _)| index % 2 == 0);
@@ -34,7 +34,7 @@ fn for_each_scenario(check: impl Fn(&dyn Scenario) + Sync) {
 }
 
 #[test]
-fn the_same_plan_is_the_same_run() {
+fn the_same_plan_gives_the_same_run() {
     for_each_scenario(|scenario| {
         for &carrier in scenario.carriers() {
             let usual = scenario.default_plan();
@@ -52,8 +52,8 @@ fn the_same_plan_is_the_same_run() {
 
 #[test]
 fn digests_are_the_same_on_every_machine() {
-    // Recorded once. They change only with the behaviour of the world and of these scenarios, and must be the
-    // same on other processors.
+    // These golden digests change only if the behaviour of the world or the scenarios changes. They must be
+    // the same on every processor architecture.
     let digest = |name: &str, change: fn(Plan) -> Plan| {
         let scenario = scenario(name);
         format!("{:016x}", scenario.run(&change(scenario.default_plan()), None).figures.digest)
@@ -89,7 +89,7 @@ fn a_shorter_plan_is_a_prefix_and_a_failure_shrinks_to_its_cause() {
     assert_eq!(run(&Plan { steps: found.step + 1, ..plan.clone() }), Some(found.clone()));
 
     let shrunk = shrink(&plan, &found, |_| true, run);
-    assert_eq!(run(&shrunk.plan), Some(shrunk.violation.clone()), "what is shown can be replayed");
+    assert_eq!(run(&shrunk.plan), Some(shrunk.violation.clone()), "the displayed run can be replayed");
     assert!(shrunk.plan.steps <= found.step && shrunk.plan.servers <= plan.servers);
     for fault in &shrunk.plan.faults {
         let mut faults = shrunk.plan.faults.clone();
@@ -115,7 +115,7 @@ fn a_trace_contains_every_kind_of_event() {
     );
     assert!(trace.is_sorted_by_key(|event| event.at_ns));
 
-    // Each message that arrived was sent before, once; a dropped message did not arrive.
+    // Every received message was sent exactly once beforehand, and no dropped message was received.
     let (mut sent, mut ended) = (BTreeSet::new(), BTreeSet::new());
     for event in &trace {
         match &event.what {

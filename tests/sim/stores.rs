@@ -22,7 +22,8 @@ struct Scribe {
 }
 
 impl Scribe {
-    /// `append`, `truncate <from>`, `read <from> <upto>`, `propose`, `barrier <token>`, `wake <ms>`.
+    /// Executes one command: `append`, `truncate <from>`, `read <from> <upto>`, `propose`, `barrier <token>`
+    /// or `wake <ms>`.
     fn obey(&mut self, now: Time, line: &str, out: &mut Outbox<NoMessage>) {
         let words: Vec<&str> = line.split(' ').collect();
         let number = |place: usize| words[place].parse::<u64>().expect("a number");

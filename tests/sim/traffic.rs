@@ -1,5 +1,5 @@
-//! The guarantees of links under all faults at once. Agents number the messages of each epoch of each link,
-//! and report whatever they should not have received.
+//! Tests the guarantees of links under all faults at once. Agents number their messages within each epoch of
+//! each link, and report any message that violates the guarantees.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -34,13 +34,13 @@ struct Line {
     received: u64,
     /// Whether the last message of the other end has arrived.
     last: bool,
-    /// Whether this end has closed it and is not notified yet.
+    /// Whether this end has closed the link and has not been notified yet.
     closed: bool,
-    /// Whether this end has requested it and has no answer yet.
+    /// Whether this end has requested the link and has no result yet.
     asked: bool,
 }
 
-/// A deliberate bug in an agent.
+/// An injected bug in an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flaw {
     /// It skips a number after 20 messages.
@@ -65,7 +65,7 @@ struct Talker {
     roams: Option<Roamer>,
 }
 
-/// Draws which links are opened and closed.
+/// Randomly chooses the links to open and close.
 #[derive(Clone, Debug)]
 struct Roamer {
     rng: Rng,
@@ -262,7 +262,7 @@ impl Checker<Talker> for LinkRules {
     }
 }
 
-/// In the end every agent receives messages from every other one.
+/// Checks that every agent eventually receives messages from every other agent.
 struct Meshed;
 
 impl Checker<Talker> for Meshed {
@@ -288,8 +288,8 @@ impl Checker<Talker> for Meshed {
     }
 }
 
-/// Once no agent opens or closes links any more, all requests are answered, and both ends and the world agree
-/// about each link.
+/// Checks that, once agents stop opening and closing links, all requests are answered and both ends agree
+/// with the world about each link.
 struct Rest;
 
 impl Checker<Talker> for Rest {
@@ -326,7 +326,7 @@ pub(crate) fn run(flaw: Option<Flaw>, plan: &Plan, trace: Option<&mut Vec<Event>
     run_service(&mut Traffic { flaw, queue_messages_max, roaming: None }, plan, trace)
 }
 
-/// The same with agents that open and close their links themselves.
+/// Runs the traffic scenario with agents that open and close their own links.
 fn run_roaming(flaw: Option<Flaw>, plan: &Plan) -> Outcome {
     let queue_messages_max = if plan.seed.is_multiple_of(2) { 40 } else { 1_000_000 };
     run_service(&mut Traffic { flaw, queue_messages_max, roaming: Some(plan.servers) }, plan, None)

@@ -1,4 +1,5 @@
-//! A headless Chromium, driven through its protocol for developers over two pipes: no port, no library.
+//! A headless Chromium, driven by the Chrome `DevTools` protocol over two pipes, which needs no port or
+//! library.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
@@ -14,7 +15,7 @@ use super::{LIMIT, Process, Run, find_program, skip, temp_dir};
 
 const NAMES: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "google-chrome-stable"];
 
-/// A browser with one page. Dropping this value ends it.
+/// A browser with one page. Dropping this value closes the browser.
 pub(crate) struct Browser {
     _process: Process,
     orders: File,
@@ -107,7 +108,7 @@ impl Browser {
         self.wait_for_page();
     }
 
-    /// Presses a key that leads to another page, and waits until that is complete.
+    /// Presses a key that navigates to another page, and waits until that page has loaded.
     pub(crate) fn press_and_load(&mut self, key: &str) {
         self.events.clear();
         self.press(key);
@@ -136,17 +137,17 @@ impl Browser {
 
     /// Evaluates an expression to a number.
     pub(crate) fn number(&mut self, expression: &str) -> f64 {
-        self.evaluate(expression).as_f64().unwrap_or_else(|| panic!("{expression} gives no number"))
+        self.evaluate(expression).as_f64().unwrap_or_else(|| panic!("{expression} is not a number"))
     }
 
-    /// The text of an element as it is seen: empty if the element is hidden or missing.
+    /// The visible text of an element, or an empty string if the element is hidden or missing.
     pub(crate) fn text(&mut self, selector: &str) -> String {
         let seen = "((element) => element?.checkVisibility() ? element.innerText : '')";
         let text = self.evaluate(&format!("{seen}(document.querySelector({selector:?}))"));
         text.as_str().expect("text").to_owned()
     }
 
-    /// Presses and releases the mouse at a place of the window.
+    /// Clicks at a position in the window.
     pub(crate) fn click(&mut self, x: f64, y: f64) {
         self.hover(x, y);
         for act in ["mousePressed", "mouseReleased"] {
@@ -167,14 +168,14 @@ impl Browser {
         self.call("Input.dispatchKeyEvent", &json!({ "type": "keyUp", "key": key }));
     }
 
-    /// Types text into what has the focus.
+    /// Types text into the focused element.
     pub(crate) fn write(&mut self, text: &str) {
         self.call("Input.insertText", &json!({ "text": text }));
     }
 
-    /// Errors, warnings and console messages since the page was opened, and requests to anything but the server of
-    /// the page. A page in a file may request nothing else.
-    pub(crate) fn complaints(&mut self) -> Vec<Value> {
+    /// Returns the errors, warnings and console messages since the page was opened, and any requests to a
+    /// server other than the page's own. A page loaded from a file must not make any requests.
+    pub(crate) fn problems(&mut self) -> Vec<Value> {
         // All earlier events of the page arrive before this answer.
         self.evaluate("1");
         let complains = |event: &&Value| match event["method"].as_str() {
@@ -206,13 +207,13 @@ impl Browser {
     }
 
     fn next(&mut self) -> Value {
-        self.answers.recv_timeout(LIMIT).expect("the browser lives and answers")
+        self.answers.recv_timeout(LIMIT).expect("the browser is running and responds")
     }
 }
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // On request the browser ends its own processes. If it does not, it is killed.
+        // Ask the browser to shut down its own processes. If it does not, it is killed.
         let _ = self.orders.write_all(b"{\"id\":0,\"method\":\"Browser.close\"}\0");
         while self.answers.recv_timeout(Duration::from_secs(5)).is_ok() {}
     }

@@ -10,19 +10,20 @@ use serde_json::Value;
 
 use super::{LIMIT, skip, wait_for};
 
-/// The lower ports of [`free_ports`]. Neither they nor the upper ones overlap with the ephemeral ports, multicast DNS,
-/// the defaults of the lab (from 3000 and from 10000), the chat's port 8888, or the Python tests' ports (from 20000).
+/// The lower port range of [`free_ports`]. Neither range overlaps with the ephemeral ports, multicast DNS,
+/// the lab's defaults (from 3000 and from 10000), the chat's port 8888, or the Python tests' ports (from
+/// 20000).
 const PORTS: Range<u16> = 5400..8800;
 /// The distance between the port of a box and its default control port.
 const UPPER: u16 = 10_000;
 /// The number of ports that a test program claims at a time.
 const BLOCK: u16 = 100;
 
-/// Reserves two ranges of `count` ports, for TCP and UDP, and returns their first ports. The first range is below 10000,
-/// as link ports have to be, and the second one is 10000 above it.
+/// Reserves two ranges of `count` ports, for TCP and UDP, and returns their first ports. The first range is
+/// below 10000, as link ports have to be, and the second one is 10000 above it.
 ///
-/// No port is returned twice. A test program claims a block of ports by listening on the first one until it exits, so
-/// several test programs can run at the same time.
+/// No port is returned twice. A test program claims a block of ports by listening on the first one until it
+/// exits, so several test programs can run at the same time.
 pub(crate) fn free_ports(count: u16) -> (u16, u16) {
     static CLAIMED: Mutex<(Range<u16>, Vec<TcpListener>)> = Mutex::new((0..0, Vec::new()));
     let (unused, claims) = &mut *CLAIMED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,7 +65,7 @@ pub(crate) fn localhost(port: u16) -> SocketAddr {
     (Ipv4Addr::LOCALHOST, port).into()
 }
 
-/// Waits until an address accepts a connection. Reads and writes on it have a time limit.
+/// Waits until an address accepts a connection. Reads and writes on the connection have a timeout.
 #[track_caller]
 pub(crate) fn connect(address: SocketAddr) -> TcpStream {
     let stream = wait_for(&format!("{address} listens"), || TcpStream::connect(address).ok());
@@ -74,8 +75,8 @@ pub(crate) fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends an HTTP request on a new connection, and returns the connection. `rest` has further headers, the empty line and
-/// the body.
+/// Sends an HTTP request on a new connection, and returns the connection. `rest` has further headers, the
+/// empty line and the body.
 pub(crate) fn http(address: SocketAddr, method_and_path: &str, rest: &str) -> TcpStream {
     let mut stream = connect(address);
     let request = format!("{method_and_path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n{rest}");
@@ -117,10 +118,10 @@ impl Master {
         answer
     }
 
-    /// Everything until the server closes the connection.
+    /// Reads until the server closes the connection.
     pub(crate) fn rest(&mut self) -> String {
         let mut rest = String::new();
-        self.0.read_to_string(&mut rest).expect("an end in time");
+        self.0.read_to_string(&mut rest).expect("an end before the timeout");
         rest
     }
 

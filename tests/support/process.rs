@@ -21,7 +21,7 @@ pub(crate) fn ovid(arguments: &[&str]) -> Command {
 
 /// The two ways in which tests execute a command.
 pub(crate) trait Run {
-    /// Runs the command to its end, and captures its output.
+    /// Runs the command to completion, and captures its output.
     fn run(&mut self) -> Finished;
 
     /// Starts the command in the background.
@@ -38,7 +38,8 @@ impl Run for Command {
     }
 }
 
-/// A child process that is killed with SIGKILL when dropped. In a struct, declare it before the folder that it writes to.
+/// A child process that is killed with SIGKILL when dropped. In a struct, declare it before the folder that
+/// it writes to.
 pub(crate) struct Process(Child);
 
 impl Process {
@@ -55,7 +56,7 @@ impl Process {
         wait_for("the process ends", || self.0.try_wait().expect("our child"))
     }
 
-    /// Closes standard input, reads the piped outputs to their ends, and waits for the exit.
+    /// Closes standard input, reads the piped outputs to EOF, and waits for the process to exit.
     pub(crate) fn finish(mut self) -> Finished {
         fn read(pipe: Option<impl std::io::Read>) -> String {
             pipe.map(|pipe| std::io::read_to_string(pipe).expect("UTF-8")).unwrap_or_default()
@@ -133,14 +134,14 @@ impl fmt::Display for Finished {
     }
 }
 
-/// Standard input and output of a child process. A thread reads the lines, so that waits have a time limit.
+/// Standard input and output of a child process. A thread reads the lines, so that waits can time out.
 pub(crate) struct Console {
     pub(crate) input: ChildStdin,
     lines: crossbeam_channel::Receiver<String>,
 }
 
 impl Console {
-    /// Starts a command with pipes for both.
+    /// Starts a command with piped standard input and output.
     pub(crate) fn start(command: &mut Command) -> (Process, Self) {
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).start();
         let output = BufReader::new(process.stdout.take().expect("piped"));
@@ -162,8 +163,9 @@ impl Console {
 
 /// Runs the current test again in a process of its own, and calls `test` there.
 ///
-/// Use it for a test that needs a socket or a file lock to be released as soon as it is closed. A child process that
-/// another test is spawning holds copies of all file descriptors of this process until its `exec`.
+/// Use it for a test that needs a socket or a file lock to be released as soon as it is closed. A child
+/// process that another test is spawning holds copies of all file descriptors of this process until its
+/// `exec`.
 pub(crate) fn in_own_process(test: impl FnOnce()) {
     const MARKER: &str = "OVID_TEST_IN_OWN_PROCESS";
     let thread = thread::current();

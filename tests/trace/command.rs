@@ -10,7 +10,7 @@ fn trace(folder: &Path, words: &[&str]) -> Finished {
     ovid(&["trace"]).args(words).current_dir(folder).run()
 }
 
-/// Writes one file for each server, as real servers do: the clock of each begins with its process.
+/// Writes one file per server. As with real servers, each clock starts when its process does.
 fn write_traces(folder: &Path) -> usize {
     let events = chatroom::run(1, 3, 8);
     for (server, late_ns) in [("0", 0), ("1", 5_000_000), ("2", 11_000_000)] {
@@ -28,7 +28,7 @@ fn write_traces(folder: &Path) -> usize {
 }
 
 #[test]
-fn traces_of_several_servers_become_one() {
+fn traces_of_several_servers_are_merged() {
     let folder = temp_dir();
     let count = write_traces(folder.path());
     let stats = trace(folder.path(), &["stats", "."]);
@@ -62,7 +62,7 @@ fn traces_of_several_servers_become_one() {
 }
 
 #[test]
-fn mistakes_are_reported_with_their_position() {
+fn errors_are_reported_with_their_position() {
     let folder = temp_dir();
     write_traces(folder.path());
     let cut = folder.path().join("server-1.jsonl");
@@ -80,7 +80,7 @@ fn mistakes_are_reported_with_their_position() {
     let html = trace(folder.path(), &["html", ".", "-o", "run.html"]);
     assert_eq!(html.code, Some(2));
     assert!(html.stderr.starts_with("ovid: ./server-1.jsonl:1: this is no event of a trace: "), "{html:?}");
-    assert!(!folder.path().join("run.html").exists(), "nothing half done is left");
+    assert!(!folder.path().join("run.html").exists(), "no partial files are left");
 
     let html = trace(folder.path(), &["html", "server-0.jsonl", "-o", "no/such/folder.html"]);
     assert!(html.stderr.starts_with("ovid: cannot write no/such/folder.html: "), "{html:?}");

@@ -1,4 +1,4 @@
-//! The page of a trace that the lab's master wrote.
+//! Tests the page for a trace written by the lab's master.
 
 use ovid::trace::{Event, History, Trace, What, page};
 
@@ -63,5 +63,5 @@ fn the_page_opens_at_the_failure_and_hides_heartbeats() {
     let is_in_window =
         "(at => ovid.state.from < at && at < ovid.state.to)(ovid.shown.position[ovid.state.selected])";
     assert_eq!(browser.evaluate(is_in_window), true);
-    assert_eq!(browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(browser.problems(), Vec::<serde_json::Value>::new());
 }

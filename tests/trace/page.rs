@@ -1,4 +1,5 @@
-//! The page in a real browser: it draws, filters, finds and highlights what the library computes.
+//! Tests the trace page in a real browser, comparing its drawing, filters, search and highlights with the
+//! library's results.
 
 use std::path::PathBuf;
 
@@ -68,7 +69,7 @@ const COLOURS: &str = "(() => {
 })()";
 
 #[test]
-fn it_opens_and_draws_without_complaint() {
+fn the_page_opens_and_draws_without_errors() {
     let Some(mut page) = show(chatroom::run(1, 5, 40)) else { return };
     let events = page.history.trace.events.len();
     assert_eq!(page.browser.numbers("[ovid.model.count]"), [events]);
@@ -91,7 +92,7 @@ fn it_opens_and_draws_without_complaint() {
         page.browser.evaluate("ovid.drawNow()");
         assert!(page.browser.number(COLOURS) > 20.0, "{width} x {height}");
     }
-    assert_eq!(page.browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(page.browser.problems(), Vec::<serde_json::Value>::new());
 }
 
 #[test]
@@ -105,14 +106,14 @@ fn a_click_highlights_earlier_and_later_events() {
         page.check_highlights(event);
         page.browser.evaluate("ovid.choose(-1)");
         page.click_on(event);
-        assert_eq!(page.browser.numbers("[ovid.state.selected]"), [event], "a click where it stands");
+        assert_eq!(page.browser.numbers("[ovid.state.selected]"), [event], "a click at the event's position");
         page.check_highlights(event);
     }
-    // Events of the network have no past.
+    // Network events have no causal past.
     let cut = page.browser.numbers("[ovid.model.partitions[0].event]")[0];
     page.browser.evaluate(&format!("ovid.choose({cut})"));
     assert!(page.browser.numbers("ovid.past()").is_empty());
-    assert_eq!(page.browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(page.browser.problems(), Vec::<serde_json::Value>::new());
 }
 
 #[test]
@@ -152,11 +153,11 @@ fn filters_and_search_show_the_right_events() {
     assert_eq!(page.browser.numbers("[ovid.state.matches.length]"), [found]);
     page.browser.press("Enter");
     assert_eq!(page.browser.evaluate("ovid.state.selected === ovid.state.matches[0]"), true);
-    // The list follows.
+    // The event list reflects the filter.
     page.browser.evaluate("ovid.toggleList()");
     let rows = page.browser.numbers("[document.querySelectorAll('#rows tr').length]")[0];
     assert_eq!(rows, found.min(100));
-    assert_eq!(page.browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(page.browser.problems(), Vec::<serde_json::Value>::new());
 }
 
 #[test]
@@ -187,7 +188,7 @@ fn keys_lead_from_event_to_event() {
 }
 
 #[test]
-fn contents_stay_text_wherever_they_are_shown() {
+fn contents_are_escaped_everywhere() {
     let attack = "<img src=x onerror='window.broken = 1'><script>window.broken = 1</script>";
     let event = |at_ns, server: &str, what| Event { at_ns, server: server.into(), what };
     let id = Some(u64::MAX);
@@ -209,7 +210,7 @@ fn contents_stay_text_wherever_they_are_shown() {
     }
     assert_eq!(page.browser.evaluate("'broken' in window"), false);
     assert_eq!(page.browser.evaluate("document.querySelectorAll('img').length"), 0);
-    assert_eq!(page.browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(page.browser.problems(), Vec::<serde_json::Value>::new());
 }
 
 #[test]
@@ -226,7 +227,7 @@ fn twenty_thousand_events_open_and_can_be_used() {
     page.browser.evaluate("ovid.choose(10000, true); ovid.drawNow()");
     page.check_highlights(10_000);
     assert!(page.browser.number("ovid.drawn.events") < 1000.0, "only the window is drawn");
-    assert_eq!(page.browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(page.browser.problems(), Vec::<serde_json::Value>::new());
 
     // Printed, not asserted: a slow machine must not make the test fail.
     let opened = page.browser.number("performance.getEntriesByType('navigation')[0].loadEventEnd");

@@ -1,10 +1,11 @@
-//! The page of `ovid sim NAME --serve` in a real browser: one steps through a run, and drops a message.
+//! Tests the page of `ovid sim NAME --serve` in a real browser, by stepping through a run and dropping a
+//! message.
 
 use crate::support::browser::browser;
 use crate::support::{Console, ovid};
 
 #[test]
-fn one_steps_through_a_run_and_drops_a_message() {
+fn a_user_can_step_through_a_run_and_drop_a_message() {
     let Some(mut browser) = browser() else { return };
     let (_server, mut console) = Console::start(&mut ovid(&["sim", "paxos", "--serve", "127.0.0.1:0"]));
     browser.open_address(
@@ -12,7 +13,7 @@ fn one_steps_through_a_run_and_drops_a_message() {
     );
     assert!(browser.text("#step-where").starts_with("1 of "));
 
-    // Forward until a leader has asked for promises, and one step back and forward again.
+    // Step forward until a leader has sent its prepare requests, then step back and forward once.
     let asks = "document.querySelector('#under-way').innerText.includes('P1a')";
     for _ in 0..50 {
         if browser.evaluate(asks) == true {
@@ -28,7 +29,7 @@ fn one_steps_through_a_run_and_drops_a_message() {
     browser.press("ArrowRight");
     assert_eq!((browser.text("#step-where"), browser.text("#states")), (here.clone(), states.clone()));
 
-    // The changed run is at the same place, and its message gets lost.
+    // The edited run stays at the same step, and the message is dropped.
     browser.press_and_load("x");
     let number = |where_: &str| where_.split(' ').next().map(str::to_owned);
     assert_eq!(number(&browser.text("#step-where")), number(&here));
@@ -40,5 +41,5 @@ fn one_steps_through_a_run_and_drops_a_message() {
 
     browser.press_and_load("u");
     assert!(!browser.text("#summary").contains("never arrived"));
-    assert_eq!(browser.complaints(), Vec::<serde_json::Value>::new());
+    assert_eq!(browser.problems(), Vec::<serde_json::Value>::new());
 }

@@ -10,11 +10,11 @@ use ovid::agent::{
 };
 use ovid::time::Time;
 
-/// Prints every network event, and obeys the first word of a frame.
+/// Prints every network event, and treats the first word of a frame as a command.
 pub(crate) struct Doorkeeper {
     at: SocketAddr,
     version: u64,
-    /// The last HTTP request that it has not answered completely.
+    /// The most recent HTTP request whose response is incomplete.
     exchange: Option<Exchange>,
 }
 
@@ -103,7 +103,7 @@ impl Doorkeeper {
         }
     }
 
-    /// Answers with the body, later, or by a stream that continues at the command `event`.
+    /// Responds immediately, later, or with a stream that the command `event` continues.
     fn on_request(&mut self, exchange: Exchange, request: &HttpRequest, out: &mut Outbox<NoMessage>) {
         let user = request.user.as_deref().unwrap_or("anyone");
         out.say(format!("{} {} by {user}", request.method, request.path));

@@ -8,8 +8,8 @@ use ovid_log::raft::RuleSwitches;
 pub use self::steps::Counts;
 use self::steps::Schedule;
 
-/// Runs `events` events of the schedule for `seed`, with our members obeying `rules`. Returns the counts, or the first
-/// difference.
+/// Runs `events` events of the schedule for `seed`, with our members obeying `rules`. Returns the counts, or
+/// the first difference.
 ///
 /// Elections begin when the schedule says so, even if members had recent contact with a leader. So
 /// [`RuleSwitches::votes_wait_for_leases`] is switched off here, and tested by [`walk`](crate::walk).

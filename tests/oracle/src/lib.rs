@@ -1,50 +1,51 @@
-//! Differential tests of our Raft against another implementation. Both run the same random schedules and have to reach
-//! the same state.
+//! Differential tests of our Raft against another implementation. Both run the same random schedules and have
+//! to reach the same state.
 //!
-//! The other implementation is [raft-rs](https://docs.rs/raft/0.7), used by `TiKV`. It is a dependency of this package
-//! only; `Cargo.toml` says why.
+//! The other implementation is [raft-rs](https://docs.rs/raft/0.7), used by `TiKV`. It is a dependency of
+//! this package only; `Cargo.toml` says why.
 //!
 //! **What is compared.**
-//! - [`walk`]: one member of each implementation among simulated peers. It votes, appends, commits and leads. Its disk
-//!   lags, and it crashes and loses what is not on the disk. After each step both members must have the same term,
-//!   vote, leader, log and commit index. Whenever the disk has caught up, both must have given the same votes, and
-//!   acknowledged and rejected the same entries. The simulated peers send only what members of a correct Raft could
-//!   send, since an implementation may rely on the guarantees of the papers.
-//! - [`cluster`]: three or five members of each implementation, with elections, proposals, crashes and partitions.
-//!   Messages are duplicated, delayed and lost. Once no message is in flight, all members must have the same state, and
-//!   our services must have applied exactly what the others have committed.
+//! - [`walk`]: one member of each implementation among simulated peers. It votes, appends, commits and leads.
+//!   Its disk lags, and it crashes and loses what is not on the disk. After each step both members must have
+//!   the same term, vote, leader, log and commit index. Whenever the disk has caught up, both must have given
+//!   the same votes, and acknowledged and rejected the same entries. The simulated peers send only what
+//!   members of a correct Raft could send, since an implementation may rely on the guarantees of the papers.
+//! - [`cluster`]: three or five members of each implementation, with elections, proposals, crashes and
+//!   partitions. Messages are duplicated, delayed and lost. Once no message is in flight, all members must
+//!   have the same state, and our services must have applied exactly what the others have committed.
 //!
-//! **How to run it.** `cargo test --manifest-path tests/oracle/Cargo.toml`. `ORACLE_SEEDS=10000` sets the number of
-//! schedules of each kind (default 200), and `ORACLE_FIRST=7` the first seed. A difference is reported with its seed
-//! and steps; `ORACLE_FIRST=<seed> ORACLE_SEEDS=1` repeats that schedule alone.
+//! **How to run it.** `cargo test --manifest-path tests/oracle/Cargo.toml`. `ORACLE_SEEDS=10000` sets the
+//! number of schedules of each kind (default 200), and `ORACLE_FIRST=7` the first seed. A difference is
+//! reported with its seed and steps; `ORACLE_FIRST=<seed> ORACLE_SEEDS=1` repeats that schedule alone.
 //!
-//! **Allowed differences.** Schedules and message delivery avoid or hide these, so that they are not reported:
-//! - *Vote requests carry no commit index.* Raft-rs adds its own to requests and refusals, and commits by it. This is
-//!   an extension of raft-rs.
-//! - *Pre-votes for a term that the voter already has.* Raft-rs may grant them. Ours refuses and returns its term, so
-//!   that the candidate catches up first. A walk sends no such requests; in a cluster they are refused on behalf of
-//!   raft-rs.
-//! - *Appends that begin before the commit index.* Raft-rs replies with its commit index and ignores the entries; ours
-//!   processes them. Raft-rs gets the message without the part up to the commit index.
-//! - *Acknowledgements are cumulative in ours* and begin at the commit index. Only the greatest are compared, and
-//!   everything up to the commit index counts as acknowledged.
-//! - *After giving up its leader*, our member no longer acknowledges, in that term, entries that were not on its disk
-//!   by then. Raft-rs does.
-//! - *Heartbeats commit only matched entries.* Ours counts entries that matched the leader's log since the last
-//!   restart. Raft-rs trusts what was acknowledged before it.
-//! - *If a member receives from its leader but cannot reply*, the messages to it differ. Raft-rs sends a commit index
-//!   up to the last entry that it has sent. Ours sends one up to the last acknowledged entry, or with repeated entries.
-//!   In a cluster such a link is restored before the comparison.
-//! - *Contact with a leader binds our member for a whole election timeout*, whatever happens to its term (thesis,
-//!   section 6.4.1). Raft-rs is bound only while it knows a leader of its own term, and a refusal with a greater term
-//!   ends that. No vote requests are sent in between.
-//! - *A leader that reaches no majority steps down* (thesis, section 6.2) at a heartbeat in ours, and at a separate
-//!   timeout in raft-rs. Raft-rs is told to step down when ours does. Elections begin when our member times out,
-//!   because each implementation chooses its own timeouts.
-//! - *Additional entries.* Our log has an entry for each session. Whatever our leader appends is proposed to the leader
-//!   of raft-rs.
-//! - *Further fields of refused votes and rejected entries* (where to continue) differ. The cluster test checks that
-//!   they lead to the same log.
+//! **Allowed differences.** Schedules and message delivery avoid or hide these, so that they are not
+//! reported:
+//! - *Vote requests carry no commit index.* Raft-rs adds its own to requests and refusals, and commits by it.
+//!   This is an extension of raft-rs.
+//! - *Pre-votes for a term that the voter already has.* Raft-rs may grant them. Ours refuses and returns its
+//!   term, so that the candidate catches up first. A walk sends no such requests; in a cluster they are
+//!   refused on behalf of raft-rs.
+//! - *Appends that begin before the commit index.* Raft-rs replies with its commit index and ignores the
+//!   entries; ours processes them. Raft-rs gets the message without the part up to the commit index.
+//! - *Acknowledgements are cumulative in ours* and begin at the commit index. Only the greatest are compared,
+//!   and everything up to the commit index counts as acknowledged.
+//! - *After giving up its leader*, our member no longer acknowledges, in that term, entries that were not on
+//!   its disk by then. Raft-rs does.
+//! - *Heartbeats commit only matched entries.* Ours counts entries that matched the leader's log since the
+//!   last restart. Raft-rs trusts what was acknowledged before it.
+//! - *If a member receives from its leader but cannot reply*, the messages to it differ. Raft-rs sends a
+//!   commit index up to the last entry that it has sent. Ours sends one up to the last acknowledged entry, or
+//!   with repeated entries. In a cluster such a link is restored before the comparison.
+//! - *Contact with a leader binds our member for a whole election timeout*, whatever happens to its term
+//!   (thesis, section 6.4.1). Raft-rs is bound only while it knows a leader of its own term, and a refusal
+//!   with a greater term ends that. No vote requests are sent in between.
+//! - *A leader that reaches no majority steps down* (thesis, section 6.2) at a heartbeat in ours, and at a
+//!   separate timeout in raft-rs. Raft-rs is told to step down when ours does. Elections begin when our
+//!   member times out, because each implementation chooses its own timeouts.
+//! - *Additional entries.* Our log has an entry for each session. Whatever our leader appends is proposed to
+//!   the leader of raft-rs.
+//! - *Further fields of refused votes and rejected entries* (where to continue) differ. The cluster test
+//!   checks that they lead to the same log.
 //! - *Not compared*: membership changes, snapshots, reads, repair of damage.
 
 pub mod cluster;
@@ -67,7 +68,7 @@ pub struct Line {
     pub record: Bytes,
 }
 
-/// The no-op entry of our leaders. That of raft-rs is empty.
+/// The no-op entry of our leaders. In raft-rs the no-op entry is empty.
 const NOTHING: &[u8] = &[0];
 
 /// The number of schedules of each kind.
@@ -108,7 +109,7 @@ fn number(members: u64, of: Option<MemberId>) -> u64 {
     of.and_then(|of| (1..=members).find(|number| id(*number) == of)).unwrap_or(0)
 }
 
-/// The differences between our member and that of raft-rs.
+/// The differences between our member and the raft-rs member.
 fn differences(members: u64, ours: &Ours, theirs: &Theirs) -> Vec<String> {
     let status = ours.status();
     let mut found = Vec::new();

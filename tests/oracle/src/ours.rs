@@ -59,7 +59,7 @@ pub struct Ours {
     seed: u64,
     raft: Raft,
     now: Time,
-    /// The disk with all writes, and the disk with the durable ones only.
+    /// Two images of the disk: one with all writes, and one with only the durable writes.
     seen: Image,
     durable: Image,
     unsynced: Vec<Write>,
@@ -117,7 +117,8 @@ impl Ours {
         }
     }
 
-    /// Passes an input to the member, and runs everything that follows without time passing or writes becoming durable.
+    /// Passes an input to the member and processes all consequences, without advancing time or syncing the
+    /// disk.
     pub fn input(&mut self, input: LogInput<'_, Message>) {
         self.step(input);
         for _ in 0..1000 {
@@ -174,8 +175,9 @@ impl Ours {
         self.input(LogInput::Timeout);
     }
 
-    /// The shortest election timeout, during which a follower is also bound to its leader.
-    pub fn patience(&self) -> Duration {
+    /// The minimum election timeout, which is also how long a follower refuses votes after hearing from its
+    /// leader.
+    pub fn election_timeout(&self) -> Duration {
         self.options.election
     }
 
@@ -214,7 +216,7 @@ impl Ours {
         self.status().role == MemberRole::Leader
     }
 
-    /// The candidate that got its vote in the current term.
+    /// The candidate that the member voted for in the current term.
     pub fn voted(&self) -> Option<MemberId> {
         self.raft.voted()
     }

@@ -29,8 +29,8 @@ const NEVER: usize = usize::MAX / 2;
 const ELECTION_TICKS: usize = 10;
 
 impl Theirs {
-    /// A member with an empty disk; `voters` includes it. `is_bound`: whether contact with a leader keeps it from
-    /// voting.
+    /// Creates a member with an empty disk. `voters` includes the member. If `is_bound` is set, the member
+    /// refuses votes after recent contact with a leader.
     pub fn new(id: u64, voters: &[u64], is_bound: bool) -> Self {
         let config = Config {
             id,
@@ -63,7 +63,7 @@ impl Theirs {
         self.act(|node| node.step(message).expect("a valid message"));
     }
 
-    /// Runs an action on the node, and everything that follows without writes becoming durable.
+    /// Runs an action on the node and processes all consequences, without syncing the disk.
     fn act(&mut self, act: impl FnOnce(&mut RawNode<MemStorage>)) {
         act(&mut self.node);
         self.node.raft.set_randomized_election_timeout(NEVER);
@@ -75,7 +75,7 @@ impl Theirs {
             let mut ready = self.node.ready();
             self.sent.extend(ready.take_messages());
             for message in ready.take_persisted_messages() {
-                // Pre-votes do not depend on the disk, and ours answers them at once.
+                // Pre-votes do not depend on the disk, and our implementation answers them immediately.
                 match message.get_msg_type() {
                     MessageType::MsgRequestPreVote | MessageType::MsgRequestPreVoteResponse => {
                         self.sent.push(message);
@@ -86,7 +86,7 @@ impl Theirs {
             let mut written = self.written.wl();
             written.append(ready.entries()).expect("entries follow one another");
             if let Some(state) = ready.hs() {
-                // Ours does not store the commit index.
+                // Our implementation does not persist the commit index.
                 written.set_hardstate(HardState { commit: 0, ..state.clone() });
             }
             drop(written);
@@ -133,7 +133,7 @@ impl Theirs {
         });
     }
 
-    /// Lets the time pass during which it is bound to a leader.
+    /// Advances time until contact with a leader no longer prevents the member from voting.
     pub fn pass(&mut self) {
         self.act(|node| {
             for _ in 0..ELECTION_TICKS {
@@ -153,7 +153,7 @@ impl Theirs {
         self.node.raft.term
     }
 
-    /// The candidate that got its vote in the current term; 0 for none.
+    /// The candidate that the member voted for in the current term, or 0.
     pub fn voted(&self) -> u64 {
         self.node.raft.vote
     }

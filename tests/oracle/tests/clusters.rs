@@ -19,7 +19,7 @@ fn clusters_of_both_implementations_reach_the_same_state() {
     if seeds() >= 20 {
         let Counts { leaderships, records, restarts, cuts } = sum;
         for count in [leaderships, records, restarts, cuts] {
-            assert!(count >= seeds(), "the schedules do not reach far: {sum:?}");
+            assert!(count >= seeds(), "the schedules have too little coverage: {sum:?}");
         }
     }
 }

@@ -22,7 +22,7 @@ fn members_of_both_implementations_behave_alike() {
     if seeds() >= 20 {
         let Counts { steps: _, messages, leaderships, committed, learnt, cuts, restarts } = sum;
         for count in [messages, leaderships, committed, learnt, cuts, restarts] {
-            assert!(count >= seeds() / 4, "the schedules do not reach far: {sum:?}");
+            assert!(count >= seeds() / 4, "the schedules have too little coverage: {sum:?}");
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Makes the messages of the chat of `chat.proto`, and gives messages at random, to compare ours with those of another implementation.
+//! Generates the chat's Rust message types from `chat.proto`, and random messages for comparison with another
+//! protobuf implementation.
 //!
-//! The tests of this package hold three things to the one file that says what they are: the Rust of the servers, the Python of the clients, and the bytes that both
-//! write. With [`REWRITE`] set, what differs from its source is written anew instead.
+//! The tests of this package check three things against `chat.proto`: the servers' Rust code, the clients'
+//! Python code, and the bytes that both encode. If [`REWRITE`] is set, outdated generated files are rewritten
+//! instead.
 
 mod random;
 
@@ -11,26 +13,28 @@ use prost_reflect::DescriptorPool;
 
 pub use self::random::{Reach, random};
 
-/// Set to `1`, it makes the tests write the files that they would otherwise compare.
+/// If this environment variable is `1`, the tests rewrite the generated files instead of comparing them.
 pub const REWRITE: &str = "OVID_REWRITE";
 
-/// The folder where `chat.proto` lies, and what is made of it for the servers.
+/// The folder that contains `chat.proto` and the Rust code generated from it.
 pub fn proto_folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../crates/chat/src/proto")
 }
 
-/// What `chat.proto` says, read without a program from outside.
+/// The descriptors of `chat.proto`, compiled without an external `protoc`.
 pub fn descriptors() -> DescriptorPool {
     let set = protox::compile(["chat.proto"], [proto_folder()]).expect("chat.proto can be read");
-    DescriptorPool::from_file_descriptor_set(set).expect("chat.proto makes sense")
+    DescriptorPool::from_file_descriptor_set(set).expect("chat.proto is valid")
 }
 
-/// What `crates/chat/src/proto/chat.rs` is to hold.
+/// The expected contents of `crates/chat/src/proto/chat.rs`.
 pub fn generated() -> String {
     let set = protox::compile(["chat.proto"], [proto_folder()]).expect("chat.proto can be read");
     let requests =
         set.file.into_iter().map(|file| (prost_build::Module::from_protobuf_package_name("chat"), file));
-    let modules =
-        prost_build::Config::new().bytes(["."]).generate(requests.collect()).expect("Rust can be made of it");
+    let modules = prost_build::Config::new()
+        .bytes(["."])
+        .generate(requests.collect())
+        .expect("Rust code can be generated");
     modules.into_values().collect()
 }

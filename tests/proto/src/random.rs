@@ -1,16 +1,16 @@
-//! Messages at random, of any kind that a descriptor describes.
+//! Generates random messages of any type from its descriptor.
 
 use std::ops::AddAssign;
 
 use ovid_agent::rng::Rng;
 use prost_reflect::{Cardinality, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
 
-/// How far random messages reach: how many fields were set.
+/// Coverage counters for random messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Reach {
-    /// Fields of any kind.
+    /// The number of fields that were set.
     pub fields: u64,
-    /// Messages within messages.
+    /// The number of nested messages.
     pub messages: u64,
 }
 
@@ -21,7 +21,8 @@ impl AddAssign for Reach {
     }
 }
 
-/// A message with all that it must have, and any of what it may have; and how far it reaches.
+/// Generates a message with all required fields and a random subset of the optional ones, and returns its
+/// coverage.
 pub fn random(rng: &mut Rng, message: &MessageDescriptor) -> (DynamicMessage, Reach) {
     let (mut made, mut reach) = (DynamicMessage::new(message.clone()), Reach::default());
     for field in message.fields() {
@@ -64,11 +65,11 @@ fn value(rng: &mut Rng, field: &FieldDescriptor, reach: &mut Reach) -> Value {
             reach.messages += 1;
             Value::Message(made)
         }
-        other => panic!("{}: fields of kind {other:?} are not made at random yet", field.full_name()),
+        other => panic!("{}: random fields of kind {other:?} are not supported", field.full_name()),
     }
 }
 
-/// Any number, small ones and the ends as often as others.
+/// A random number, biased towards small and extreme values.
 fn number(rng: &mut Rng) -> u64 {
     match rng.below(4) {
         0 => rng.below(3),
@@ -79,10 +80,10 @@ fn number(rng: &mut Rng) -> u64 {
 }
 
 fn low_half(number: u64) -> u32 {
-    u32::try_from(number & u64::from(u32::MAX)).expect("it was cut to fit")
+    u32::try_from(number & u64::from(u32::MAX)).expect("it was truncated to fit")
 }
 
-/// Any text: nothing, with a zero, beyond ASCII, or longer than one byte of length can say.
+/// A random string. It may be empty, contain NUL or non-ASCII characters, or need a multi-byte length prefix.
 fn text(rng: &mut Rng) -> String {
     let letters = ['a', 'Z', ' ', '\0', '\n', 'é', '中', '🦊', '\u{10ffff}'];
     let len = if rng.below(20) == 0 { rng.below(400) } else { rng.below(12) };

@@ -1,9 +1,9 @@
-//! What is made of `chat.proto` is what stands beside it.
+//! Checks that the committed code generated from `chat.proto` is up to date.
 
 use ovid_proto::{REWRITE, generated, proto_folder};
 
 #[test]
-fn the_rust_of_the_servers_is_current() {
+fn the_generated_rust_is_up_to_date() {
     let path = proto_folder().join("chat.rs");
     let wanted = generated();
     if std::env::var(REWRITE).is_ok_and(|said| said == "1") {

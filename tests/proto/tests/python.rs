@@ -1,7 +1,7 @@
-//! Ours and Python's protobuf read each other's bytes: messages at random, as each of the two writes them.
+//! Checks that our protobuf code and Python's can decode each other's encodings of random messages.
 
-// The file itself: the library has it only with all features, which take minutes to build.
-#[allow(clippy::pedantic, clippy::all, dead_code, unreachable_pub, reason = "made by a program")]
+// Include the file directly: the library contains it only with all features, which take minutes to build.
+#[allow(clippy::pedantic, clippy::all, dead_code, unreachable_pub, reason = "generated code")]
 #[rustfmt::skip]
 #[path = "../../../crates/chat/src/proto/chat.rs"]
 mod chat;
@@ -19,8 +19,8 @@ use prost::Message as _;
 const MESSAGES: u64 = 3_000;
 const BYTES_MAX: usize = 1 << 24;
 
-/// What `echo.py` answers to frames: each message, once as it was written again and once as it was made anew of its fields' values. `None` if this machine's Python has
-/// no protobuf.
+/// Sends frames through `echo.py`, which returns each message twice: re-encoded, and rebuilt from its field
+/// values. Returns `None` if Python's protobuf package is not installed.
 fn through_python(frames: &[u8]) -> Option<Vec<u8>> {
     let python = std::env::var_os("OVID_PYTHON").unwrap_or_else(|| OsString::from("python3"));
     let folder = env!("CARGO_MANIFEST_DIR");
@@ -33,7 +33,7 @@ fn through_python(frames: &[u8]) -> Option<Vec<u8>> {
         .expect("python3 is installed");
     let mut input = child.stdin.take().expect("it was asked for");
     let frames = frames.to_vec();
-    // By a thread: Python answers before it has read everything.
+    // Write from a thread, because Python starts replying before it has read all input.
     let writer = std::thread::spawn(move || input.write_all(&frames));
     let mut answer = Vec::new();
     child.stdout.take().expect("it was asked for").read_to_end(&mut answer).expect("it can be read");
@@ -53,7 +53,7 @@ fn put_frame(frames: &mut Vec<u8>, message: &[u8]) {
 }
 
 #[test]
-fn ours_and_pythons_read_each_other() {
+fn rust_and_python_decode_each_others_messages() {
     let route = descriptors().get_message_by_name("ovid.chat.Route").expect("it is there");
     let (mut rng, mut reach) = (Rng::new(1), Reach::default());
     let (mut messages, mut frames) = (Vec::new(), Vec::new());
@@ -61,7 +61,7 @@ fn ours_and_pythons_read_each_other() {
         let (message, more) = random(&mut rng, &route);
         reach += more;
         let described = message.encode_to_vec();
-        let ours = Route::decode(described.as_slice()).expect("ours reads what a description writes");
+        let ours = Route::decode(described.as_slice()).expect("the generated code decodes a dynamic message");
         put_frame(&mut frames, &described);
         put_frame(&mut frames, &ours.encode_to_vec());
         messages.push(ours);
@@ -80,7 +80,11 @@ fn ours_and_pythons_read_each_other() {
     assert_eq!(answers.len(), messages.len() * 4);
     for (index, (message, answers)) in messages.iter().zip(answers.chunks(4)).enumerate() {
         for answer in answers {
-            assert_eq!(&Route::decode(*answer).expect("ours reads Python's"), message, "message {index}");
+            assert_eq!(
+                &Route::decode(*answer).expect("Rust decodes Python's encoding"),
+                message,
+                "message {index}"
+            );
         }
     }
     println!("{reach:?}");

@@ -1,4 +1,4 @@
-//! A real store like S3 on loopback: the program `weed`.
+//! A real S3-compatible object store on loopback, provided by the program `weed`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -35,8 +35,8 @@ impl Seaweed {
             command.arg(format!("-{part}.port.grpc={}", grpc + number));
         }
         let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).start();
-        // A bucket is a folder of the filer, which needs no signature.
-        wait_until("the bucket is made", || {
+        // Create the bucket as a folder through the filer API, which needs no signature.
+        wait_until("the bucket is created", || {
             let status = status_line(port + 1, "POST /buckets/backups/");
             status.contains(" 201 ") || status.contains(" 409 ")
         });
@@ -44,7 +44,8 @@ impl Seaweed {
         Some(Self { server, port, _folder: folder })
     }
 
-    /// The environment of its clients. These names override all others that the caller's may have.
+    /// The environment variables for clients. They take precedence over any others in the caller's
+    /// environment.
     pub(crate) fn variables(&self) -> Vec<(&'static str, String)> {
         vec![
             ("AWS_ENDPOINT_URL_S3", format!("http://127.0.0.1:{}", self.port)),

@@ -1,4 +1,4 @@
-//! The archive, with a real Postgres.
+//! Tests the chat archive with a real Postgres server.
 
 mod database;
 mod writers;
@@ -18,7 +18,7 @@ const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message '
 
 fn search(client: &mut Client, words: &str) -> Vec<String> {
     let search = Some(SearchRequest { words: words.to_owned(), ..SearchRequest::default() });
-    let answer = client.ask(Route { search, ..Route::default() }).expect("the server lives");
+    let answer = client.ask(Route { search, ..Route::default() }).expect("the server is running");
     assert!(answer.history_end.is_some(), "{answer:?}");
     messages_of(answer).into_iter().map(|message| message.payload).collect()
 }
@@ -55,7 +55,7 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
     ann.post_many("bob", 1501..=2000);
     postgres.wait_for(MESSAGES, "2000|2000|t");
     wait_for_status(&nodes, "the archive is 0 ms behind\n");
-    // The index finds beginnings of words, and so not message 1777.
+    // The index matches word prefixes, so it does not find message 1777.
     wait_until("the index answers", || search(&mut ann, "MESS 777") == texts([777]));
     assert_eq!(search(&mut eve, "message"), [""; 0]);
 
@@ -74,7 +74,7 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
 }
 
 #[test]
-fn the_archive_goes_on_when_a_chat_gets_shards_and_loses_the_front_that_writes() {
+fn the_archive_survives_sharding_and_the_loss_of_its_writer() {
     const COUNTS: &str = "
         SELECT string_agg(concat_ws(' ', u.name, count, last, read_upto), ', ' ORDER BY u.name)
         FROM read_marks r JOIN users u ON (u.log, u.id) = (r.log, r.user_id) JOIN (
@@ -98,7 +98,7 @@ fn the_archive_goes_on_when_a_chat_gets_shards_and_loses_the_front_that_writes()
     postgres.wait_for(COUNTS, "bob 20 20 0, cyd 1500 1500 0, dan 10 10 10");
     wait_until("the index answers", || search(&mut ann, "MESS 52") == texts((520..=529).rev().chain([52])));
 
-    // The next writer reads from the shards what it has not seen.
+    // The next writer fetches the records that it has missed from the shards.
     chat.boxes.wait_for_all_members(4);
     let shows_archive = |id: &u16| chat.boxes.control_session(*id).ask("status").contains(", archive ");
     let writer = wait_for("a front writes", || (0..4).find(shows_archive));

@@ -8,19 +8,20 @@ use crate::server::backups::moment;
 use crate::server::backups::seaweed::Seaweed;
 use crate::support::{Run, ovid, wait_until};
 
-pub(crate) fn a_chat_comes_back_as_it_was_at_a_chosen_moment(store: &Seaweed) {
+pub(crate) fn a_chat_is_restored_to_a_point_in_time(store: &Seaweed) {
     let mut nodes = Nodes::new("east", 3);
     nodes.set_more(json!({"backup": "s3://backups"}));
     nodes.variables = store.variables();
     nodes.start_all();
-    let folder = nodes.data(0).ancestors().nth(2).expect("that of the nodes file").to_owned();
+    let folder = nodes.data(0).ancestors().nth(2).expect("the folder of the nodes file").to_owned();
     let ovid =
         |words: &str| ovid(&[]).args(words.split(' ')).current_dir(&folder).envs(store.variables()).run();
     drop(Client::log_in(&nodes.at(1), "bob", &[]));
     let mut ann = Client::log_in(&nodes.at(0), "ann", &[]);
     wait_until("there is a backup", || ovid("backup list nodes.conf").is_ok());
     ann.post_all("bob", 1..=3);
-    // A later leader dates a message by when it has learnt of its commit. A log-in waits for that.
+    // A later leader timestamps a message when it learns that the message is committed. Logging in waits for
+    // that.
     for number in 0..3 {
         Client::log_in(&nodes.at(number), "bob", &[]);
     }

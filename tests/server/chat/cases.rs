@@ -22,15 +22,16 @@ fn access(name: &str) -> Route {
     user_route(name, user::Action::Access, Vec::new())
 }
 
-/// No election without a majority: two servers of five are connected, and there is no leader. A client's request ends as "unknown" after twenty election
-/// timeouts, and discovery gives no answer. With a third server there is a leader, and the same client is served.
+/// No election without a majority: two servers of five are connected, and there is no leader. A client's
+/// request ends as "unknown" after twenty election timeouts, and discovery gives no answer. With a third
+/// server there is a leader, and the same client is served.
 #[test]
 fn no_leader_is_elected_without_a_majority() {
     let mut nodes = Nodes::new("east", 5);
     nodes.start(0);
     nodes.start(1);
     let mut client = wait_for("the server accepts clients", || Client::connect(&nodes.at(0)));
-    let answer = client.ask(register("ann")).expect("the server lives");
+    let answer = client.ask(register("ann")).expect("the server is running");
     assert_eq!(refusal(&answer), Some(ErrorCode::Unknown));
     let socket = socket_at(Ipv4Addr::LOCALHOST, 0).expect("a port");
     assert_eq!(nodes.ask_for_server(&socket, "127.0.0.1"), None);
@@ -42,14 +43,14 @@ fn no_leader_is_elected_without_a_majority() {
     nodes.leader();
     // The request with the unknown result is carried out as soon as possible, and before later ones.
     wait_until("the name is taken", || {
-        let answer = client.ask(register("ann")).expect("the server lives");
+        let answer = client.ask(register("ann")).expect("the server is running");
         refusal(&answer) == Some(ErrorCode::NameTaken)
     });
-    assert!(is_done(&client.ask(access("ann")).expect("the server lives")));
+    assert!(is_done(&client.ask(access("ann")).expect("the server is running")));
 }
 
-/// Election with a majority: two servers of three are enough, and both report the same leader. The third server finds it when it starts. No server logs a
-/// warning during a normal start.
+/// Election with a majority: two servers of three are enough, and both report the same leader. The third
+/// server finds it when it starts. No server logs a warning during a normal start.
 #[test]
 fn a_leader_is_elected_with_a_majority() {
     let mut nodes = Nodes::new("east", 3);
@@ -67,8 +68,8 @@ fn a_leader_is_elected_with_a_majority() {
     }
 }
 
-/// A new leader after a crash: the other two servers elect one. Their clients stay connected and continue to write, and no accepted message is lost or
-/// duplicated.
+/// A new leader after a crash: the other two servers elect one. Their clients stay connected and continue to
+/// write, and no accepted message is lost or duplicated.
 #[test]
 fn a_new_leader_is_elected_after_the_death_of_the_old_one() {
     let mut nodes = Nodes::new("east", 3);
@@ -96,8 +97,9 @@ fn a_new_leader_is_elected_after_the_death_of_the_old_one() {
     assert_eq!(received.texts(), texts(1..=60));
 }
 
-/// Replication to a majority: with one server of three down, messages are accepted. The server gets them when it comes back, and is part of the majority
-/// again, so that another one can fail. With two servers down no message is accepted. A message sent then is accepted once when there is a majority again.
+/// Replication to a majority: with one server of three down, messages are accepted. The server gets them when
+/// it comes back, and is part of the majority again, so that another one can fail. With two servers down no
+/// message is accepted. A message sent then is accepted once when there is a majority again.
 #[test]
 fn messages_are_accepted_only_with_a_majority() {
     let mut nodes = Nodes::new("east", 3);
@@ -117,7 +119,7 @@ fn messages_are_accepted_only_with_a_majority() {
     Client::log_in(&nodes.at(away), "bob", &[]).receive_upto(&mut received, 60);
     assert_eq!(received.texts(), texts(1..=60));
     nodes.kill(away);
-    let answer = ann.ask(post("bob", 61)).expect("the server lives");
+    let answer = ann.ask(post("bob", 61)).expect("the server is running");
     assert!(matches!(refusal(&answer), Some(ErrorCode::Unknown | ErrorCode::Busy)), "{answer:?}");
     nodes.start(other);
     ann.post_all("bob", 61..=62);
@@ -126,7 +128,8 @@ fn messages_are_accepted_only_with_a_majority() {
     assert_eq!(received.texts(), texts(1..=62));
 }
 
-/// Registration: a name that is registered on one server is taken on all. Only its password is valid, on every server. Both survive a crash of all servers.
+/// Registration: a name that is registered on one server is taken on all. Only its password is valid, on
+/// every server. Both survive a crash of all servers.
 #[test]
 fn a_user_registered_on_one_server_exists_on_all() {
     let mut nodes = Nodes::new("east", 3);
@@ -136,15 +139,15 @@ fn a_user_registered_on_one_server_exists_on_all() {
     let check = |nodes: &Nodes| {
         for number in 0..3 {
             let mut client = Client::connect(&nodes.at(number)).expect("it listens");
-            let answer = client.ask(register("ann")).expect("the server lives");
+            let answer = client.ask(register("ann")).expect("the server is running");
             assert_eq!(refusal(&answer), Some(ErrorCode::NameTaken), "on {number}");
             let mut wrong = access("ann");
             if let Some(ovid::wire::proto::route::Payload::User(user)) = &mut wrong.payload {
                 user.password = Some("a guess".into());
             }
-            let answer = client.ask(wrong).expect("the server lives");
+            let answer = client.ask(wrong).expect("the server is running");
             assert_eq!(refusal(&answer), Some(ErrorCode::WrongPassword), "on {number}");
-            assert!(is_done(&client.ask(access("ann")).expect("the server lives")), "on {number}");
+            assert!(is_done(&client.ask(access("ann")).expect("the server is running")), "on {number}");
         }
     };
     check(&nodes);
@@ -156,8 +159,9 @@ fn a_user_registered_on_one_server_exists_on_all() {
     check(&nodes);
 }
 
-/// Distribution of clients: the discovery port names the servers in turn. The answer goes to the socket that sent the request and, as the 2017 class expects,
-/// to port 8888 of the address in the request. A client that loses its server asks again, and gets one that is alive.
+/// Distribution of clients: the discovery port names the servers in turn. The answer goes to the socket that
+/// sent the request and, as the 2017 class expects, to port 8888 of the address in the request. A client that
+/// loses its server asks again, and gets one that is alive.
 #[test]
 fn clients_are_distributed_round_robin_and_find_another_server() {
     let mut nodes = Nodes::new("east", 3);
@@ -169,7 +173,7 @@ fn clients_are_distributed_round_robin_and_find_another_server() {
         known.len() == 3
     });
     let mut servers = Vec::new();
-    wait_until("six questions are answered", || {
+    wait_until("six requests are answered", || {
         servers.extend(nodes.ask_for_server(&socket, "127.0.0.1"));
         servers.len() == 6
     });
@@ -201,7 +205,8 @@ fn clients_are_distributed_round_robin_and_find_another_server() {
     }
 }
 
-/// The programs of the 2017 class listen on a fixed port of their own address, whichever socket sent the request. On Linux this machine has many addresses.
+/// The programs of the 2017 class listen on a fixed port of their own address, whichever socket sent the
+/// request. The test needs Linux, which provides many loopback addresses.
 #[cfg(target_os = "linux")]
 #[test]
 fn discovery_also_answers_on_the_fixed_port_of_the_2017_class() {
@@ -215,7 +220,8 @@ fn discovery_also_answers_on_the_fixed_port_of_the_2017_class() {
     assert_eq!(wait_for("the fixed port gets the answer", || nodes.answer_on(&listening)), nodes.at(0));
 }
 
-/// 10,000 messages between clients on different servers are accepted, received in order and acknowledged. (`ovid bench chat` measures 100,000.)
+/// 10,000 messages between clients on different servers are accepted, received in order and acknowledged.
+/// (`ovid bench chat` measures 100,000.)
 #[test]
 fn ten_thousand_messages_arrive_in_order() {
     const COUNT: u64 = 10_000;
@@ -235,7 +241,7 @@ fn ten_thousand_messages_arrive_in_order() {
     });
     ann.post_many("bob", 1..=COUNT);
     let received = reader.join().expect("no panic");
-    assert!(received.texts() == texts(1..=COUNT), "lost, doubled or out of order");
+    assert!(received.texts() == texts(1..=COUNT), "lost, duplicated or out of order");
     // Acknowledged messages are not delivered again. The next one is.
     wait_until("all is read", || Client::log_in(&to, "bob", &[]).unread() == 0);
     ann.post_all("bob", [COUNT + 1]);
@@ -244,8 +250,9 @@ fn ten_thousand_messages_arrive_in_order() {
     assert_eq!(received.texts(), texts([COUNT + 1]));
 }
 
-/// Discovery of clusters: two clusters know only each other's discovery port and a shared secret. They find each other, also after one of them has moved its
-/// client port. A cluster without the secret is not accepted.
+/// Discovery of clusters: two clusters know only each other's discovery port and a shared secret. They find
+/// each other, also after one of them has moved its client port. A cluster without the secret is not
+/// accepted.
 #[test]
 fn clusters_find_each_other_even_after_a_move() {
     let [mut east, mut west, mut thief] = ["east", "west", "thief"].map(|tag| Nodes::new(tag, 1));
@@ -277,8 +284,9 @@ fn clusters_find_each_other_even_after_a_move() {
     assert!(log.contains("without knowing the secret"), "{log}");
 }
 
-/// Messages across clusters: a user who logs in to one cluster gets the messages that wait in the other one, each once. Clusters that are down delay nothing.
-/// A message that is read in one cluster counts as read in the other.
+/// Messages across clusters: a user who logs in to one cluster gets the messages that wait in the other one,
+/// each once. Clusters that are down delay nothing. A message that is read in one cluster counts as read in
+/// the other.
 #[test]
 fn messages_wait_in_one_cluster_and_are_read_in_another() {
     let [mut east, mut west] = ["east", "west"].map(|tag| Nodes::new(tag, 1));

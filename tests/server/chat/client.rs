@@ -31,7 +31,8 @@ impl Client {
         Some(Self { stream, cutter: LengthCutter::new(1 << 20), read: VecDeque::new(), ids: 0 })
     }
 
-    /// Logs the user `name` in to a server, and registers the user if needed. Retries until it succeeds, as clients do after "busy" or "unknown".
+    /// Logs the user `name` in to a server, and registers the user if needed. Retries until it succeeds, as
+    /// clients do after "busy" or "unknown".
     pub(crate) fn log_in(at: &str, name: &str, have: &[Position]) -> Self {
         let mut action = user::Action::Register;
         wait_for(&format!("{name} is logged in at {at}"), || {
@@ -69,7 +70,7 @@ impl Client {
             let length = match self.stream.read(&mut bytes) {
                 Ok(length) => length,
                 Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                    panic!("nothing has come in {LIMIT:?}")
+                    panic!("nothing arrived within {LIMIT:?}")
                 }
                 Err(_) => 0,
             };
@@ -85,7 +86,8 @@ impl Client {
         self.read.pop_front()
     }
 
-    /// Sends a request and waits for the answer. Keeps messages that arrive before it. `None` once the connection is closed.
+    /// Sends a request and waits for the answer. Keeps messages that arrive before it. `None` once the
+    /// connection is closed.
     pub(crate) fn ask(&mut self, route: Route) -> Option<Route> {
         let id = self.send(route);
         let mut others = Vec::new();
@@ -101,11 +103,12 @@ impl Client {
         Some(answer)
     }
 
-    /// Posts messages with these numbers, one at a time, until each is accepted. Retries as clients do after "busy" or "unknown".
+    /// Posts messages with these numbers, one at a time, until each is accepted. Retries as clients do after
+    /// "busy" or "unknown".
     pub(crate) fn post_all(&mut self, to: &str, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             wait_until(&format!("message {number} is accepted"), || {
-                is_done(&self.ask(post(to, number)).expect("the server lives"))
+                is_done(&self.ask(post(to, number)).expect("the server is running"))
             });
         }
     }
@@ -120,7 +123,7 @@ impl Client {
             let mut accepted = BTreeSet::new();
             let mut answers = 0;
             while answers < batch.len() {
-                let answer = self.next().expect("the server lives");
+                let answer = self.next().expect("the server is running");
                 if (first_id..=last_id).contains(&answer.id) {
                     answers += 1;
                     if is_done(&answer) {
@@ -128,7 +131,7 @@ impl Client {
                     }
                 }
             }
-            // After a message that was not accepted, no later one is.
+            // Once a message is rejected, all later ones are rejected too.
             next += (next..=last).take_while(|number| accepted.contains(number)).count() as u64;
         }
     }
@@ -147,7 +150,8 @@ impl Client {
     /// The number of unread messages of the user.
     pub(crate) fn unread(&mut self) -> u64 {
         let conversations_request = Some(ConversationsRequest {});
-        let answer = self.ask(Route { conversations_request, ..Route::default() }).expect("the server lives");
+        let answer =
+            self.ask(Route { conversations_request, ..Route::default() }).expect("the server is running");
         let conversations = answer.conversations.expect("they were asked for");
         conversations.entries.iter().map(|entry| entry.last - entry.read).sum()
     }
@@ -156,7 +160,7 @@ impl Client {
     pub(crate) fn receive(&mut self, received: &mut Received) {
         let before = received.messages.len();
         while received.messages.len() == before {
-            let route = self.next().expect("the server lives");
+            let route = self.next().expect("the server is running");
             received.take(messages_of(route));
         }
     }

@@ -8,7 +8,7 @@ use super::client::{Client, is_done, user_route};
 use super::nodes::Nodes;
 use crate::support::{Finished, Run, temp_dir};
 
-/// Texts that a format for text could damage.
+/// Strings that a text format could corrupt.
 const AWKWARD: [&str; 7] = [
     "say \"hello\" \\ {\"type\":\"end\"}",
     "two\nlines\r\nand \u{b}\u{c}\u{1c}\u{85}\u{2028}\u{2029} more",
@@ -37,7 +37,8 @@ fn change_group(client: &mut Client, action: group::Action, username: Option<&st
 }
 
 fn ask(client: &mut Client, payload: route::Payload) {
-    let answer = client.ask(Route { payload: Some(payload), ..Route::default() }).expect("the server lives");
+    let answer =
+        client.ask(Route { payload: Some(payload), ..Route::default() }).expect("the server is running");
     assert!(is_done(&answer), "{answer:?}");
 }
 
@@ -51,7 +52,8 @@ pub(super) fn export(user: &str, arguments: &[&str]) -> Finished {
 /// The lines of a successful export, without the first one.
 pub(super) fn lines(output: Finished) -> Vec<Value> {
     let text = output.ok();
-    let mut lines = text.lines().map(|line| serde_json::from_str::<Value>(line).expect("an object a line"));
+    let mut lines =
+        text.lines().map(|line| serde_json::from_str::<Value>(line).expect("one object per line"));
     let head = lines.next().expect("a first line");
     assert_eq!(
         (&head["type"], &head["format"], &head["version"]),
@@ -66,12 +68,12 @@ fn texts(lines: &[Value], conversation: u64) -> Vec<&str> {
 }
 
 #[test]
-fn an_export_has_everything_and_a_user_gets_their_part() {
+fn an_export_is_complete_and_users_get_only_their_own_data() {
     let mut nodes = Nodes::new("east", 1);
     nodes.start(0);
     let at = nodes.at(0);
     let [mut ann, mut bob, mut carl] = ["ann", "bob", "carl"].map(|name| Client::log_in(&at, name, &[]));
-    // More than one answer can hold, so that it comes in parts.
+    // More than fits in one response, so that the export arrives in parts.
     let long = "x".repeat(16 * 1024);
     let written: Vec<&str> = AWKWARD.into_iter().chain([long.as_str(); 150]).collect();
     for text in &written {
@@ -110,7 +112,8 @@ fn an_export_has_everything_and_a_user_gets_their_part() {
     assert_eq!((&last["from"], &last["deleted"], &last["number"]), (&json!("carl"), &json!(true), &json!(2)));
     let end = json!({"type": "end", "users": 2, "conversations": 2, "messages": written.len() + 2});
     assert_eq!(all.last(), Some(&end));
-    // The operator gives a user the same as the user gets. Only the operator sees the ids of users and who was deleted.
+    // The operator's export for a user matches the user's own export. Only the operator sees user ids and
+    // deleted users.
     let mut part = lines(export("", &["--folder", folder, "--user", "ann"]));
     for line in &mut part {
         let hidden = if line["type"] == "user" { "id" } else { "deleted" };

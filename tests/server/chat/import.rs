@@ -64,7 +64,7 @@ fn a_taken_name_stops_an_import_and_new_users_log_in_with_their_first_passwords(
 }
 
 #[test]
-fn a_chat_with_shards_takes_an_import_and_gives_it_back_at_any_box() {
+fn an_import_into_a_sharded_chat_can_be_exported_from_any_box() {
     let mut grown = Chat::start("");
     grown.reload(r#""shards": 3"#);
     Client::log_in(&grown.at[1], "bob", &[]);

@@ -27,7 +27,7 @@ pub(crate) struct Nodes {
     discovery: SocketAddr,
     /// Further fields of the nodes file.
     more: Value,
-    /// Variables of the environment for the servers.
+    /// Environment variables for the servers.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 
@@ -134,7 +134,7 @@ impl Nodes {
         (0..self.servers.len()).filter(is_running).collect()
     }
 
-    /// Waits until all running servers report the same leader, which runs, and returns it.
+    /// Waits until all running servers agree on a running leader, and returns it.
     pub(crate) fn leader(&self) -> usize {
         let running = self.running();
         let session = |number: &usize| {
@@ -148,7 +148,8 @@ impl Nodes {
         wait_for_leader(running.iter().map(session).collect(), "chat-", &running)
     }
 
-    /// Sends a client's discovery request from this socket, and returns the server in the answer, if one comes soon.
+    /// Sends a client's discovery request from this socket, and returns the server in the answer, if one
+    /// comes soon.
     pub(crate) fn ask_for_server(&self, socket: &UdpSocket, node_address: &str) -> Option<String> {
         let packet = NetworkDiscoveryPacket {
             mode: Mode::Request.into(),
@@ -190,7 +191,7 @@ impl Drop for Nodes {
     }
 }
 
-/// A socket that waits for answers for 100 ms.
+/// A socket with a read timeout of 100 ms.
 pub(crate) fn socket_at(ip: Ipv4Addr, port: u16) -> std::io::Result<UdpSocket> {
     let socket = UdpSocket::bind((ip, port))?;
     socket.set_read_timeout(Some(Duration::from_millis(100)))?;

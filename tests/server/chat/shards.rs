@@ -20,7 +20,7 @@ pub(crate) struct Chat {
 }
 
 impl Chat {
-    /// Starts it with one shard. `attrs` are further attributes, each behind a comma.
+    /// Starts the chat with one shard. `attrs` holds additional attributes, each preceded by a comma.
     pub(crate) fn start(attrs: &str) -> Self {
         let (base, _) = free_ports(4);
         let at = (0..4).map(|id| format!("127.0.0.1:{}", base + id)).collect();
@@ -39,7 +39,7 @@ impl Chat {
         boxes.write(4, &entry);
     }
 
-    /// Changes the entry, and waits until all data is in its place.
+    /// Changes the chat's configuration entry, and waits until all data has been moved.
     pub(crate) fn reload(&self, fields: &str) {
         self.write(fields);
         self.boxes.reload_and_wait();
@@ -83,7 +83,7 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
         let folders = folders.iter().map(|folder| format!("--folder={}", folder.display()));
         chat(&["export"]).args(folders).run()
     };
-    // An export leaves out the last changes before a box has stopped: on a slow machine, even all of them.
+    // An export omits the last changes before a box stopped. On a slow machine that can be all of them.
     let mut pause = Duration::ZERO;
     wait_until("the export has all messages", || {
         if !pause.is_zero() {
@@ -101,7 +101,7 @@ fn a_chat_gets_shards_loses_a_box_and_is_exported_whole() {
 }
 
 #[test]
-fn a_chat_that_got_shards_and_drained_a_box_comes_back_from_its_backup() {
+fn a_chat_is_restored_after_sharding_and_draining_a_box() {
     let mut grown = Chat::start(r#", "backup": {"to": "copies", "every_ms": 50}"#);
     let at = grown.at.clone();
     for name in FRIENDS {

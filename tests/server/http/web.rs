@@ -11,7 +11,8 @@ use ovid::agent::{
 };
 use ovid::time::Time;
 
-/// It answers as the path of a request says, and prints events to its sessions. What a session types goes to all streams of events.
+/// Responds according to the request path, and prints events to its sessions. Lines from a session are sent
+/// to all event streams.
 pub(crate) struct Web {
     at: SocketAddr,
     settings: HttpSettings,

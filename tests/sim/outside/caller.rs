@@ -147,7 +147,7 @@ pub(super) fn listen(out: &mut Outbox<NoMessage>, port: PortId, at: SocketAddr, 
     out.outside(NetworkRequest::Listen { port, at, carries });
 }
 
-/// A frame with its length.
+/// Encodes a length-prefixed frame.
 pub(super) fn frame(text: &[u8]) -> Bytes {
     let mut bytes = u32::try_from(text.len()).expect("short").to_be_bytes().to_vec();
     bytes.extend_from_slice(text);
@@ -171,7 +171,7 @@ pub(super) fn apart(change: impl FnOnce(&mut Settings)) -> World<Caller> {
     world
 }
 
-/// The same, after the first has dialled the second.
+/// Like [`apart`], after the first caller has dialled the second.
 pub(super) fn connected(change: impl FnOnce(&mut Settings)) -> World<Caller> {
     let mut world = apart(change);
     command(&mut world, A, &dial(B));

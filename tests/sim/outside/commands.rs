@@ -1,4 +1,4 @@
-//! Commands of simulated hosts.
+//! Tests external commands that agents run on simulated hosts.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use ovid::agent::{
 use ovid::sim::{Carrier, Settings, World};
 use ovid::time::Time;
 
-/// Runs two commands at its start, and notes the results.
+/// Runs two commands at startup, and records the results.
 #[derive(Default)]
 struct Operator(Vec<(Time, u64, Done)>);
 
@@ -28,7 +28,7 @@ impl Agent for Operator {
 }
 
 #[test]
-fn the_user_of_the_world_decides_what_commands_do() {
+fn the_test_controls_the_results_of_commands() {
     let mut world = World::new(Settings::new(1, Carrier::Stream));
     let (one, other) = (world.add(Operator::default()), world.add(Operator::default()));
     world.run_commands_by(|host, command| match &*command.words[1] {

@@ -48,7 +48,7 @@ fn a_failed_dial_is_reported() {
 }
 
 #[test]
-fn ports_are_the_agents_own_and_open_once() {
+fn ports_are_per_agent_and_cannot_be_opened_twice() {
     let mut world = apart(|_| ());
     command(&mut world, A, "listen 10.9.9.9:1");
     command(&mut world, A, &format!("listen {}:2000", address(A)));
@@ -100,14 +100,14 @@ fn no_frames_arrive_after_hanging_up_even_from_the_same_read() {
         wait(&mut world, 100);
         let caller = caller(&world, B);
         let before: usize = caller.reads[..caller.reads.len() - 1].iter().sum();
-        assert!(before < frames_taken, "it was handed a read after it hung up");
+        assert!(before < frames_taken, "the agent received frames after it hung up");
         assert_eq!(events(&world, B).last().map(String::as_str), Some("closed: closed"));
         assert_eq!(events(&world, A).last().map(String::as_str), Some("closed: closed"));
     }
 }
 
 #[test]
-fn a_sender_of_much_data_is_notified_when_it_has_left() {
+fn a_sender_is_notified_when_its_queue_has_drained() {
     let mut world = connected(|_| ());
     command(&mut world, A, &format!("flood {}", DRAINED_BYTES - 5));
     wait(&mut world, 100);
@@ -116,7 +116,7 @@ fn a_sender_of_much_data_is_notified_when_it_has_left() {
     wait(&mut world, 0);
     assert_eq!(later_events(&world, A), ["drained"], "so much was sent");
 
-    // Waiting bytes leave as earlier ones arrive.
+    // Queued bytes are sent as earlier ones are delivered.
     let mut world = connected(|settings| settings.on_the_way_bytes_max = 100);
     command(&mut world, A, "flood 150");
     command(&mut world, A, "send x");
@@ -129,7 +129,7 @@ fn a_sender_of_much_data_is_notified_when_it_has_left() {
     command(&mut world, A, "flood 150");
     command(&mut world, A, "hang-up");
     wait(&mut world, 4);
-    assert_eq!(later_events(&world, A), ["drained"], "not closed before all has left");
+    assert_eq!(later_events(&world, A), ["drained"], "not closed before everything is sent");
     wait(&mut world, 100);
     assert_eq!(later_events(&world, A), ["drained", "closed: closed"]);
     assert_eq!(caller(&world, B).frames.len(), 3);

@@ -1,4 +1,4 @@
-//! Datagrams of agents.
+//! Tests datagrams that agents send and receive.
 
 use ovid::agent::{Agent, Carries, Input, NetworkEvent, NetworkRequest, NoMessage, Outbox, Session};
 use ovid::rng::Probability;
@@ -9,7 +9,7 @@ use super::caller::{A, B, DATAGRAMS, apart, command, listen, new_events, wait};
 use crate::sim::probe::ms;
 
 #[test]
-fn datagrams_travel_alone_and_not_through_partitions() {
+fn datagrams_arrive_individually_and_do_not_cross_partitions() {
     for carrier in [Carrier::Stream, Carrier::Datagram] {
         let mut settings = Settings::new(1, carrier);
         settings.delay = Delay::Fixed(ms(5));
@@ -35,7 +35,7 @@ fn datagrams_travel_alone_and_not_through_partitions() {
     }
 }
 
-/// Listens for datagrams alone.
+/// Listens only for datagrams.
 #[derive(Debug, Default)]
 struct Listener(Vec<String>);
 

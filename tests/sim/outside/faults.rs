@@ -1,4 +1,4 @@
-//! Connections through partitions, stalls, breaks, pauses and crashes.
+//! Tests connections under partitions, stalls, breaks, pauses and crashes.
 
 use ovid::sim::{ConnectionId, FailureModel};
 
@@ -99,7 +99,7 @@ fn a_crash_is_detected_at_once_or_when_something_is_sent() {
     command(&mut world, A, "send you");
     wait(&mut world, 0);
     assert_eq!(later_events(&world, A), ["closed: broken"]);
-    assert_eq!(events(&world, B).len(), 2, "a new life knows nothing of the connections of the one before");
+    assert_eq!(events(&world, B).len(), 2, "a restarted agent knows nothing of its earlier connections");
 
     // A partition hides the crash for as long as it lasts.
     let mut world = connected(|_| ());

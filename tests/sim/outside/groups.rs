@@ -17,7 +17,7 @@ const C: Peer = Peer(2);
 const GROUP: &str = "239.1.2.3";
 const GROUP_V6: &str = "ff02::1234";
 
-/// Joins groups with ports 1, 2 and so on, all with the number 5353, and records what it gets.
+/// Joins each group on its own socket, all on port 5353, and records the datagrams that it receives.
 #[derive(Debug, Default)]
 struct Member {
     groups: Vec<&'static str>,
@@ -76,7 +76,7 @@ fn send(world: &mut World<Member>, from: Peer, to: &str, text: &str) {
     world.command(from, Session(0), &format!("{to} {text}"));
 }
 
-/// What each agent has received after 100 ms.
+/// The datagrams that each agent has received after 100 ms.
 fn received(world: &mut World<Member>) -> Vec<Vec<String>> {
     world.run_until(world.now() + ms(100));
     assert_eq!(world.wrong(), None);

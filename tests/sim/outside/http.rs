@@ -14,12 +14,12 @@ use ovid::time::Time;
 use super::caller::A;
 use crate::sim::probe::ms;
 
-/// Answers as the path says, and records what it gets.
+/// An HTTP agent that responds according to the request path, and records its inputs.
 #[derive(Debug)]
 struct Clerk {
     http: HttpSettings,
     events: Vec<String>,
-    /// The events that it still has to send, by their time.
+    /// The events that remain to be sent, ordered by time.
     due: BTreeSet<(Time, Exchange, u32)>,
 }
 
@@ -82,7 +82,7 @@ impl Agent for Clerk {
     }
 }
 
-/// A world with one clerk. Everything takes 5 ms, and connecting 10 ms.
+/// A world with one `Clerk`. Messages take 5 ms, and connecting takes 10 ms.
 fn clerk(http: HttpSettings, change: impl FnOnce(&mut Settings)) -> World<Clerk> {
     let mut settings = Settings::new(1, Carrier::Stream);
     settings.delay = Delay::Fixed(ms(5));
@@ -111,7 +111,7 @@ fn events(world: &World<Clerk>) -> Vec<String> {
     world.agent(A).expect("alive").events.clone()
 }
 
-/// What clients have received since the last call: bodies, and statuses of responses without one.
+/// The responses since the last call: the body of each, or its status if the body is empty.
 fn replies(world: &mut World<Clerk>) -> Vec<(RequestId, String)> {
     let text = |outcome: &HttpOutcome| match outcome {
         HttpOutcome::Response(response) if response.body.is_empty() => response.status.to_string(),
@@ -164,7 +164,7 @@ fn requests_are_checked_and_limited_before_the_agent_gets_them() {
 }
 
 #[test]
-fn an_agent_that_takes_too_long_is_answered_for() {
+fn the_host_responds_if_the_agent_times_out() {
     let mut world = clerk(HttpSettings { time_max: ms(100), ..HttpSettings::default() }, |_| ());
     let request = world.request(A, 80, get("/never"));
     wait(&mut world, 114);
@@ -173,7 +173,7 @@ fn an_agent_that_takes_too_long_is_answered_for() {
     assert_eq!(events(&world), ["GET /never", "closed 0"]);
     wait(&mut world, 5);
     assert_eq!(world.take_happened().replies[0].response().map(|response| response.status), Some(504));
-    // Its answer comes too late.
+    // The agent's response comes too late.
     assert_eq!(
         world.fetch(A, 80, get(&format!("/end/{}", request.0))).map(|response| response.status),
         Some(204)
@@ -182,7 +182,7 @@ fn an_agent_that_takes_too_long_is_answered_for() {
 }
 
 #[test]
-fn a_port_takes_so_many_requests_at_a_time_and_the_others_wait() {
+fn requests_above_the_concurrency_limit_wait() {
     let mut world = clerk(HttpSettings { connections_max: 2, ..HttpSettings::default() }, |_| ());
     for path in ["/never", "/events", "/echo", "/echo"] {
         world.request(A, 80, get(path));
@@ -190,7 +190,7 @@ fn a_port_takes_so_many_requests_at_a_time_and_the_others_wait() {
     wait(&mut world, 15 + 29);
     assert_eq!(events(&world), ["GET /never", "GET /events"]);
     wait(&mut world, 1);
-    assert_eq!(events(&world)[2..], ["GET /echo", "GET /echo"], "the events have ended");
+    assert_eq!(events(&world)[2..], ["GET /echo", "GET /echo"], "the event stream has ended");
 
     let http = HttpSettings { connections_max: 1, time_max: ms(100), ..HttpSettings::default() };
     let mut world = clerk(http, |_| ());
@@ -204,7 +204,7 @@ fn a_port_takes_so_many_requests_at_a_time_and_the_others_wait() {
 }
 
 #[test]
-fn a_client_that_asks_for_the_head_gets_no_body() {
+fn a_head_request_gets_no_body() {
     let mut world = usual();
     let response = world.fetch(A, 80, HttpRequest::new("HEAD", "/echo").with_body("hello")).expect("one");
     assert_eq!(
@@ -219,7 +219,7 @@ fn a_client_that_asks_for_the_head_gets_no_body() {
 }
 
 #[test]
-fn a_crash_cuts_clients_off_and_loses_what_is_on_the_way() {
+fn a_crash_disconnects_clients_and_loses_data_in_flight() {
     let mut world = usual();
     let [unanswered, answered] = ["/never", "/echo"].map(|path| world.request(A, 80, get(path)));
     wait(&mut world, 14);
@@ -240,7 +240,7 @@ fn a_crash_cuts_clients_off_and_loses_what_is_on_the_way() {
 }
 
 #[test]
-fn a_dead_machine_says_nothing() {
+fn a_dead_machine_does_not_respond() {
     let mut world = clerk(HttpSettings::default(), |settings| settings.failure_model = FailureModel::Send);
     let [unanswered, answered] =
         ["/never", "/echo"].map(|path| world.request(A, 80, get(path).with_body("sent")));
@@ -271,7 +271,7 @@ fn a_paused_agent_gets_requests_when_it_runs_again() {
     world.resume(A);
     wait(&mut world, 5);
     assert_eq!(replies(&mut world), [(request, "patience".to_owned())]);
-    // A crash ends the pause, and the client has to know.
+    // A crash ends the pause, and the client must be notified.
     world.pause(A);
     let request = world.request(A, 80, get("/echo"));
     wait(&mut world, 100);
@@ -314,12 +314,12 @@ fn a_client_that_gives_up_gets_nothing_more_and_its_agent_is_notified_once() {
     let early = world.request(A, 80, get("/never"));
     world.give_up(early);
     wait(&mut world, 100);
-    assert_eq!(events(&world)[5..], ["GET /never", "closed 3"], "it was on its way already");
+    assert_eq!(events(&world)[5..], ["GET /never", "closed 3"], "it was already in flight");
     assert_eq!(replies(&mut world), []);
 }
 
 #[test]
-fn a_response_that_is_too_much_for_the_queue_is_cut_off() {
+fn a_response_that_overflows_the_queue_is_aborted() {
     let mut world = usual();
     let request = world.request(A, 80, get("/flood"));
     wait(&mut world, 100);
@@ -328,7 +328,7 @@ fn a_response_that_is_too_much_for_the_queue_is_cut_off() {
 }
 
 /// The digest and the trace of a run with many requests and faults.
-fn a_wild_run(seed: u64, carrier: Carrier) -> (u64, String) {
+fn run_with_many_faults(seed: u64, carrier: Carrier) -> (u64, String) {
     let mut world = World::new(Settings::new(seed, carrier));
     world.start_trace();
     world.add(Clerk::new(HttpSettings { time_max: ms(200), connections_max: 5, ..HttpSettings::default() }));
@@ -358,9 +358,9 @@ fn a_wild_run(seed: u64, carrier: Carrier) -> (u64, String) {
 #[test]
 fn the_same_seed_gives_the_same_requests_and_responses() {
     for carrier in [Carrier::Stream, Carrier::Datagram] {
-        let first = a_wild_run(5, carrier);
-        assert_eq!(first, a_wild_run(5, carrier));
-        assert_ne!(first.0, a_wild_run(6, carrier).0);
+        let first = run_with_many_faults(5, carrier);
+        assert_eq!(first, run_with_many_faults(5, carrier));
+        assert_ne!(first.0, run_with_many_faults(6, carrier).0);
         for text in
             ["GET /echo", "504", "cut off", "gives up request", "no longer waits", "connection refused"]
         {

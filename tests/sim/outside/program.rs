@@ -1,4 +1,4 @@
-//! The program outside of the grid that the world's user plays.
+//! Tests the external program that a test can impersonate in the simulated world.
 
 use ovid::agent::{Carries, Conn, NetworkRequest, Opening, PortId, Stream, Why};
 use ovid::sim::{Carrier, OUTSIDE, OutsideEvent, Settings, World};
@@ -14,7 +14,7 @@ fn connect(world: &mut World<Caller>, port: u16) {
 }
 
 #[test]
-fn it_connects_to_an_agent_and_exchanges_frames_until_one_side_hangs_up() {
+fn the_program_exchanges_frames_with_an_agent_until_one_side_hangs_up() {
     let mut world = apart(|_| ());
     connect(&mut world, 1_000);
     let Some(&OutsideEvent::Opened { conn, by: Opening::Dialled(3), .. }) = world.happened().outside.last()
@@ -38,7 +38,7 @@ fn it_connects_to_an_agent_and_exchanges_frames_until_one_side_hangs_up() {
 }
 
 #[test]
-fn it_is_a_server_that_agents_use() {
+fn the_program_can_act_as_a_server() {
     let mut world = apart(|_| ());
     let (port, at) = (PortId(1), "0.0.0.0:1000".parse().expect("an address"));
     world.outside(NetworkRequest::Listen { port, at, carries: Carries::Stream(FRAMES) });
@@ -73,7 +73,7 @@ fn a_port_on_loopback_is_reached_from_its_own_machine_alone() {
 }
 
 #[test]
-fn a_world_of_datagrams_gives_it_no_connections() {
+fn the_program_cannot_connect_in_a_datagram_world() {
     let mut world: World<Caller> = World::new(Settings::new(1, Carrier::Datagram));
     let to = ([10, 0, 0, 1], 1).into();
     world.outside(NetworkRequest::Connect { token: 3, to, stream: FRAMES });

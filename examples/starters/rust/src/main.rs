@@ -1,6 +1,6 @@
 //! One server of the chat room: `server <id> <n> <port>`.
 //!
-//! Every connection has its own thread. The threads share one `Room` and take turns with its lock.
+//! Every connection has its own thread. The threads share one `Room` behind a mutex.
 
 mod links;
 mod room;

@@ -31,7 +31,7 @@ impl Room {
                 // Next: send `msg <own id> <message>` to the other servers, in this order.
             }
             "crash" => process::exit(1),
-            // The grader shows standard error when a test is wrong, so print what surprises you.
+            // The grader shows standard error when a test fails, so log anything unexpected.
             _ => eprintln!("server {}: unknown command {line:?}", self.id),
         }
         None

@@ -20,10 +20,11 @@ pub(super) trait Member {
 
     fn sync(&mut self);
 
-    /// Whether a message belongs to an election. Such messages are delivered once, in order, and before all others.
+    /// Whether a message belongs to an election. Such messages are delivered once, in order, and before all
+    /// others.
     fn is_of_election(message: &Self::Message) -> bool;
 
-    /// Answers on behalf of the member where its own answer would not follow the papers.
+    /// Replies on behalf of the member in cases where its own reply would deviate from the papers.
     fn answer_instead(&self, _message: &Self::Message) -> Option<Self::Message> {
         None
     }
@@ -103,7 +104,7 @@ pub(super) struct Network {
     pub(super) lagging: Option<u64>,
 }
 
-/// The most deliveries for one event, which needs some dozens.
+/// The maximum number of deliveries per event. A typical event needs a few dozen.
 const DELIVERIES_MAX: u64 = 5000;
 
 impl Network {

@@ -9,7 +9,7 @@ use ovid_log::replicated::LogInput;
 use super::network::Network;
 use crate::{Line, NOTHING, Ours, Theirs, differences, follow_proposals, id, name, names, numbers};
 
-/// Counts of what the schedules reached, so that a test can check its coverage.
+/// Coverage counters, which let a test verify that the schedules reach interesting states.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Terms with a leader.
@@ -43,7 +43,7 @@ pub(super) struct Schedule {
     counts: Counts,
 }
 
-/// After so many heartbeats without noise, everything that can arrive has arrived.
+/// After this many heartbeats on a reliable network, every deliverable message has arrived.
 const BEATS: u64 = 4;
 
 impl Schedule {
@@ -96,7 +96,8 @@ impl Schedule {
         self.compare().map_err(|what| format!("{what}\n  after: {}", self.steps.join("\n         ")))
     }
 
-    /// Delivers all messages of our members, then those of raft-rs with the entries that our leaders have appended.
+    /// Delivers all messages of our members. Then proposes our leaders' new entries to raft-rs and delivers
+    /// its messages.
     fn settle(&mut self) {
         self.network.settle(&mut self.rng, &mut self.ours);
         self.network.settle(&mut self.rng, &mut self.theirs);
@@ -130,7 +131,7 @@ impl Schedule {
             if ours.leads() {
                 ours.pass(ours.heartbeat());
                 if !ours.leads() {
-                    // It has not reached a majority for some time.
+                    // The leader has not reached a majority for some time.
                     theirs.step_down();
                 }
             }

@@ -1,4 +1,5 @@
-//! The simulated peers and the logs that they could have, so that they send only what members of one Raft can send.
+//! The simulated peers and their possible logs, which ensure that the peers send only messages that a correct
+//! Raft cluster could send.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use crate::Line;
 /// The leader of some term.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
-    /// Its number.
+    /// The leader's member number.
     pub(super) who: u64,
     /// Its log, which only grows while it leads.
     pub(super) log: Vec<Line>,
@@ -52,8 +53,8 @@ impl Others {
         }
     }
 
-    /// Elects a simulated peer in a new term. Its log is a prefix of an existing log that has all committed entries,
-    /// followed by entries of its own.
+    /// Elects a simulated peer in a new term. Its log is a prefix of an existing log that has all committed
+    /// entries, followed by entries of its own.
     pub(super) fn elect(&mut self, rng: &mut Rng, who: u64, own: u64, own_log: &[Line]) {
         let later = if rng.below(3) > 0 { self.newest().max(own) } else { self.newest() };
         let term = later + rng.between(1..=2);
@@ -68,7 +69,7 @@ impl Others {
         self.grow(rng, term, 3);
     }
 
-    /// Lets the newest leader append entries, and perhaps commit some of them.
+    /// Lets the newest leader append entries, and possibly commit some of them.
     pub(super) fn grow(&mut self, rng: &mut Rng, term: u64, most: u64) {
         if term != self.newest() {
             return;

@@ -34,14 +34,14 @@ pub(super) struct Pair {
     stale_prevs: BTreeSet<u64>,
     /// A term, and the greatest entry that each implementation has acknowledged in it since the last restart.
     acknowledged: (u64, u64, u64),
-    /// The term in which it last gave up its leader.
+    /// The term in which the member last timed out on its leader.
     gave_up: Option<u64>,
 }
 
-/// What a member has answered in the current term.
+/// The replies that a member has sent in the current term.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Answers {
-    /// The receivers of votes; below, those of pre-votes.
+    /// The recipients of votes. `pre_votes` holds the recipients of pre-votes.
     votes: BTreeSet<u64>,
     pre_votes: BTreeSet<(u64, u64)>,
     acknowledged: u64,
@@ -87,7 +87,7 @@ impl Pair {
         match peer_message {
             PeerMessage::Append { term, prev, .. } if *term >= own => self.current_prevs.insert(*prev),
             PeerMessage::Append { prev, .. } => self.stale_prevs.insert(*prev),
-            // Ours answers it like an append from the start of the log.
+            // Our implementation treats a stale heartbeat like an append at the start of the log.
             PeerMessage::Heartbeat { term, .. } if *term < own => self.stale_prevs.insert(0),
             _ => false,
         };
@@ -97,7 +97,7 @@ impl Pair {
         self.follow();
     }
 
-    /// Repeats on raft-rs what our member has done on its own.
+    /// Replays on raft-rs the actions that our member took spontaneously.
     fn follow(&mut self) {
         let elections = self.ours.elections();
         if elections > self.elections && self.role() == MemberRole::PreCandidate {
@@ -113,9 +113,9 @@ impl Pair {
         self.follow();
     }
 
-    /// Lets so much time pass that no member is bound to a leader.
+    /// Advances time until contact with a leader no longer prevents either member from voting.
     pub(super) fn pass(&mut self) {
-        self.ours.pass(self.ours.patience());
+        self.ours.pass(self.ours.election_timeout());
         self.theirs.pass();
         self.follow();
     }

@@ -11,7 +11,7 @@ use super::others::Others;
 use super::pair::{Pair, PeerMessage};
 use crate::Line;
 
-/// Counts of what the walks reached, so that a test can check its coverage.
+/// Coverage counters, which let a test verify that the walks reach interesting states.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     /// Steps.
@@ -55,8 +55,8 @@ pub(super) struct Walk {
     answered: BTreeSet<u64>,
     /// Whether some writes may not be durable.
     is_unsynced: bool,
-    /// A term, and the entries that were found to match its leader's log since the last restart; below, those that the
-    /// member has acknowledged.
+    /// A term, and the entries known to match its leader's log since the last restart. `acknowledged` is the
+    /// same for the entries that the member has acknowledged.
     matched: (u64, usize),
     acknowledged: (u64, usize),
     records: u64,
@@ -146,8 +146,8 @@ impl Walk {
         self.rng.between(2..=self.pair.members)
     }
 
-    /// The term of a leader that sends a message: mostly the newest, sometimes an old one, sometimes a newly elected
-    /// one.
+    /// Picks the term of the leader that sends the next message: usually the newest, sometimes an old or a
+    /// newly elected one.
     fn leader_of(&mut self) -> Option<u64> {
         if self.rng.below(4) == 0 {
             let who = self.other();
@@ -217,8 +217,8 @@ impl Walk {
     }
 
     fn is_bound(&self) -> bool {
-        let (now, patience) = (self.pair.ours.now(), self.pair.ours.patience());
-        self.leader_contact.is_some_and(|leader_contact| now.since(leader_contact) < patience)
+        let (now, election_timeout) = (self.pair.ours.now(), self.pair.ours.election_timeout());
+        self.leader_contact.is_some_and(|leader_contact| now.since(leader_contact) < election_timeout)
     }
 
     fn ask_for_vote(&mut self) {
@@ -229,7 +229,7 @@ impl Walk {
         if pre && term == own {
             return;
         }
-        // Raft-rs is bound only while it knows a leader.
+        // Raft-rs refuses votes only while it knows a leader.
         if self.is_bound() && self.pair.leader() == 0 {
             self.pass();
         }
@@ -257,7 +257,7 @@ impl Walk {
         self.steps.push("times out".to_owned());
         self.pair.run_until_election();
         self.begin_ballot();
-        // It has given up its leader, so the matching entries are unknown again.
+        // The member has timed out on its leader, so the matching entries are unknown again.
         self.matched = (0, 0);
         self.acknowledged = (0, 0);
         Ok(())

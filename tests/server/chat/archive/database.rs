@@ -1,4 +1,4 @@
-//! A Postgres server of a test's own, on loopback.
+//! A private Postgres server for one test, on loopback.
 
 use std::fs;
 use std::os::unix::fs::chown;
@@ -31,7 +31,7 @@ impl Postgres {
             skip("Postgres (initdb) is not installed");
             return None;
         };
-        // The user of the server may have no access to the temporary folder of root.
+        // The account that runs the server may not have access to root's temporary folder.
         let folder = tempfile::tempdir_in("/tmp").expect("a folder");
         let mut postgres = Self { initdb, folder, port: free_ports(1).0, running: None };
         let folder = postgres.folder.path();
@@ -52,7 +52,7 @@ impl Postgres {
         format!("postgres://chat:{PASSWORD}@127.0.0.1:{}/postgres", self.port)
     }
 
-    /// A URL that trusts the server's authority, `tls`, or the authority `other`.
+    /// A URL that trusts the given certificate authority: the server's own, `tls`, or the unrelated `other`.
     pub(super) fn url_trusting(&self, authority: &str) -> String {
         format!("{}?sslrootcert={}/{authority}/authority.pem", self.url(), self.folder.path().display())
     }
@@ -69,7 +69,7 @@ impl Postgres {
         });
     }
 
-    /// Ends the server without a checkpoint, as in a crash.
+    /// Stops the server without a checkpoint, as in a crash.
     pub(super) fn crash(&mut self) {
         if let Some((mut child, _)) = self.running.take() {
             let _ = kill_process(Pid::from_child(&child), Signal::QUIT);
@@ -112,7 +112,7 @@ impl Drop for Postgres {
     }
 }
 
-/// Postgres does not run as root, so then it runs as `nobody`.
+/// Postgres refuses to run as root, so use `nobody` in that case.
 fn user() -> Option<u32> {
     geteuid().is_root().then_some(65_534)
 }

@@ -1,5 +1,5 @@
-//! Servers in simulated time on a real database. A seed decides when their transactions arrive, and which answers
-//! get lost. `ARCHIVE_SEEDS` sets the number of seeds.
+//! Runs archive writers in simulated time against a real database. A seed determines when their transactions
+//! arrive and which replies are lost. `ARCHIVE_SEEDS` sets the number of seeds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,10 +23,11 @@ struct Chat {
     url: String,
     rng: Rng,
     log: Vec<Vec<u8>>,
-    /// What the archive has to have in the end.
+    /// The expected final contents of the archive.
     state: State,
     messages: BTreeMap<(ConversationId, Sequence), Stored>,
-    /// The last one leads. The others believe that they do, and get no more records.
+    /// The last server is the leader. The others are deposed leaders that do not know it, and receive no more
+    /// records.
     servers: Vec<Server>,
     connection: SqlConnection,
 }
@@ -142,7 +143,7 @@ impl Chat {
         }
     }
 
-    /// Carries out the newest request of a server. Older ones, which it has given up, arrive late.
+    /// Executes a server's newest request. Older requests, which the server has abandoned, arrive late.
     fn step(&mut self, index: usize, loses_answer: bool) {
         let leads = index + 1 == self.servers.len();
         let server = &mut self.servers[index];
@@ -171,13 +172,14 @@ impl Chat {
         }
     }
 
-    /// Lets the leader catch up. Then the deposed ones have their turns, and the database is compared with the chat.
+    /// Lets the leader catch up, runs the deposed leaders, and then compares the database with the chat.
     fn check(&mut self, postgres: &mut Postgres) {
         let leader = self.servers.len() - 1;
         self.commit(Command::Read { marks: Vec::new() });
         let has_caught_up = (0..5000).any(|_| {
             self.step(leader, false);
-            // The status has the lag at the last input. After this one, a change that waits is at least 1 ms old.
+            // The status reports the lag as of the last input. After this input, any pending change is at
+            // least 1 ms old.
             self.servers[leader].pass(1);
             self.servers[leader].input(Input::Timeout);
             self.servers[leader].messenger.about().is_some_and(|about| about.ends_with(" is 0 ms behind"))
@@ -251,7 +253,7 @@ fn the_archive_equals_the_chat_whatever_happens_to_its_writers() {
 }
 
 #[test]
-fn a_large_chat_is_copied_in_parts_and_one_that_was_set_back_destroys_nothing() {
+fn a_large_chat_is_copied_in_parts_and_a_restored_chat_destroys_nothing() {
     let Some(mut postgres) = Postgres::new() else { return };
     let (by, group) = (UserId(1), ConversationId(1));
     let mut chat = Chat::new(&postgres, 0);
@@ -271,7 +273,8 @@ fn a_large_chat_is_copied_in_parts_and_one_that_was_set_back_destroys_nothing() 
     postgres.rows("DROP SCHEMA ovid_chat CASCADE");
     chat.check(&mut postgres);
 
-    // The restored chat has fewer records than the archive; then it has more, and other messages under old numbers.
+    // The restored chat first has fewer records than the archive. Later it has more, and reuses old sequence
+    // numbers for different messages.
     for (seed, messages) in [(1, 2), (2, 20)] {
         for (from, messages) in [(by, 5), (UserId(2), messages)] {
             let mut chat = Chat { rng: Rng::new(from.0), ..Chat::new(&postgres, seed) };

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Arg, Args};
+use ovid_agent::text::print_note;
 use ovid_sim::Scenario;
 use ovid_testbed::cli::sim::experiments::{Suite, names};
 use ovid_testbed::cli::sim::{self, overlay};
@@ -22,6 +23,9 @@ pub(super) struct SimArgs {
 
 /// Runs a built-in scenario or one of `more`.
 pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Result<ExitCode> {
+    if args.args.scenario == "gossip" {
+        print_note("note: `gossip` is a demo of replicated counters; `ovid sim gossip-daemon` tests the daemon");
+    }
     let known = scenarios().into_iter().chain(simulated::scenarios()).chain(more).collect();
     sim::run(&args.args, known, &SUITES)
 }

@@ -91,9 +91,8 @@ impl TraceArgs {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "remarks on a trace must not mix with the result")]
 fn print_remark(remark: &str) {
-    eprintln!("ovid: {}", printable(remark, ""));
+    text::print_note(&format!("ovid: {}", printable(remark, "")));
 }
 
 /// Calls `fill` to write to `path`, where `-` is standard output. A broken pipe there is not an error.

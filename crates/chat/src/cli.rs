@@ -6,6 +6,7 @@ pub mod chaos;
 mod demo;
 mod export;
 mod import;
+mod init;
 mod members;
 mod serve;
 
@@ -14,9 +15,14 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 
+/// The default name of the nodes file.
+const NODES_FILE: &str = "nodes.conf";
+
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum ChatCommand {
+    /// Write a nodes file for three servers on this machine
+    Init(init::InitArgs),
     /// Run one of the servers that a nodes file lists
     Serve(serve::ServeArgs),
     /// Show the members of a running chat and the state of each server
@@ -37,6 +43,7 @@ pub enum ChatCommand {
 
 pub fn run(command: &ChatCommand, registry: &Registry) -> anyhow::Result<ExitCode> {
     match command {
+        ChatCommand::Init(args) => init::run(args),
         ChatCommand::Serve(args) => serve::run(args, registry),
         ChatCommand::Status(args) => members::status(args, registry),
         ChatCommand::Add(args) => members::add(args, registry),

@@ -34,10 +34,9 @@ pub struct CertArgs {
 const FILES: [(&str, bool); 4] =
     [("authority.pem", false), ("authority-key.pem", true), ("certificate.pem", false), ("key.pem", true)];
 
-#[expect(clippy::print_stdout, reason = "the paths are the result of this command")]
 pub fn run(args: &CertArgs) -> anyhow::Result<ExitCode> {
     let names = create(args)?.map(|path| path.display().to_string());
-    println!("{}", names.join("\n"));
+    crate::grid::show(&names)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -18,7 +18,6 @@ pub mod table;
 mod up;
 
 use std::borrow::Cow;
-use std::io::{self, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -29,6 +28,9 @@ use ovid_agent::{Registry, text};
 pub use self::file::{read_as, read_running};
 pub use self::init::Examples;
 pub use self::run::{RunArgs, by_chance, random_bytes, run_box};
+
+/// The default name of the configuration file.
+const FILE: &str = "grid.json";
 
 #[derive(Debug, Args)]
 pub struct GridArgs {
@@ -46,6 +48,7 @@ enum Command {
     /// Run one box of a configuration (a server process that hosts agents)
     Run(RunArgs),
     /// Run all boxes of a configuration that belong to this machine, and show their state
+    #[command(alias = "start")]
     Up(up::UpArgs),
     /// Show the status of the running boxes of a configuration
     Status(status::StatusArgs),
@@ -76,13 +79,5 @@ pub fn shell_word(path: &Path) -> String {
 
 /// Prints lines to standard output. A closed pipe, as with `| head`, is not an error.
 pub fn show(lines: &[String]) -> anyhow::Result<()> {
-    let mut shown = lines.join("\n");
-    shown.push('\n');
-    let mut stdout = text::stdout();
-    match stdout.write_all(shown.as_bytes()).and_then(|()| stdout.flush()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(error).context("cannot write to standard output")
-        }
-        _ => Ok(()),
-    }
+    text::print_result(&lines.join("\n")).context("cannot write to standard output")
 }

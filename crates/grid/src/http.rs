@@ -13,6 +13,9 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
+/// How long a command waits for a default port to show whether the daemon that it looks for listens there.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Why a request failed.
 #[derive(Debug, Error)]
 pub enum HttpError {

@@ -8,10 +8,16 @@ mod manager;
 mod serve;
 pub mod sim;
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use ovid_agent::Registry;
+
+/// The default HTTP address of a node.
+const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
+/// Replaces [`HTTP`] when another program, such as the gossip daemon, uses that port.
+const HTTP_FALLBACK: SocketAddr = SocketAddr::new(HTTP.ip(), 7871);
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_value_name = "COMMAND")]
@@ -24,6 +30,10 @@ pub struct HerdArgs {
 
 #[derive(Debug, Subcommand)]
 enum HerdCommand {
+    /// Run the node of this machine; the same as `ovid herd` without a command
+    Serve(Box<serve::ServeArgs>),
+    /// Show the counters of the running node
+    Status(client::NodeArgs),
     /// Follow a group, by name or by invitation
     Follow(client::GroupArgs),
     /// Stop following a group
@@ -50,24 +60,21 @@ enum HerdCommand {
 }
 
 pub fn run(args: &HerdArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
-    match &args.command {
-        None => serve::run(&args.serve, registry),
-        Some(HerdCommand::Manager(args)) => manager::run(args, registry),
-        Some(command) => {
-            match command {
-                HerdCommand::Follow(args) => client::group(args, "follow"),
-                HerdCommand::Leave(args) => client::group(args, "leave"),
-                HerdCommand::Say(args) => client::say(args, "say"),
-                HerdCommand::To(args) => client::say(args, "to"),
-                HerdCommand::Groups(args) => client::groups(args),
-                HerdCommand::Who(args) => client::who(args),
-                HerdCommand::Log(args) => client::log(args),
-                HerdCommand::Found(args) => client::found(args),
-                HerdCommand::Invite(args) => client::group(args, "invite"),
-                HerdCommand::Tell(args) => client::tell(args),
-                HerdCommand::Manager(_) => unreachable!("handled above"),
-            }?;
-            Ok(ExitCode::SUCCESS)
-        }
-    }
+    let Some(command) = &args.command else { return serve::run(&args.serve, registry) };
+    match command {
+        HerdCommand::Serve(args) => return serve::run(args, registry),
+        HerdCommand::Manager(args) => return manager::run(args, registry),
+        HerdCommand::Status(node) => client::status(node),
+        HerdCommand::Follow(args) => client::group(args, "follow"),
+        HerdCommand::Leave(args) => client::group(args, "leave"),
+        HerdCommand::Say(args) => client::say(args, "say"),
+        HerdCommand::To(args) => client::say(args, "to"),
+        HerdCommand::Groups(args) => client::groups(args),
+        HerdCommand::Who(args) => client::who(args),
+        HerdCommand::Log(args) => client::log(args),
+        HerdCommand::Found(args) => client::found(args),
+        HerdCommand::Invite(args) => client::group(args, "invite"),
+        HerdCommand::Tell(args) => client::tell(args),
+    }?;
+    Ok(ExitCode::SUCCESS)
 }

@@ -78,6 +78,6 @@ fn test(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Validity> {
     }
     let report = Report::of(&run, args, work);
     store.write(&run, &report)?;
-    report.print(&run, &store);
+    report.print(&run, &store)?;
     Ok(report.validity)
 }

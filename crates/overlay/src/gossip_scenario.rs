@@ -169,7 +169,7 @@ impl Scenario for GossipScenario {
     }
 
     fn about(&self) -> &'static str {
-        "durable counters that gossip their counts and eventually converge"
+        "a demo, not the gossip daemon: durable counters that gossip and eventually converge"
     }
 
     fn carriers(&self) -> &'static [Carrier] {

@@ -13,16 +13,15 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, bail};
 use log::info;
-use ovid_agent::text::printable;
+use ovid_agent::text::print_note;
 use ovid_trace::{Event, What, Writer};
 
 use crate::reactor::{End, Reactor};
 use crate::server::Server;
 
 /// Prints an error with all its causes as one line on standard error.
-#[expect(clippy::print_stderr, reason = "the one place that prints errors of the command line")]
 pub fn report(error: &anyhow::Error) {
-    eprintln!("ovid: {}", printable(&format!("{error:#}"), "\n"));
+    print_note(&format!("ovid: {error:#}"));
 }
 
 /// Starts logging to standard error. `RUST_LOG` sets the level; if it is unset, the number of `-v` flags

@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::str;
 
+use super::output::mark_closed;
+
 /// Returns `text` as a single line that is safe for a terminal. Characters that would control the terminal,
 /// or reorder or hide text, are replaced with escapes such as `\u{1b}`.
 ///
@@ -108,7 +110,7 @@ impl<W: Write> Shown<W> {
 impl<W: Write> Write for Shown<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.is_terminal {
-            return self.out.write(bytes);
+            return self.out.write(bytes).map_err(mark_closed);
         }
         let mut text = std::mem::take(&mut self.incomplete);
         text.extend_from_slice(bytes);
@@ -118,7 +120,7 @@ impl<W: Write> Write for Shown<W> {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
+        self.out.flush().map_err(mark_closed)
     }
 }
 

@@ -367,7 +367,7 @@ fn say(line: &str) -> anyhow::Result<()> {
         // Servers are expected to exit during shutdown, so do not report it.
         return Ok(());
     }
-    let mut stdout = io::stdout().lock();
+    let mut stdout = ovid_agent::text::stdout();
     writeln!(stdout, "{}", printable(line, ""))
         .and_then(|()| stdout.flush())
         .context("cannot write to standard output")

@@ -17,7 +17,7 @@ use anyhow::bail;
 use clap::{Args, ValueEnum};
 use data_encoding::HEXLOWER;
 use indicatif::HumanCount;
-use ovid_agent::text::printable;
+use ovid_agent::text::{print_note, printable};
 use ovid_irc::wire::time_of;
 use ovid_server::cli::since_1970;
 
@@ -99,9 +99,8 @@ fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()
     Ok(())
 }
 
-#[expect(clippy::print_stderr, reason = "standard output is for the export")]
 pub(super) fn remark(text: &str) {
-    eprintln!("{}", printable(text, ""));
+    print_note(&printable(text, ""));
 }
 
 fn is_broken_pipe(error: &anyhow::Error) -> bool {

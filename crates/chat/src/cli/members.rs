@@ -28,7 +28,7 @@ use crate::service::{ARCHIVE_STATUS, CLASS_CLIENT_SERVED, IRC_SERVED, PAGE_SERVE
 #[derive(Debug, Args)]
 pub struct StatusArgs {
     /// The nodes file, which lists the servers of the cluster, in JSON or TOML
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
 }
 
@@ -37,7 +37,7 @@ pub struct ChangeArgs {
     /// The id of the server in the nodes file
     id: String,
     /// The nodes file, which lists the servers of the cluster, in JSON or TOML
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
 }
 
@@ -48,7 +48,7 @@ pub struct ReplaceArgs {
     /// The id of the new server; the same id if the server has moved or lost its disk
     new: String,
     /// The nodes file, which lists the servers of the cluster, in JSON or TOML
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
 }
 

@@ -17,7 +17,7 @@ use ovid_server::config::{AgentId, Configuration, Nodes, read_nodes_file};
 #[derive(Debug, Args)]
 pub struct ServeArgs {
     /// The nodes file, which lists the servers of the cluster, in JSON or TOML
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
     /// The id of this server in the nodes file
     #[arg(long, value_name = "ID")]

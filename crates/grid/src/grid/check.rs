@@ -17,6 +17,7 @@ use super::{picture, show, table};
 #[derive(Debug, Args)]
 pub(super) struct CheckArgs {
     /// The configuration, in JSON or TOML
+    #[arg(default_value = super::FILE)]
     file: PathBuf,
     /// Draw the grid as an SVG picture to this file
     #[arg(long, value_name = "FILE")]

@@ -13,7 +13,7 @@ use super::{shell_word, show};
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
     /// The file to write; an existing file is never overwritten
-    #[arg(value_name = "FILE", default_value = "grid.json")]
+    #[arg(value_name = "FILE", default_value = super::FILE)]
     path: PathBuf,
     /// The service to run on the grid
     #[arg(long, value_enum, default_value_t = Example::Store)]

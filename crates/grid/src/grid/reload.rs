@@ -18,6 +18,7 @@ use super::{file, show};
 #[derive(Debug, Args)]
 pub(super) struct ReloadArgs {
     /// The changed configuration, in JSON or TOML
+    #[arg(default_value = super::FILE)]
     file: PathBuf,
     /// Wait until all data has moved to its new shards and boxes, and show the progress; the data also moves
     /// without this option

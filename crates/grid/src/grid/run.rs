@@ -23,6 +23,7 @@ use super::faults::FaultArgs;
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The configuration, in JSON or TOML
+    #[arg(default_value = super::FILE)]
     pub(super) file: PathBuf,
     /// The address of the box to run
     #[arg(value_name = "BOX", value_parser = BoxAddress::read)]
@@ -128,9 +129,8 @@ pub fn run_box(
 }
 
 /// Prints the URL of the status page. `ovid grid up` relays this line.
-#[expect(clippy::print_stderr, reason = "standard output belongs to the agent that is attached")]
 fn print_page(page: &str) {
-    eprintln!("status page: {page}");
+    ovid_agent::text::print_note(&format!("status page: {page}"));
 }
 
 /// The agent that receives standard input, if any.

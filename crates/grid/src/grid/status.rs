@@ -13,6 +13,7 @@ use super::{file, show, table};
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
     /// The configuration, or the nodes file of a chat, in JSON or TOML
+    #[arg(default_value = super::FILE)]
     file: PathBuf,
 }
 

@@ -35,6 +35,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 pub(super) struct UpArgs {
     /// The configuration, in JSON or TOML
+    #[arg(default_value = super::FILE)]
     file: PathBuf,
     #[command(flatten)]
     faults: FaultArgs,

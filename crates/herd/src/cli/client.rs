@@ -1,6 +1,6 @@
 //! The subcommands that send a request to a running node.
 
-use std::io::{Read as _, Write as _, stdin, stdout};
+use std::io::{Read as _, Write as _, stdin};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,19 +9,20 @@ use bytes::Bytes;
 use clap::Args;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
-use ovid_agent::text::printable;
+use ovid_agent::text::{printable, stdout};
 use ovid_grid::grid::table;
-use ovid_grid::http::{HttpError, request};
+use ovid_grid::http::{HttpError, PROBE_TIMEOUT, request};
 
+use super::{HTTP, HTTP_FALLBACK};
 use crate::groups::console::{Answer, GroupLine, MessageLine, PersonLine};
 
 // Which node to talk to. (A `///` comment here would replace the descriptions of the commands that embed this
 // struct.)
 #[derive(Debug, Args)]
 pub(super) struct NodeArgs {
-    /// The HTTP port of the node
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", env = "OVID_HERD")]
-    http: SocketAddr,
+    /// The HTTP port of the node [default: 127.0.0.1:8080, or 127.0.0.1:7871 if the node is there]
+    #[arg(long, value_name = "ADDRESS", env = "OVID_HERD")]
+    http: Option<SocketAddr>,
 }
 
 #[derive(Debug, Args)]
@@ -93,6 +94,10 @@ pub(super) struct TellArgs {
 
 /// Generous, because listing all groups takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(super) fn status(node: &NodeArgs) -> anyhow::Result<()> {
+    show_done(node.send("status")?, true)
+}
 
 pub(super) fn group(args: &GroupArgs, verb: &str) -> anyhow::Result<()> {
     show_done(args.node.send(&format!("{verb} {}", args.group))?, true)
@@ -173,15 +178,21 @@ fn shown(message: &MessageLine, zone: &TimeZone) -> String {
 }
 
 impl NodeArgs {
+    fn address(&self) -> SocketAddr {
+        let is_node = |at: &SocketAddr| {
+            let status = request(*at, "POST", "/v1/command", Bytes::from_static(b"status"), PROBE_TIMEOUT);
+            status.is_ok_and(|status| serde_json::from_slice::<Answer>(&status).is_ok())
+        };
+        self.http.or_else(|| [HTTP, HTTP_FALLBACK].into_iter().find(is_node)).unwrap_or(HTTP)
+    }
+
     fn send(&self, line: &str) -> anyhow::Result<Answer> {
         let body = Bytes::copy_from_slice(line.as_bytes());
-        let answer = match request(self.http, "POST", "/v1/command", body, REQUEST_TIMEOUT) {
+        let at = self.address();
+        let answer = match request(at, "POST", "/v1/command", body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
             Err(HttpError::NoConnection(error)) => {
-                let what = format!(
-                    "no node at {}: `ovid herd` starts one, and --http names another port",
-                    self.http
-                );
+                let what = format!("no node at {at}: `ovid herd` starts one, and --http names another port");
                 return Err(anyhow!(error).context(what));
             }
             Err(HttpError::Refused { text, .. }) => Bytes::from(text),
@@ -194,7 +205,7 @@ impl NodeArgs {
     }
 }
 
-const NO_NODE: &str = "unexpected response: this port does not belong to an ovid herd node";
+const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
 
 /// Prints the text of a successful response if `is_shown` is set.
 fn show_done(answer: Answer, is_shown: bool) -> anyhow::Result<()> {
@@ -210,7 +221,7 @@ fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 }
 
 fn print_lines(lines: &[String]) -> anyhow::Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     for line in lines {
         writeln!(out, "{line}").context("standard output")?;
     }

@@ -15,7 +15,7 @@ use ovid_grid::grid::{RunArgs, run_box};
 use ovid_server::config::{Format, read};
 use serde_json::json;
 
-use super::key;
+use super::{HTTP, HTTP_FALLBACK, key};
 use crate::groups::PORT_DEFAULT;
 use crate::groups::names::is_nick;
 
@@ -54,9 +54,9 @@ pub(super) struct ServeArgs {
     /// A file with the password that IRC clients must send; required if --irc is not on loopback
     #[arg(long, value_name = "FILE", help_heading = "This machine")]
     password: Option<PathBuf>,
-    /// The port for the web client and the `ovid herd` subcommands; `none` disables it
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", help_heading = "This machine")]
-    http: Port,
+    /// The port for the web client and the `ovid herd` subcommands; `none` disables it [default: 127.0.0.1:8080, or 127.0.0.1:7871 if that is in use]
+    #[arg(long, value_name = "ADDRESS", help_heading = "This machine")]
+    http: Option<Port>,
     /// The port for clients of the original Herd, such as 127.0.0.2:8888
     #[arg(long, value_name = "ADDRESS", help_heading = "The original Herd")]
     control: Option<SocketAddr>,
@@ -99,6 +99,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     folder.with_context(|| format!("data folder {}", data.display()))?;
     let join = addresses(&args.join)?;
     let at = listening(args, &join)?;
+    let http = args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
     check_ports(args, at)?;
     let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip()));
     if args.lan && advertised.is_loopback() {
@@ -126,7 +127,11 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         let password = fs::read_to_string(file).with_context(|| format!("--password {}", file.display()))?;
         attrs["password"] = json!(password.trim_end());
     }
-    for (name, port) in [("irc", args.irc), ("http", args.http)] {
+    if args.http.is_none() {
+        // Another program can still take the port between the check above and the start of the agent.
+        attrs["http_fallback"] = json!(HTTP_FALLBACK);
+    }
+    for (name, port) in [("irc", args.irc), ("http", http)] {
         if let Port(Some(at)) = port {
             attrs[name] = json!(at);
         }
@@ -145,7 +150,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         };
         anyhow!("{}", findings.iter().map(what).collect::<Vec<_>>().join("; "))
     })?;
-    print_greeting(args, SocketAddr::new(advertised, at.port()));
+    print_greeting(args, SocketAddr::new(advertised, at.port()), http);
     let mut run = RunArgs::plain(PathBuf::new(), on);
     run.die_with_parent = args.die_with_parent;
     run_box(&run, configuration, registry)
@@ -181,7 +186,7 @@ fn check_ports(args: &ServeArgs, at: SocketAddr) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
     TcpListener::bind(at).with_context(|| in_use(at, "--listen"))?;
     UdpSocket::bind(at).with_context(|| in_use(at, "--listen"))?;
-    for (port, option) in [(args.irc, "--irc"), (args.http, "--http")] {
+    for (port, option) in [(args.irc, "--irc"), (args.http.unwrap_or(Port(None)), "--http")] {
         if let Port(Some(at)) = port {
             TcpListener::bind(at).with_context(|| in_use(at, option))?;
         }
@@ -207,7 +212,7 @@ fn default_nick() -> String {
 /// Prints how to connect to this node.
 ///
 /// Write errors are ignored, because standard output may be closed.
-fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
+fn print_greeting(args: &ServeArgs, advertised: SocketAddr, http: Port) {
     let mut out = std::io::stdout().lock();
     if !advertised.ip().is_loopback() {
         let host = if advertised.port() == PORT_DEFAULT {
@@ -225,7 +230,7 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
     if let Port(Some(irc)) = args.irc {
         let _ = writeln!(out, "in an IRC client:  irssi -c {} -p {}", irc.ip(), irc.port());
     }
-    if let Port(Some(http)) = args.http {
+    if let Port(Some(http)) = http {
         let _ = writeln!(out, "in a browser:      http://{http}/");
     }
 }

@@ -45,6 +45,8 @@ type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
 #[derive(Clone, Debug)]
 struct Settings {
     http: Option<SocketAddr>,
+    /// The address to try once if `http` is in use.
+    http_fallback: Option<SocketAddr>,
     /// The groups to follow at startup.
     follow: Vec<String>,
 }
@@ -114,7 +116,7 @@ impl Configure for Herd {
             log_keeps_rows: setup.log_keeps_rows(),
         };
         Ok(Self {
-            settings: Settings { http: setup.attr("http")?, follow },
+            settings: Settings { http: setup.attr("http")?, http_fallback: setup.attr("http_fallback")?, follow },
             node: Node::new(settings, setup_of_node),
             clients: Clients::configure(setup)?,
             original: Original::configure(setup)?,
@@ -284,8 +286,13 @@ impl Herd {
             NetworkEvent::HttpRequest { exchange, request, .. } => self.http(now, exchange, request, out),
             NetworkEvent::Listening { port: HTTP, at } => info!("herd: http at={at}"),
             NetworkEvent::NotListening { port: HTTP, why } => {
-                log::error!("herd: cannot listen for http why=\"{why}\"");
-                out.stop();
+                if let Some(at) = self.settings.http_fallback.take() {
+                    log::warn!("herd: using the fallback address for http at={at} why=\"{why}\"");
+                    out.serve(HTTP, at, WebChat::settings(false));
+                } else {
+                    log::error!("herd: cannot listen for http why=\"{why}\"");
+                    out.stop();
+                }
             }
             _ => {}
         }

@@ -238,9 +238,8 @@ pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
     }
 }
 
-#[expect(clippy::print_stderr, reason = "standard output is for the result")]
 pub(super) fn show(line: &str) {
-    eprintln!("{line}");
+    ovid_agent::text::print_note(line);
 }
 
 const UNREAD_BYTES_MAX: usize = 256 << 20;

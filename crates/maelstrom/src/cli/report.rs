@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ovid_agent::text::printable;
+use ovid_agent::text::{print_result, printable};
 use serde_json::{Map, Value, json};
 
 use super::args::TestArgs;
@@ -118,10 +118,9 @@ impl Report {
         })
     }
 
-    #[expect(clippy::print_stdout, reason = "the result of this command goes to standard output")]
-    pub(super) fn print(&self, run: &Run, store: &Store) {
-        println!("{}", printable(&self.text(run), "\n"));
-        println!("Results: {}", store.folder().display());
+    pub(super) fn print(&self, run: &Run, store: &Store) -> std::io::Result<()> {
+        let text = self.text(run);
+        print_result(&format!("{}\nResults: {}", printable(&text, "\n"), store.folder().display()))
     }
 
     /// Formats the verdict, followed by the findings and the statistics.

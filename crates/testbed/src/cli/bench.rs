@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
+use ovid_agent::text::print_result;
 use clap::{Args, ValueEnum};
 
 use crate::bench::fleet::PortInUse;
@@ -334,13 +335,13 @@ impl OutputArgs {
     fn show(&self, report: &Report) -> anyhow::Result<()> {
         let json = || serde_json::to_string_pretty(&report.json());
         match &self.json {
-            Some(path) if path.as_os_str() == "-" => println!("{}", json()?),
+            Some(path) if path.as_os_str() == "-" => print_result(&json()?)?,
             Some(path) => {
-                print!("{report}");
+                print_result(report.to_string().trim_end())?;
                 fs::write(path, json()? + "\n")
                     .with_context(|| format!("cannot write {}", path.display()))?;
             }
-            None => print!("{report}"),
+            None => print_result(report.to_string().trim_end())?,
         }
         Ok(())
     }

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use ovid_agent::text::{print_note, print_result};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value, json};
@@ -141,17 +142,15 @@ pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()>
 }
 
 /// All kinds of faults that this user can inject.
-#[expect(clippy::print_stderr, reason = "warns about skipped faults before a long run")]
 pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     let mut kinds = vec![FaultKind::Kill, FaultKind::Freeze, FaultKind::Wipe, FaultKind::Move];
     match if args.inside { Ok(()) } else { network::check() } {
         Ok(()) => kinds.push(FaultKind::Cut),
-        Err(error) => eprintln!("skipping network partitions in this run: {error:#}"),
+        Err(error) => print_note(&format!("skipping network partitions in this run: {error:#}")),
     }
     kinds
 }
 
-#[expect(clippy::print_stdout, reason = "the result of this command goes to standard output")]
 pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     let defaults = T::DEFAULTS;
     let servers = args.servers.unwrap_or(defaults.servers + u8::from(args.shards.is_some()));
@@ -203,15 +202,16 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         }
     };
     if args.json {
-        println!("{}", outcome.json(&options));
+        print_result(&outcome.json(&options).to_string())?;
     } else {
-        engine.iter().chain(&outcome.lines).for_each(|line| println!("{line}"));
+        engine.iter().chain(&outcome.lines).try_for_each(|line| print_result(line))?;
     }
     if outcome.is_clean {
         return Ok(ExitCode::SUCCESS);
     }
     run_folder.keep();
-    println!("the run's logs and data are in {folder}");
+    let kept = format!("the run's logs and data are in {folder}");
+    if args.json { print_note(&kept); } else { print_result(&kept)?; }
     Ok(ExitCode::from(EXIT_FAILED))
 }
 

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::text;
 use ovid_overlay::sim::OverlayScenario;
@@ -159,7 +159,7 @@ fn run_one_of(
     }
     let scenario = find(scenarios, &args.scenario)?;
     if args.explore.explore {
-        return explore::run(scenario, args, out);
+        return explore::run(scenarios, scenario, args, out);
     }
     if let Some(at) = args.serve.serve {
         return serve::run(scenarios, scenario, args, at, out).map(|()| Verdict::Passed);
@@ -187,12 +187,22 @@ fn run_one_of(
     })
 }
 
-fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> Result<&'a dyn Scenario, PlanError> {
-    let found = scenarios.iter().find(|scenario| scenario.name() == name);
-    found.map(AsRef::as_ref).ok_or_else(|| {
-        let known: Vec<&str> = scenarios.iter().map(|scenario| scenario.name()).collect();
-        PlanError::UnknownScenario { name: name.to_owned(), known: known.join(", ") }
-    })
+/// The scenario with this name or alias.
+fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'a dyn Scenario> {
+    let named = |name: &str| scenarios.iter().find(|scenario| scenario.name() == name);
+    // The scenarios of the chat are named after its agent type.
+    let aliased = || named(&format!("messenger{}", name.strip_prefix("chat")?));
+    if let Some(scenario) = named(name).or_else(aliased) {
+        return Ok(scenario.as_ref());
+    }
+    let known: Vec<&str> = scenarios.iter().map(|scenario| scenario.name()).collect();
+    let distances = known.iter().map(|known| (strsim::damerau_levenshtein(&name.to_lowercase(), known), known));
+    match distances.min() {
+        Some((distance, nearest)) if distance <= nearest.len() / 3 => {
+            bail!("unknown scenario {name:?}; did you mean {nearest}? `ovid sim list` lists all scenarios")
+        }
+        _ => Err(PlanError::UnknownScenario { name: name.to_owned(), known: known.join(", ") }.into()),
+    }
 }
 
 impl SimArgs {

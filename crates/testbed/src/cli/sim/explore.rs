@@ -6,6 +6,7 @@ use std::io::Write;
 use std::time::Instant;
 
 use anyhow::Context;
+use ovid_agent::text::listed;
 use clap::Args;
 use ovid_sim::{Exploration, Fault, Plan, Scenario, validate};
 use ovid_trace::Writer;
@@ -28,7 +29,7 @@ pub(super) struct ExploreArgs {
 /// The default number of servers. With more, the state space is usually far too large.
 const SERVERS: u32 = 3;
 
-pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write) -> anyhow::Result<Verdict> {
+pub(super) fn run(all: &[Box<dyn Scenario>], scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write) -> anyhow::Result<Verdict> {
     let mut plan = args.plan(scenario)?;
     plan.servers = args.servers.unwrap_or(SERVERS);
     if args.faults.is_none() {
@@ -36,7 +37,11 @@ pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write)
     }
     validate(scenario, &plan)?;
     let trace_file = args.trace.as_deref().map(create).transpose()?;
-    let (found, seconds) = explore(scenario, &plan, args.explore.depth)?;
+    let (found, seconds) = explore(scenario, &plan, args.explore.depth).with_context(|| {
+        let explorable = all.iter().filter(|other| other.explore(&default_plan(other.as_ref()), 0).is_some());
+        let names = listed(explorable.map(|other| other.name()));
+        format!("{} cannot be explored; --explore supports {names}", scenario.name())
+    })?;
     if args.json {
         writeln!(out, "{}", json(scenario, &plan, &found, seconds))?;
     } else {
@@ -54,12 +59,15 @@ pub(super) fn run(scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write)
     })
 }
 
+fn default_plan(scenario: &dyn Scenario) -> Plan {
+    Plan { servers: SERVERS, faults: BTreeSet::new(), ..scenario.default_plan() }
+}
+
 #[expect(clippy::disallowed_methods, reason = "the report includes the speed of the search")]
-fn explore(scenario: &dyn Scenario, plan: &Plan, depth: u32) -> anyhow::Result<(Exploration, f64)> {
+fn explore(scenario: &dyn Scenario, plan: &Plan, depth: u32) -> Option<(Exploration, f64)> {
     let started = Instant::now();
-    let found = batch::quietly(|| scenario.explore(plan, depth));
-    let found = found.with_context(|| format!("{} cannot be explored", scenario.name()))?;
-    Ok((found, started.elapsed().as_secs_f64()))
+    let found = batch::quietly(|| scenario.explore(plan, depth))?;
+    Some((found, started.elapsed().as_secs_f64()))
 }
 
 fn print(

@@ -119,8 +119,9 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     }
     let idle = options.idle.as_secs();
     report.note(format!(
-        "joined: from the start of the second member until the first one lists all; B/s: IP bytes sent by each \
-         idle member over {idle} s, during which false deaths are also counted; event: from the start of the publishing command"
+        "joined: from the start of the second member until the first one lists all; \
+         B/s: IP bytes sent by each idle member over {idle} s, during which false deaths are also counted; \
+         event: from the start of the publishing command"
     ));
     Ok(())
 }

@@ -42,7 +42,8 @@ impl Scenario for KvsScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a key-value store with a log (server 0) and its clients: linearizable, durable, and every command is answered"
+        "a key-value store with a log (server 0) and its clients: linearizable, durable, and every command \
+         is answered"
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -60,7 +61,8 @@ impl Scenario for ReplicatedKvsScenario {
     }
 
     fn about(&self) -> &'static str {
-        "three key-value stores with a replicated log (servers 0 to 2), and clients that use all of them as one store"
+        "three key-value stores with a replicated log (servers 0 to 2), and clients that use all of them as \
+         one store"
     }
 
     fn default_plan(&self) -> Plan {

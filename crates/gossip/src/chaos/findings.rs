@@ -95,7 +95,8 @@ impl Findings {
                 if lasts > MISSING_MAX {
                     let what = if absence.was_dropped { "declared dead" } else { "not known" };
                     self.violations.push(format!(
-                        "{} was {what} by {} from {:.1} s to {:.1} s, although both were running and connected",
+                        "{} was {what} by {} from {:.1} s to {:.1} s, although both were running and \
+                         connected",
                         name_of(member),
                         name_of(by),
                         from.as_secs_f64(),

@@ -77,7 +77,8 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
     let mut lines = vec![
         format!("{} gossip daemons, seed {}: {}", options.servers, options.seed, faults(&report.faults)),
         format!(
-            "{} services registered or changed, {} removed, {} events published in {:.0} s; {} requests without an answer, {} not sent",
+            "{} services registered or changed, {} removed, {} events published in {:.0} s; {} requests \
+             without an answer, {} not sent",
             counts.registered,
             counts.removed,
             findings.events,
@@ -92,7 +93,8 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             spread(findings.delivery)
         ),
         format!(
-            "longest time a live, reachable member was missing: {} ms (limit {} ms), {} in the view of {} from {:.3} s",
+            "longest time a live, reachable member was missing: {} ms (limit {} ms), {} in the view of {} \
+             from {:.3} s",
             ms(lasts),
             ms(MISSING_MAX),
             name_of(member),

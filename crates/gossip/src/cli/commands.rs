@@ -257,7 +257,8 @@ fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
         wait(ROTATION_POLL_INTERVAL);
     }
     bail!(
-        "not all members have the new key {new} yet; it becomes the primary key once they do; see `ovid gossip keys list`"
+        "not all members have the new key {new} yet; it becomes the primary key once they do; see `ovid \
+         gossip keys list`"
     )
 }
 

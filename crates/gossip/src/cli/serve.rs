@@ -311,7 +311,7 @@ fn print_next_steps(
     if let Some(http) = args.http.first() {
         let is_encrypted = args.tls_certificate.is_some() && !http.ip().is_loopback();
         let scheme = if is_encrypted { "https" } else { "http" };
-        let what = if overlays.len() == 1 { "this overlay" } else { "these overlays" };
+        let what = if overlays.len() == 1 { "this cluster" } else { "these clusters" };
         let _ = writeln!(out, "the page of {what}: {scheme}://{http}/");
     }
 }

@@ -23,7 +23,8 @@ fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let given = &args.experiments;
     if let Some(option) = args.of_scenarios().or_else(|| given.of_overlays(args)) {
         bail!(
-            "{option} does not apply to experiments of {}; they accept --members, --seed, --seeds and --latency-us",
+            "{option} does not apply to experiments of {}; they accept --members, --seed, --seeds and \
+             --latency-us",
             args.scenario
         );
     }

@@ -70,7 +70,8 @@ impl Gossip {
         let (service, checks): (Service, Vec<CheckDefinition>) = request.json()?;
         let runs_scripts = checks.iter().any(|check| matches!(check.probe, Probe::Script { .. }));
         if runs_scripts && !self.settings.remote_scripts {
-            let why = "script checks are disabled for clients: use `ovid gossip serve --services` or --remote-scripts";
+            let why = "script checks are disabled for clients: use `ovid gossip serve --services` or \
+                --remote-scripts";
             return Err(refused(403, why));
         }
         Ok(Command::Register { service, checks, replaces_checks: true })

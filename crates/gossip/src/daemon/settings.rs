@@ -161,7 +161,8 @@ impl Settings {
         for at in self.http.iter().filter(|at| !at.ip().is_loopback()) {
             if !self.tls && !self.plain {
                 let what = format!(
-                    "{at} is open to other hosts: it needs a certificate, or \"plain\" if its network can be trusted"
+                    "{at} is open to other hosts: it needs a certificate, or \"plain\" if its network can \
+                     be trusted"
                 );
                 return Err(Mistake::in_attr("http", what));
             }

@@ -95,7 +95,8 @@ pub(crate) const ALL: [Experiment; 7] = [
     },
     Experiment {
         name: "one-way",
-        method: "Links work in one direction only, for a minute. Then a member is killed while the fault continues.",
+        method: "Links work in one direction only, for a minute. Then a member is killed while the fault \
+            continues.",
         levels: |_| &[1, 10],
         level: "{} % of the links one-way",
         run: |network, percent| {
@@ -236,7 +237,7 @@ fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sa
     ]
 }
 
-/// Creates a sample. [`Experiment::run`] fills in the level.
+/// Creates a sample. `Experiment::run` fills in the level.
 fn measured(what: &str, value: f64) -> Sample {
     Sample::new(what, 0, value)
 }

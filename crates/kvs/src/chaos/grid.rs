@@ -183,7 +183,8 @@ pub fn check_ports(servers: usize, base_port: u16) -> anyhow::Result<()> {
     let base_port_max = (u16::MAX - CONTROL_PORT_ABOVE).saturating_sub(boxes - 1);
     ensure!(
         (1..=base_port_max).contains(&base_port),
-        "--base-port {base_port}: expected 1 to {base_port_max}, since each of {boxes} boxes needs one port from there upwards and a control port {CONTROL_PORT_ABOVE} higher"
+        "--base-port {base_port}: expected 1 to {base_port_max}, since each of {boxes} boxes needs one port \
+         from there upwards and a control port {CONTROL_PORT_ABOVE} higher"
     );
     Ok(())
 }

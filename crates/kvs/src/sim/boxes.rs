@@ -58,7 +58,8 @@ impl Scenario for BoxesScenario {
     }
 
     fn about(&self) -> &'static str {
-        "whole boxes over byte streams: three with a replicated key-value store (servers 0 to 2), and one for each of its users"
+        "whole boxes over byte streams: three with a replicated key-value store (servers 0 to 2), and one \
+         for each of its users"
     }
 
     fn default_plan(&self) -> Plan {
@@ -89,7 +90,8 @@ impl Scenario for GrowingScenario {
     }
 
     fn about(&self) -> &'static str {
-        "whole boxes with a key-value store (servers 0 to 5) whose shards, replicas and boxes change by reloads, and one box for each of its users"
+        "whole boxes with a key-value store (servers 0 to 5) whose shards, replicas and boxes change by \
+         reloads, and one box for each of its users"
     }
 
     fn default_plan(&self) -> Plan {

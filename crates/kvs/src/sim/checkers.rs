@@ -84,7 +84,8 @@ impl<M: ServiceMessage> Checker<Node<M>> for Durable {
             let found = scan(world.log(STORE));
             if found.next <= self.committed || !found.damaged.is_empty() {
                 return Err(format!(
-                    "record {} was committed, and after a crash the log ends before record {} with damage at {:?}",
+                    "record {} was committed, and after a crash the log ends before record {} with damage \
+                     at {:?}",
                     self.committed, found.next, found.damaged
                 ));
             }

@@ -197,10 +197,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, evicted_max: bool) {
+        fn a_store_restored_from_rows_equals_the_original(steps in vec(step(), 0..60), from in 0..60_usize, is_later_shard: bool) {
             let new = || {
                 let mut state = State::new(3);
-                if evicted_max {
+                if is_later_shard {
                     state.accept_foreign_sessions();
                 }
                 state

@@ -74,7 +74,8 @@ impl FromStr for OverlayOptions {
                 None if part == "lan" => lan = true,
                 _ => {
                     return Err(format!(
-                        "{part:?} is not a valid setting: expected port=PORT, join=HOST, key=KEY, lan, wire=gossiperl or secret=TEXT; put a key that contains a comma in a file"
+                        "{part:?} is not a valid setting: expected port=PORT, join=HOST, key=KEY, lan, \
+                         wire=gossiperl or secret=TEXT; put a key that contains a comma in a file"
                     ));
                 }
             }
@@ -156,7 +157,8 @@ impl OverlayOptions {
                     let (option, name) =
                         if is_first { ("--key KEY", KEY_FILE) } else { ("key=KEY", "its data folder") };
                     bail!(
-                        "joining needs the key of the cluster: pass {option}; `ovid gossip serve` printed the key on the first host and saved it in {name}"
+                        "joining needs the key of the cluster: pass {option}; `ovid gossip serve` printed \
+                         the key on the first host and saved it in {name}"
                     )
                 }
                 Err(_) => {

@@ -36,7 +36,8 @@ pub(super) struct View {
 }
 
 /// The error message for API calls that gossiperl's protocol cannot support.
-pub(super) const UNSUPPORTED: &str = "this overlay uses gossiperl's protocol, which has events but no services, checks, queries or key rotation";
+pub(super) const UNSUPPORTED: &str = "this overlay uses gossiperl's protocol, which has events but no \
+    services, checks, queries or key rotation";
 /// How often the view is refreshed from the overlay.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
 /// The approximate size limit of the `subscriptions` tag.

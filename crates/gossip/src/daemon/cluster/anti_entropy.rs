@@ -58,23 +58,22 @@ impl Cluster {
     pub(super) fn reconcile(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<SummaryEntry>) {
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
-        for summary_entry in theirs {
-            known.push(summary_entry.member);
-            let Some(entry) = self.members.get(summary_entry.member) else {
-                wanted.push((summary_entry.member, 0));
+        for remote in theirs {
+            known.push(remote.member);
+            let Some(entry) = self.members.get(remote.member) else {
+                wanted.push((remote.member, 0));
                 continue;
             };
-            let own = entry.summary_entry(summary_entry.member);
-            let (newer, older) =
-                ((own.incarnation, own.state), (summary_entry.incarnation, summary_entry.state));
+            let own = entry.summary_entry(remote.member);
+            let (newer, older) = ((own.incarnation, own.state), (remote.incarnation, remote.state));
             if newer > older {
-                parts.extend(self.member_update(now, summary_entry.member, true));
+                parts.extend(self.member_update(now, remote.member, true));
             }
-            if own.version > summary_entry.version {
-                parts.push(self.items_since(summary_entry.member, summary_entry.version));
+            if own.version > remote.version {
+                parts.push(self.items_since(remote.member, remote.version));
             }
-            if newer < older || own.version < summary_entry.version {
-                wanted.push((summary_entry.member, own.version));
+            if newer < older || own.version < remote.version {
+                wanted.push((remote.member, own.version));
             }
         }
         known.sort_unstable();

@@ -18,7 +18,8 @@ pub struct Handler {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum HandlerError {
     #[error(
-        "{0:?} is not an event type; the types are {changes}, user, user:NAME, query and query:NAME. If it is part of the command, put `*=` before the command",
+        "{0:?} is not an event type; the types are {changes}, user, user:NAME, query and query:NAME. If it \
+         is part of the command, put `*=` before the command",
         changes = MemberChange::ALL.map(MemberChange::name).join(", ")
     )]
     Type(String),

@@ -167,10 +167,15 @@ pub(crate) mod agents {
     pub mod herd {
         pub use ovid_herd::groups::{Herd, PORT_DEFAULT};
         pub mod charter {
-            pub use ovid_herd::groups::charter::{
-                AHEAD_MS_MAX, Change, Changes, Charter, FOR_GOOD, MEMBERS_MAX, Member, NICK_BYTES_MAX,
-                Refused, Role, Ruling, RulingError, Setting, TOPIC_BYTES_MAX, Ticket,
+            pub use ovid_herd::groups::policy::{
+                AHEAD_MS_MAX, Change, Changes, FOR_GOOD, MEMBERS_MAX, Member, NICK_BYTES_MAX, Refused, Role,
+                Setting, TOPIC_BYTES_MAX, Ticket,
             };
+            renamed! {
+                Charter = ovid_herd::groups::policy::GroupPolicy;
+                Ruling = ovid_herd::groups::policy::PolicyChange;
+                RulingError = ovid_herd::groups::policy::PolicyError;
+            }
         }
         pub mod clock {
             pub use ovid_herd::groups::clock::{Clock, Moment};
@@ -528,9 +533,10 @@ pub mod chaos {
             pub use ovid_herd::chaos::groups::{Group, Kind, groups};
         }
         pub mod ledger {
-            pub use ovid_herd::chaos::ledger::{
-                Counts, Evidence, Ledger, Listing, Page, Post, number_of, numbers_of, text_of,
+            pub use ovid_herd::chaos::evidence::{
+                Counts, Evidence, Listing, Page, Post, number_of, numbers_of, text_of,
             };
+            renamed! { Ledger = ovid_herd::chaos::evidence::EvidenceCollector; }
         }
         pub mod nodes {
             pub use ovid_herd::chaos::nodes::{Node, Nodes, is_for_now};

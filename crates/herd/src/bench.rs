@@ -55,13 +55,13 @@ struct Nodes {
 /// The chat group that the measurements use.
 const GROUP: &str = "bench";
 /// The timeout of every wait.
-const LIMIT: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
 /// How long nodes need to become idle. Right after the start they look for peers more often and publish their
 /// groups.
 const SETTLE: Duration = Duration::from_secs(60);
 /// The number of groups per JOIN command, since an IRC line is limited to 512 bytes.
-const GROUPS_AT_ONCE: usize = 40;
+const GROUPS_PER_JOIN: usize = 40;
 /// The number of users who write the history. A node limits how much of the history one author can fill.
 const AUTHORS: usize = 4;
 
@@ -86,8 +86,8 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
         for node in 0..count {
             nodes.start(node)?;
         }
-        let places: Vec<String> = (0..count).map(|node| format!("{}:6667", ip_of(node))).collect();
-        let delays = talk(&places, options)?;
+        let addresses: Vec<String> = (0..count).map(|node| format!("{}:6667", ip_of(node))).collect();
+        let delays = talk(&addresses, options)?;
         thread::sleep(SETTLE);
         let (bytes, begun) = (bytes_sent()?, Instant::now());
         thread::sleep(options.idle);
@@ -98,8 +98,8 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
             progress.say(format!("{count} users on one ngIRCd"));
             let folder = Folder::create_in(&std::env::temp_dir(), "ovid-bench-ngircd")?;
             let _server = start_ngircd(program, folder.path())?;
-            let places = vec![format!("{}:6667", ip_of(0)); count];
-            talk(&places, options)?.add_to(report, "ngIRCd", count, None);
+            let addresses = vec![format!("{}:6667", ip_of(0)); count];
+            talk(&addresses, options)?.add_to(report, "ngIRCd", count, None);
             progress.step();
         }
     }
@@ -138,13 +138,13 @@ impl Delays {
 }
 
 /// Connects one user to each address. The first user starts sending as soon as all have joined.
-fn talk(places: &[String], options: &Options) -> anyhow::Result<Delays> {
+fn talk(addresses: &[String], options: &Options) -> anyhow::Result<Delays> {
     let mut people = Vec::new();
-    for (number, place) in places.iter().enumerate() {
-        people.push(Person::join(place, &format!("p{number}"), GROUP)?);
+    for (number, address) in addresses.iter().enumerate() {
+        people.push(Person::join(address, &format!("p{number}"), GROUP)?);
     }
     let (writer, readers) = people.split_first_mut().context("no user is connected")?;
-    writer.wait_for_people(GROUP, places.len(), LIMIT)?;
+    writer.wait_for_people(GROUP, addresses.len(), WAIT_TIMEOUT)?;
     let pause = Duration::from_secs(1) / options.rate.max(1);
     let mut delays = Vec::new();
     for number in 0..=options.messages {
@@ -152,8 +152,8 @@ fn talk(places: &[String], options: &Options) -> anyhow::Result<Delays> {
         let sent = Instant::now();
         writer.say(GROUP, &text)?;
         for reader in &mut *readers {
-            let come = reader.wait_for(&text, LIMIT)?;
-            delays.push(milliseconds(come.saturating_duration_since(sent)));
+            let arrived_at = reader.wait_for(&text, WAIT_TIMEOUT)?;
+            delays.push(milliseconds(arrived_at.saturating_duration_since(sent)));
         }
         thread::sleep(pause.saturating_sub(sent.elapsed()));
     }
@@ -182,10 +182,7 @@ fn catch_up(history: usize) -> anyhow::Result<String> {
         wait("the new node to have all messages", || Ok(messages(AUTHORS)? >= history))?;
         times.push(begun.elapsed().as_secs_f64());
     }
-    Ok(format!(
-        "a new node fetches a history of {history} messages in {} s",
-        spread(&times, 1)
-    ))
+    Ok(format!("a new node fetches a history of {history} messages in {} s", spread(&times, 1)))
 }
 
 /// Measures the resource use of a node that follows many groups, in a network of three nodes.
@@ -199,8 +196,8 @@ fn follow_many(options: &Options) -> anyhow::Result<String> {
     let begun = Instant::now();
     let names: Vec<String> = (0..options.groups).map(|number| format!("g{number}")).collect();
     let mut person = Person::connect(&format!("{}:6667", ip_of(0)), "many")?;
-    for names in names.chunks(GROUPS_AT_ONCE) {
-        person.join_all(names, LIMIT)?;
+    for names in names.chunks(GROUPS_PER_JOIN) {
+        person.join_all(names, WAIT_TIMEOUT)?;
     }
     let followed = begun.elapsed().as_secs_f64();
     drop(person);
@@ -210,7 +207,8 @@ fn follow_many(options: &Options) -> anyhow::Result<String> {
     let (late, bytes) = (Usage::of_groups(&[many])?, bytes_sent()? - bytes);
     let seconds = options.idle.as_secs_f64();
     Ok(format!(
-        "a node with {} groups, created in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % of a core and {:.1} KiB/s sent by all three nodes",
+        "a node with {} groups, created in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % \
+         of a core and {:.1} KiB/s sent by all three nodes",
         options.groups,
         late.resident_kib >> 10,
         before.resident_kib >> 10,
@@ -252,7 +250,7 @@ impl Nodes {
 
 fn command(node: usize, line: &str) -> anyhow::Result<Answer> {
     let at = format!("{}:8080", ip_of(node)).parse()?;
-    let answer = request(at, "POST", "/v1/command", Bytes::copy_from_slice(line.as_bytes()), LIMIT);
+    let answer = request(at, "POST", "/v1/command", Bytes::copy_from_slice(line.as_bytes()), WAIT_TIMEOUT);
     match serde_json::from_slice(&answer.map_err(|error| anyhow::anyhow!("{error}"))?)? {
         Answer::Error(why) => bail!("{line}: {why}"),
         answer => Ok(answer),
@@ -281,5 +279,5 @@ fn start_ngircd(program: &Path, folder: &Path) -> anyhow::Result<Group> {
 }
 
 fn wait(what: &str, holds: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    wait_for(what, LIMIT, POLL, holds)
+    wait_for(what, WAIT_TIMEOUT, POLL, holds)
 }

@@ -13,9 +13,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
+pub mod evidence;
 pub mod findings;
 pub mod groups;
-pub mod ledger;
 pub mod nodes;
 pub mod people;
 
@@ -31,9 +31,9 @@ use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::{Members, faults, name_of, on_each};
 use ovid_testbed::chaos::{Options, Progress, create_folder};
 
+use self::evidence::{Counts, EvidenceCollector, Listing, numbers_of};
 use self::findings::Findings;
 use self::groups::{Group, Kind};
-use self::ledger::{Counts, Ledger, Listing, numbers_of};
 use self::nodes::{Node, Nodes};
 use self::people::{People, Surroundings};
 use crate::groups::console::Answer;
@@ -56,7 +56,7 @@ pub struct Report {
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
 /// How long the nodes may take to discover each other at startup. Each first has to solve the DHT's key
 /// puzzle, which takes a while.
-const START_LIMIT: Duration = Duration::from_secs(300);
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(500);
 /// A count that exceeds the number of messages in any run.
 const ALL: usize = 1_000_000;
@@ -74,14 +74,14 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     members.start_all()?;
     let groups = Arc::new(groups::groups(options.servers));
     let nodes = begin(&members, &groups)?;
-    let ledger = Arc::new(Ledger::default());
-    let around = Surroundings {
+    let ledger = Arc::new(EvidenceCollector::default());
+    let shared = Surroundings {
         groups: Arc::clone(&groups),
         journal: Arc::clone(&journal),
         ledger: Arc::clone(&ledger),
     };
     let begun = Instant::now();
-    let people = People::start(nodes.clone(), &around, (Rng::new(options.seed ^ PEOPLE_SEED), options.rate))?;
+    let people = People::start(nodes.clone(), &shared, (Rng::new(options.seed ^ PEOPLE_SEED), options.rate))?;
     let plan = faults::plan(options.seed, options.servers, &options.kinds, options.duration);
     let faults = members.inject_all(&plan, &options.kinds, progress);
     let people = people.finish();
@@ -92,12 +92,12 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     let mut refused = Vec::new();
     if agreed.is_some() {
         progress(options.duration, "each user writes once more");
-        let refusals = on_each(nodes.len(), |member| people::write_to_all(&nodes[member], member, &around));
+        let refusals = on_each(nodes.len(), |member| people::write_to_all(&nodes[member], member, &shared));
         refused = refusals.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
         (_, last) = settle(&members, &groups, &nodes, &journal)?;
     }
     // Dropping the members kills the nodes.
-    drop((members, around));
+    drop((members, shared));
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
     let evidence = ledger.evidence();
     let messages = options.folder.join(MESSAGE_LOG);
@@ -130,8 +130,8 @@ fn begin(members: &Members<Nodes>, groups: &[Group]) -> anyhow::Result<Vec<Node>
         if seen.iter().all(|seen| seen.as_ref().is_ok_and(|seen| *seen == hosts.count())) {
             break;
         }
-        if begun.elapsed() > START_LIMIT {
-            bail!("the nodes have not found each other within {} s: {seen:?}", START_LIMIT.as_secs());
+        if begun.elapsed() > START_TIMEOUT {
+            bail!("the nodes have not found each other within {} s: {seen:?}", START_TIMEOUT.as_secs());
         }
         thread::sleep(STEP);
     }
@@ -148,7 +148,10 @@ fn begin(members: &Members<Nodes>, groups: &[Group]) -> anyhow::Result<Vec<Node>
             }
         });
         let invitation = invited.into_iter().next().context("expected one result")?;
-        invitations.insert(group.name, invitation.with_context(|| format!("{} cannot create a private group", name_of(founder)))?);
+        invitations.insert(
+            group.name,
+            invitation.with_context(|| format!("{} cannot create a private group", name_of(founder)))?,
+        );
     }
     let invitations = Arc::new(invitations);
     Ok((0..hosts.count()).map(|member| of(member, &invitations)).collect())

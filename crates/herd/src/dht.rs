@@ -36,28 +36,28 @@
 //! as it keeps relaying. A malicious node that is among the closest to a key can drop its records, although
 //! the other holders still have them.
 
-mod answering;
-mod asking;
 mod clock;
 mod groups;
 mod hostile;
 pub mod id;
+mod inbound;
 pub mod keys;
 mod lookup;
+mod maintenance;
+mod outbound;
 mod packet;
-mod publishing;
+mod publication;
 mod ranges;
 mod record;
 mod replication;
 mod requests;
-mod searching;
+mod search;
 pub mod sim;
 mod store;
 mod table;
 #[cfg(test)]
 mod tests;
 mod traffic;
-mod upkeep;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -71,18 +71,18 @@ use thiserror::Error;
 
 use self::clock::Clock;
 use self::groups::Groups;
-pub(crate) use self::hostile::Conspiracy;
+pub(crate) use self::hostile::Adversary;
 use self::id::Id;
 use self::keys::{KeyChecker, NodeKey, PUZZLE_BITS, PublicKey, Scheme};
-use self::publishing::Publication;
+use self::maintenance::Maintenance;
+use self::publication::Publication;
 pub use self::record::{LIFETIME_MAX, SLOTS, VALUE_BYTES_MAX};
 use self::replication::Replication;
 use self::requests::Requests;
-use self::searching::{Running, Spreads};
+use self::search::{Running, Spreads};
 use self::store::Store;
-use self::table::Table;
+use self::table::RoutingTable;
 pub use self::traffic::{Traffic, Work};
-use self::upkeep::Upkeep;
 
 /// The parameters of a node. All nodes of one DHT must use the same `scheme`, `puzzle_bits` and `copies`.
 #[derive(Clone, Debug)]
@@ -184,10 +184,10 @@ pub struct Dht {
     key: NodeKey,
     rng: Rng,
     clock: Clock,
-    table: Table,
+    table: RoutingTable,
     store: Store,
     requests: Requests,
-    upkeep: Upkeep,
+    maintenance: Maintenance,
     replication: Replication,
     running: BTreeMap<u64, Running>,
     waiting: VecDeque<Running>,
@@ -220,10 +220,10 @@ impl Dht {
         Self {
             checker,
             clock: Clock::new(settings.calendar.clone()),
-            table: Table::new(id, settings.copies),
-            store: Store::new(id, key.unguessable(SAMPLES, rng.number())),
+            table: RoutingTable::new(id, settings.copies),
+            store: Store::new(id, key.unguessable(SALT_PURPOSE, rng.number())),
             requests: Requests::new(),
-            upkeep: Upkeep::new(now),
+            maintenance: Maintenance::new(now),
             replication: Replication::default(),
             running: BTreeMap::new(),
             waiting: VecDeque::new(),
@@ -252,7 +252,7 @@ impl Dht {
         if self.is_search_due() {
             return Time::ZERO;
         }
-        self.requests.deadline().map_or(self.upkeep.next_at, |due| due.min(self.upkeep.next_at))
+        self.requests.deadline().map_or(self.maintenance.next_at, |due| due.min(self.maintenance.next_at))
     }
 
     pub fn next_transmission(&mut self) -> Option<Transmission> {
@@ -298,14 +298,14 @@ impl Dht {
     fn time_out(&mut self, now: Time) {
         self.start_waiting(now);
         self.handle_overdue(now);
-        if now >= self.upkeep.next_at {
-            self.upkeep(now);
+        if now >= self.maintenance.next_at {
+            self.maintenance(now);
         }
     }
 }
 
 /// The domain separator for deriving the store's sampling salt.
-const SAMPLES: u64 = 2;
+const SALT_PURPOSE: u64 = 2;
 /// The lifetime of a directory entry: how long a group stays listed after its last follower goes offline
 /// without unlisting it.
-const LISTED: Duration = Duration::from_secs(1_800);
+const LISTING_LIFETIME: Duration = Duration::from_secs(1_800);

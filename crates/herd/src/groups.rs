@@ -1,7 +1,6 @@
 //! Serverless group chat: the followers of a group store and relay its messages.
 
 mod agent;
-pub mod charter;
 mod clients;
 pub mod clock;
 pub mod console;
@@ -16,6 +15,7 @@ pub mod node;
 mod original;
 pub mod packet;
 pub mod person;
+pub mod policy;
 pub mod presence;
 pub mod secrets;
 pub mod stored;

@@ -4,6 +4,7 @@
 pub mod bench;
 pub mod chaos;
 pub mod cli;
+mod deprecated;
 pub mod dht;
 pub mod groups;
 pub mod original;

@@ -303,11 +303,11 @@ impl<A: HasHerd + 'static> People<A> {
     fn secret(&self, herd: &Herd, line: &str) -> Option<Secret> {
         let (label, text) = line.strip_prefix("say ")?.split_once(' ')?;
         let group = herd.node().find_group(label).ok()?;
-        let charter = herd.node().group(group)?.follower().charter();
-        let Access::Private { founder, .. } = *charter.group().access() else { return None };
+        let policy = herd.node().group(group)?.follower().policy();
+        let Access::Private { founder, .. } = *policy.group().access() else { return None };
         let author = herd.node().me().identity.id();
-        let members = charter.members().keys().copied().filter(|member| *member != author);
-        let removed = self.ids.iter().copied().filter(|person| charter.is_removed(*person));
+        let members = policy.members().keys().copied().filter(|member| *member != author);
+        let removed = self.ids.iter().copied().filter(|person| policy.is_removed(*person));
         Some(Secret {
             text: text.to_owned(),
             group,

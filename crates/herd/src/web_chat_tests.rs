@@ -79,7 +79,7 @@ impl Lab {
 }
 
 #[test]
-fn a_command_for_the_service_is_carried_out_once() {
+fn a_resent_service_command_runs_once() {
     let mut lab = Lab::new();
     let command = json!({ "text": "found private tea", "id": "a1" });
     for _ in 0..2 {
@@ -89,7 +89,7 @@ fn a_command_for_the_service_is_carried_out_once() {
 }
 
 #[test]
-fn the_answer_to_an_invitation_is_the_channel_that_was_joined() {
+fn joining_by_invitation_returns_the_joined_channel() {
     let mut lab = Lab::new();
     let path = format!("/v1/channels/{}", lab.invitation());
     // An open group has the same name.
@@ -102,7 +102,7 @@ fn the_answer_to_an_invitation_is_the_channel_that_was_joined() {
 }
 
 #[test]
-fn channels_are_looked_for_before_they_are_listed() {
+fn channels_are_discovered_before_they_are_listed() {
     let mut lab = Lab::new();
     assert_eq!(lab.ask(0, "PUT", "/v1/channels/mercury", &Value::Null).0, 200);
     lab.run(10);

@@ -10,7 +10,7 @@ use ovid_agent::{Conn, Secret};
 
 use super::caps::{Cap, Caps};
 use super::service::{Event, Kind, Request, Rules, Said, Stamp};
-use super::web::WebSocket;
+use super::websocket::WebSocket;
 use crate::wire::{LINE_BYTES_MAX, Reply, TAGS_BYTES_MAX, time_of};
 
 #[derive(Debug)]
@@ -40,11 +40,11 @@ pub(super) struct Client {
     pub(super) answers: bool,
     batches: u64,
     /// The nicknames on the `MONITOR` list, keyed by their case-folded form.
-    pub(super) watched: BTreeMap<String, String>,
+    pub(super) monitored: BTreeMap<String, String>,
     /// The id of the last unconfirmed message in each conversation. The next field holds the token and the
     /// message ids of the pending confirmation `PING`.
     unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
-    pub(super) asked: Option<(String, Vec<Arc<str>>)>,
+    pub(super) pending_confirmation: Option<(String, Vec<Arc<str>>)>,
     pings: u64,
     pub(super) opened_at: Time,
     pub(super) heard_at: Time,
@@ -108,9 +108,9 @@ impl Client {
             response: None,
             answers: false,
             batches: 0,
-            watched: BTreeMap::new(),
+            monitored: BTreeMap::new(),
             unconfirmed: BTreeMap::new(),
-            asked: None,
+            pending_confirmation: None,
             pings: 0,
             opened_at: now,
             heard_at: now,
@@ -280,13 +280,13 @@ impl Client {
 
     /// Sends a `PING` whose `PONG` confirms delivery of the messages sent so far, unless one is already
     /// pending.
-    pub(super) fn ask_for_arrivals(&mut self, rules: &Rules) {
-        if self.asked.is_none() && !self.unconfirmed.is_empty() && self.entered() {
+    pub(super) fn request_confirmation(&mut self, rules: &Rules) {
+        if self.pending_confirmation.is_none() && !self.unconfirmed.is_empty() && self.entered() {
             let ids = std::mem::take(&mut self.unconfirmed).into_values().collect();
             self.pings += 1;
             let token = format!("arrived-{}", self.pings);
             self.write(&Reply::new(&rules.server, "PING").text(&token));
-            self.asked = Some((token, ids));
+            self.pending_confirmation = Some((token, ids));
         }
     }
 

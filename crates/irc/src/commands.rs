@@ -46,7 +46,7 @@ impl Client {
             "CHATHISTORY" => self.history_command(line, rules),
             "MARKREAD" => self.mark_read(line, service),
             "REDACT" => self.redact(line, rules),
-            _ => self.question(at, line, service),
+            _ => self.answer_query(at, line, service),
         }
     }
 

@@ -70,12 +70,12 @@ impl Client {
             Event::Targets(targets) => self.targets(rules, targets),
             Event::Channels { conditions } => self.list(at, conditions, service),
             Event::Read { target, upto_ms } => self.show_read(rules, target, *upto_ms),
-            event => self.about_itself(event, service),
+            event => self.own_event(event, service),
         }
     }
 
     /// Handles the events that concern only this client.
-    fn about_itself(&mut self, event: &Event, service: &dyn Service) {
+    fn own_event(&mut self, event: &Event, service: &dyn Service) {
         let rules = service.rules();
         match event {
             Event::Entered(person) => self.welcome(person, service),

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_for_history_name_a_part_of_it() {
+    fn chathistory_subcommands_are_parsed() {
         let part = |subcommand: &str, words: &[&str]| match request(subcommand, words) {
             Ok(Request::History(HistoryRequest { part, limit, .. })) => Ok((part, limit)),
             Ok(other) => panic!("{other:?}"),

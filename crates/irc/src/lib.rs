@@ -31,8 +31,8 @@ mod server;
 mod service;
 #[cfg(test)]
 mod tests;
-mod web;
 pub mod web_chat;
+mod websocket;
 pub mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,8 +54,8 @@ pub use self::service::{
     Accounts, Admission, Channel, Entry, Event, Events, HistoryRequest, Kind, Member, ModeChange, Moment,
     Part, Person, Place, Progress, Request, Rules, Said, Service, Stamp, Tags, Topic, WEB_CLIENTS_FROM,
 };
-pub(crate) use self::service::{Passed, Receivers};
-use self::web::{WebSocket, WebSocketEvent};
+pub(crate) use self::service::{Forwarded, Receivers};
+use self::websocket::{WebSocket, WebSocketEvent};
 use self::wire::{Line, LineError, fold};
 
 /// The IRC connections of one server.
@@ -69,7 +69,7 @@ pub struct Irc {
     most: usize,
     check_at: Option<Time>,
     /// Events and results to forward to web clients.
-    passed: Vec<Passed>,
+    forwarded: Vec<Forwarded>,
 }
 
 /// Bytes to send to a client.
@@ -145,7 +145,7 @@ impl Irc {
     /// Sends the reason to a client and closes its connection.
     pub fn hang_up(&mut self, conn: Conn, why: &str) {
         if conn >= WEB_CLIENTS_FROM {
-            return self.passed.push(Passed::HangUp(conn, why.to_owned()));
+            return self.forwarded.push(Forwarded::HangUp(conn, why.to_owned()));
         }
         if let Some(client) = self.clients.get_mut(&conn) {
             client.close(why);
@@ -171,7 +171,7 @@ impl Irc {
     /// Completes a request for which the service returned [`Progress::Later`].
     pub fn finish(&mut self, at: Moment, conn: Conn, events: Events, service: &mut dyn Service) {
         if conn >= WEB_CLIENTS_FROM {
-            return self.passed.push(Passed::Finished(conn, events));
+            return self.forwarded.push(Forwarded::Finished(conn, events));
         }
         self.show(at, Some(conn), events, service);
         if let Some(client) = self.clients.get_mut(&conn) {
@@ -181,8 +181,8 @@ impl Irc {
     }
 
     /// Takes the events and results for web clients.
-    pub(crate) fn take_passed(&mut self) -> Vec<Passed> {
-        std::mem::take(&mut self.passed)
+    pub(crate) fn take_forwarded(&mut self) -> Vec<Forwarded> {
+        std::mem::take(&mut self.forwarded)
     }
 
     /// Whether the service is still executing a request of this client.
@@ -215,11 +215,11 @@ impl Irc {
         let mut gone = Vec::new();
         for (conn, client) in &mut self.clients {
             let silent = at.now.since(client.pinged_at.unwrap_or(client.heard_at));
-            if !client.entered() && at.now.since(client.opened_at) >= ENTER_PATIENCE && !client.waits {
+            if !client.entered() && at.now.since(client.opened_at) >= REGISTRATION_TIMEOUT && !client.waits {
                 gone.push((*conn, "Registration timed out"));
-            } else if client.pinged_at.is_some() && silent >= PING_PATIENCE {
+            } else if client.pinged_at.is_some() && silent >= PING_TIMEOUT {
                 gone.push((*conn, "Ping timeout"));
-            } else if client.pinged_at.is_none() && client.entered() && silent >= SILENCE {
+            } else if client.pinged_at.is_none() && client.entered() && silent >= IDLE_BEFORE_PING {
                 client.pinged_at = Some(at.now);
                 client.write(&wire::Reply::new("", "PING").text(&rules.server));
                 self.touched.insert(*conn);
@@ -238,7 +238,7 @@ impl Irc {
         while let Some(conn) = self.touched.pop_first() {
             let Some(client) = self.clients.get_mut(&conn) else { continue };
             if service.rules().confirms {
-                client.ask_for_arrivals(service.rules());
+                client.request_confirmation(service.rules());
             }
             if client.sent_bytes + client.out.len() > OUT_BYTES_MAX {
                 client.close("Send queue exceeded");
@@ -272,7 +272,7 @@ impl Irc {
                 continue;
             }
             client.end_response(service.rules());
-            client.try_to_enter(service.rules());
+            client.try_to_register(service.rules());
             if !client.requests.is_empty() {
                 client.begin_response(None);
                 continue;
@@ -282,7 +282,7 @@ impl Irc {
                 return;
             }
             let Some(line) = client.lines.pop_front() else { return };
-            client.lines_bytes -= line.len() + LINE_BYTES_BESIDE;
+            client.lines_bytes -= line.len() + LINE_OVERHEAD_BYTES;
             self.line(at, conn, &line, service);
         }
     }
@@ -315,9 +315,12 @@ impl Irc {
                 client.count_users(service.rules(), counts);
             }
             "PONG"
-                if client.asked.as_ref().is_some_and(|(token, _)| line.params.contains(&token.as_str())) =>
+                if client
+                    .pending_confirmation
+                    .as_ref()
+                    .is_some_and(|(token, _)| line.params.contains(&token.as_str())) =>
             {
-                if let Some((_, ids)) = client.asked.take() {
+                if let Some((_, ids)) = client.pending_confirmation.take() {
                     client.requests.push_back(Request::Arrived { ids });
                 }
             }
@@ -326,13 +329,15 @@ impl Irc {
     }
 
     /// Delivers events to their recipients. `requester` is the client whose request caused them.
-    fn show(&mut self, at: Moment, asker: Option<Conn>, events: Events, service: &mut dyn Service) {
-        let mut passed = Events::default();
+    fn show(&mut self, at: Moment, requester: Option<Conn>, events: Events, service: &mut dyn Service) {
+        let mut forwarded = Events::default();
         for (receivers, event) in events.0 {
             let receivers = match receivers {
                 Receivers::Some(receivers) => receivers,
-                Receivers::Asker => {
-                    let Some(client) = asker.and_then(|conn| self.clients.get_mut(&conn)) else { continue };
+                Receivers::Requester => {
+                    let Some(client) = requester.and_then(|conn| self.clients.get_mut(&conn)) else {
+                        continue;
+                    };
                     client.event(at, &event, true, service);
                     self.touched.insert(client.conn);
                     if let Event::Entered(_) = event {
@@ -345,34 +350,34 @@ impl Irc {
             let on_pages = receivers.iter().copied().filter(|conn| *conn >= WEB_CLIENTS_FROM);
             let on_pages: Vec<Conn> = on_pages.collect();
             if !on_pages.is_empty() {
-                passed.send(on_pages, event.clone());
+                forwarded.send(on_pages, event.clone());
             }
             for conn in &receivers {
                 let Some(client) = self.clients.get_mut(conn) else { continue };
                 // A delivered message is never part of the response, even if this client sent it.
-                let belongs = Some(*conn) == asker && !matches!(event, Event::Said(_));
+                let belongs = Some(*conn) == requester && !matches!(event, Event::Said(_));
                 let answers = std::mem::replace(&mut client.answers, belongs);
                 client.event(at, &event, false, service);
                 client.answers = answers;
                 self.touched.insert(*conn);
             }
-            self.show_to_watchers(at, &receivers, &event, service);
+            self.show_to_monitors(at, &receivers, &event, service);
         }
-        if !passed.is_empty() {
-            self.passed.push(Passed::Events(passed));
+        if !forwarded.is_empty() {
+            self.forwarded.push(Forwarded::Events(forwarded));
         }
     }
 
     /// Also reports away, account and real name changes to the clients that monitor the user
     /// (`extended-monitor`).
-    fn show_to_watchers(&mut self, at: Moment, shown: &[Conn], event: &Event, service: &dyn Service) {
+    fn show_to_monitors(&mut self, at: Moment, shown: &[Conn], event: &Event, service: &dyn Service) {
         if service.rules().without.contains(&Cap::ExtendedMonitor) {
             return;
         }
         let (Event::Away(who) | Event::Account(who) | Event::Realname(who)) = event else { return };
         let nick = fold(&who.nick);
         for (conn, client) in &mut self.clients {
-            let watches = !client.watched.is_empty() && client.watched.contains_key(&nick);
+            let watches = !client.monitored.is_empty() && client.monitored.contains_key(&nick);
             if watches && client.caps.has(Cap::ExtendedMonitor) && !shown.contains(conn) {
                 client.event(at, event, false, service);
                 self.touched.insert(*conn);
@@ -402,7 +407,7 @@ impl Client {
 
     /// Queues a line for execution.
     fn hold(&mut self, line: Vec<u8>) {
-        self.lines_bytes += line.len() + LINE_BYTES_BESIDE;
+        self.lines_bytes += line.len() + LINE_OVERHEAD_BYTES;
         if self.lines_bytes > LINES_BYTES_MAX {
             self.close("Receive queue exceeded");
         } else if self.closing.is_none() {
@@ -414,12 +419,12 @@ impl Client {
 /// The maximum size of a client's queued lines.
 const LINES_BYTES_MAX: usize = 1024 * 1024;
 /// The memory overhead of a queued line.
-const LINE_BYTES_BESIDE: usize = 64;
+const LINE_OVERHEAD_BYTES: usize = 64;
 /// The maximum size of a client's pending output.
 const OUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a client may be idle before it is pinged, and how long it then has to respond.
-const SILENCE: Duration = Duration::from_secs(120);
-const PING_PATIENCE: Duration = Duration::from_secs(60);
+const IDLE_BEFORE_PING: Duration = Duration::from_secs(120);
+const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take to register.
-const ENTER_PATIENCE: Duration = Duration::from_secs(60);
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(60);

@@ -7,7 +7,7 @@ pub(super) const TARGETS_MAX: usize = 4;
 /// The maximum number of changes in one `MODE`.
 pub(super) const CHANGES_MAX: usize = 20;
 /// The maximum size of a `MONITOR` list.
-pub(super) const WATCHED_MAX: usize = 100;
+pub(super) const MONITORED_MAX: usize = 100;
 /// The maximum number of messages in one `CHATHISTORY` response.
 pub(super) const HISTORY_MAX: usize = 100;
 pub(super) const USERNAME_BYTES_MAX: usize = 18;

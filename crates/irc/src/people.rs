@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::caps::Cap;
 use super::client::Client;
-use super::limits::{TARGETS_MAX, WATCHED_MAX};
+use super::limits::{MONITORED_MAX, TARGETS_MAX};
 use super::registration::is_nick;
 use super::service::{Member, Moment, Person, Rules, Service};
 use crate::wire::{Line, Reply, fold, matches_mask};
@@ -186,38 +186,39 @@ impl Client {
                 for nick in nicks {
                     if !is_nick(nick) {
                         self.numeric(rules, 432, &[nick], "Erroneous nickname");
-                    } else if self.watched.len() < WATCHED_MAX || self.watched.contains_key(&fold(nick)) {
-                        self.watched.insert(fold(nick), nick.to_owned());
+                    } else if self.monitored.len() < MONITORED_MAX || self.monitored.contains_key(&fold(nick))
+                    {
+                        self.monitored.insert(fold(nick), nick.to_owned());
                         added.push(nick.to_owned());
                     } else {
-                        self.numeric(rules, 734, &[&WATCHED_MAX.to_string(), nick], "The list is full");
+                        self.numeric(rules, 734, &[&MONITORED_MAX.to_string(), nick], "The list is full");
                     }
                 }
-                self.show_watched(&added, service);
+                self.show_monitored(&added, service);
             }
             "-" => {
                 for nick in nicks {
-                    self.watched.remove(&fold(nick));
+                    self.monitored.remove(&fold(nick));
                 }
             }
-            "C" | "c" => self.watched.clear(),
+            "C" | "c" => self.monitored.clear(),
             "L" | "l" => {
-                let nicks: Vec<String> = self.watched.values().cloned().collect();
+                let nicks: Vec<String> = self.monitored.values().cloned().collect();
                 for some in nicks.chunks(NICKS_IN_LINE) {
                     self.numeric(rules, 732, &[], &some.join(","));
                 }
                 self.numeric(rules, 733, &[], "End of the list");
             }
             "S" | "s" => {
-                let nicks: Vec<String> = self.watched.values().cloned().collect();
-                self.show_watched(&nicks, service);
+                let nicks: Vec<String> = self.monitored.values().cloned().collect();
+                self.show_monitored(&nicks, service);
             }
             _ => self.needs_more(rules, "MONITOR"),
         }
     }
 
     /// Reports which of these nicknames are online.
-    fn show_watched(&mut self, nicks: &[String], service: &dyn Service) {
+    fn show_monitored(&mut self, nicks: &[String], service: &dyn Service) {
         let find = |nick: &String| service.find(self.conn, nick).filter(|person| person.is_online);
         let (online, offline): (Vec<_>, Vec<_>) =
             nicks.iter().map(|nick| (nick, find(nick))).partition(|(_, found)| found.is_some());
@@ -234,7 +235,7 @@ impl Client {
 
     /// Reports that a user came online or went offline. Returns whether the client monitors that user.
     pub(super) fn presence(&mut self, rules: &Rules, who: &Arc<Person>, online: bool) -> bool {
-        if self.watched.is_empty() || !self.watched.contains_key(&fold(&who.nick)) {
+        if self.monitored.is_empty() || !self.monitored.contains_key(&fold(&who.nick)) {
             return false;
         }
         let (code, text) = if online { (730, who.source()) } else { (731, who.nick.to_string()) };

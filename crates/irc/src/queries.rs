@@ -7,7 +7,7 @@ use crate::wire::{Line, matches_mask, time_of};
 
 impl Client {
     /// Answers a query, or reports an unknown command.
-    pub(super) fn question(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
+    pub(super) fn answer_query(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
         let rules = service.rules();
         match line.command.as_str() {
             "NAMES" => self.names_command(line, service),
@@ -32,7 +32,7 @@ impl Client {
                 let version = concat!("ovid-", env!("CARGO_PKG_VERSION"));
                 self.numeric(rules, 351, &[version, &rules.server], "");
             }
-            "MOTD" => self.show_greeting(rules),
+            "MOTD" => self.show_motd(rules),
             "INFO" => {
                 self.numeric(rules, 371, &[], concat!("ovid ", env!("CARGO_PKG_VERSION")));
                 self.numeric(rules, 374, &[], "End of INFO");

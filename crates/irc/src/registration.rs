@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ovid_agent::Secret;
 
 use super::client::{Client, Sasl, Stage};
-use super::limits::{CHANGES_MAX, HISTORY_MAX, REALNAME_BYTES_MAX, USERNAME_BYTES_MAX, WATCHED_MAX};
+use super::limits::{CHANGES_MAX, HISTORY_MAX, MONITORED_MAX, REALNAME_BYTES_MAX, USERNAME_BYTES_MAX};
 use super::service::{Entry, Person, Request, Rules, Service};
 use crate::wire::{Line, beginning};
 
@@ -63,7 +63,7 @@ impl Client {
     }
 
     /// Requests registration once the client has sent everything that it requires.
-    pub(super) fn try_to_enter(&mut self, rules: &Rules) {
+    pub(super) fn try_to_register(&mut self, rules: &Rules) {
         let Stage::New { wanted, user, password } = &mut self.stage else { return };
         if self.negotiates || self.waits || !self.requests.is_empty() {
             return;
@@ -170,10 +170,10 @@ impl Client {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
             self.numeric(rules, 5, &words, "are supported by this server");
         }
-        self.show_greeting(rules);
+        self.show_motd(rules);
     }
 
-    pub(super) fn show_greeting(&mut self, rules: &Rules) {
+    pub(super) fn show_motd(&mut self, rules: &Rules) {
         if rules.greeting.is_empty() {
             return self.numeric(rules, 422, &[], "There is no message of the day");
         }
@@ -199,7 +199,7 @@ fn supported(rules: &Rules) -> Vec<String> {
         format!("USERLEN={USERNAME_BYTES_MAX}"),
         "UTF8ONLY".to_owned(),
         "WHOX".to_owned(),
-        format!("MONITOR={WATCHED_MAX}"),
+        format!("MONITOR={MONITORED_MAX}"),
         "ELIST=CMNTU".to_owned(),
         "SAFELIST".to_owned(),
         format!("MODES={CHANGES_MAX}"),

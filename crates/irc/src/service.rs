@@ -509,7 +509,7 @@ pub struct Events(pub(crate) Vec<(Receivers, Event)>);
 #[derive(Debug)]
 pub(crate) enum Receivers {
     /// The client that sent the current request.
-    Asker,
+    Requester,
     Some(Vec<Conn>),
 }
 
@@ -517,7 +517,7 @@ impl Events {
     /// Replies to the client that sent the current request. Its own messages are echoed this way if it has
     /// enabled `echo-message`.
     pub fn reply(&mut self, event: Event) {
-        self.0.push((Receivers::Asker, event));
+        self.0.push((Receivers::Requester, event));
     }
 
     /// Replies with a numeric.
@@ -541,7 +541,7 @@ pub const WEB_CLIENTS_FROM: Conn = Conn(1 << 63);
 
 /// Output for web sessions, which is forwarded to [`WebChat`](crate::web_chat::WebChat).
 #[derive(Debug)]
-pub(crate) enum Passed {
+pub(crate) enum Forwarded {
     Events(Events),
     /// A deferred request has completed.
     Finished(Conn, Events),

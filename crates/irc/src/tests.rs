@@ -137,7 +137,7 @@ fn two_clients_talk_in_a_channel() {
 }
 
 #[test]
-fn commands_behind_a_log_in_wait_until_the_password_is_checked() {
+fn commands_after_a_login_wait_until_the_password_is_checked() {
     let mut lab = Lab::new();
     let conn = lab.connect(1);
     assert_eq!(lab.say(conn, "NICK ann\nREGISTER ann * :sesame\nPING one"), [""; 0]);
@@ -170,7 +170,7 @@ fn the_answer_to_a_labelled_command_is_one_line_a_batch_or_an_acknowledgement() 
 }
 
 #[test]
-fn a_silent_client_is_asked_whether_it_is_alive_and_then_given_up() {
+fn an_idle_client_is_pinged_and_then_disconnected() {
     let mut lab = Lab::new();
     let (ann, bob, new) = (lab.user(1, "ann"), lab.user(2, "bob"), lab.connect(3));
     lab.wait(70);
@@ -196,7 +196,7 @@ fn a_client_that_sends_too_much_while_it_waits_is_closed_and_others_are_served()
 }
 
 #[test]
-fn a_page_that_makes_a_browser_post_lines_is_refused() {
+fn an_http_post_to_the_irc_port_is_rejected() {
     let mut lab = Lab::new();
     let conn = lab.connect(1);
     lab.say(conn, "POST / HTTP/1.1\nHost: a\n\nNICK ann\nUSER a 0 * :a");
@@ -217,7 +217,7 @@ fn stream() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn any_bytes_in_any_reads_have_the_same_result(
+    fn the_result_does_not_depend_on_how_the_input_is_split(
         stream in stream(), reads in proptest::collection::vec(1usize..60, 1..9), is_new: bool,
     ) {
         let run = |reads: &[usize]| {

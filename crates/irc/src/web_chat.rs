@@ -26,7 +26,7 @@
 //! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
 //!   sites.
 
-mod calls;
+mod jobs;
 mod openapi;
 mod routes;
 mod search;
@@ -44,11 +44,13 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Exchange, HttpRequest, HttpResponse, HttpSettings, NetworkRequest, web};
 
-use self::calls::{Answer, Job, Step};
+use self::jobs::{Answer, Job, Step};
 use self::routes::{NewSession, Plan};
 use self::session::Session;
 use self::tokens::Tokens;
-use crate::{Accounts, Event, Events, Irc, Moment, Passed, Progress, Receivers, Service, WEB_CLIENTS_FROM};
+use crate::{
+    Accounts, Event, Events, Forwarded, Irc, Moment, Progress, Receivers, Service, WEB_CLIENTS_FROM,
+};
 
 /// The web sessions of one server.
 #[derive(Debug)]
@@ -60,7 +62,7 @@ pub struct WebChat {
     open: BTreeMap<Exchange, Conn>,
     output: Vec<NetworkRequest>,
     /// Events to forward to IRC clients.
-    passed: Events,
+    forwarded: Events,
     tick_at: Option<Time>,
 }
 
@@ -69,9 +71,9 @@ const SESSIONS_MAX: usize = 1000;
 const JOBS_MAX: usize = 32;
 const STREAMS_MAX: usize = 16;
 /// A session expires after this long without a request or an open stream.
-const IDLE_MAX: Duration = Duration::from_secs(3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The heartbeat interval of event streams, which lets a browser detect a dead server.
-const TICK: Duration = Duration::from_secs(10);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Large enough for a message of the maximum length with every character escaped.
 const BODY_BYTES_MAX: usize = 512 * 1024;
 
@@ -85,7 +87,7 @@ impl WebChat {
             next: WEB_CLIENTS_FROM,
             open: BTreeMap::new(),
             output: Vec::new(),
-            passed: Events::default(),
+            forwarded: Events::default(),
             tick_at: None,
         }
     }
@@ -150,7 +152,7 @@ impl WebChat {
         for (conn, session) in &mut self.sessions {
             if !session.streams.is_empty() {
                 session.used_at = at.now;
-            } else if at.now.since(session.used_at) >= IDLE_MAX && !session.waits {
+            } else if at.now.since(session.used_at) >= IDLE_TIMEOUT && !session.waits {
                 unused.push(*conn);
             }
             for to in &session.streams {
@@ -161,7 +163,7 @@ impl WebChat {
         for conn in unused {
             self.end(at, conn, "The session expired", service);
         }
-        self.tick_at = (!self.sessions.is_empty()).then_some(at.now + TICK);
+        self.tick_at = (!self.sessions.is_empty()).then_some(at.now + HEARTBEAT_INTERVAL);
     }
 
     /// Exchanges the pending events between the two front ends, and takes the output of both.
@@ -172,20 +174,20 @@ impl WebChat {
         service: &mut dyn Service,
     ) -> Vec<NetworkRequest> {
         loop {
-            let (passed, events) = (irc.take_passed(), std::mem::take(&mut self.passed));
-            let is_done = passed.is_empty() && events.is_empty();
+            let (forwarded, events) = (irc.take_forwarded(), std::mem::take(&mut self.forwarded));
+            let is_done = forwarded.is_empty() && events.is_empty();
             irc.deliver(at, events, service);
-            for passed in passed {
-                match passed {
-                    Passed::Events(events) => self.show(None, events),
-                    Passed::Finished(conn, events) => {
+            for forwarded in forwarded {
+                match forwarded {
+                    Forwarded::Events(events) => self.show(None, events),
+                    Forwarded::Finished(conn, events) => {
                         self.show(Some(conn), events);
                         if let Some(session) = self.sessions.get_mut(&conn) {
                             session.waits = false;
                         }
                         self.advance(at, conn, service);
                     }
-                    Passed::HangUp(conn, why) => self.end(at, conn, &why, service),
+                    Forwarded::HangUp(conn, why) => self.end(at, conn, &why, service),
                 }
             }
             for output in irc.take_output(at, service) {
@@ -279,7 +281,7 @@ impl WebChat {
             text_bytes_max: service.text_bytes_max(),
             // The mode `t` controls who can set topics, so its presence implies that topics exist.
             topics: rules.channel_modes[3].contains('t'),
-            own: nick.and_then(|(conn, nick)| calls::own(conn, nick, service)),
+            own: nick.and_then(|(conn, nick)| jobs::own(conn, nick, service)),
         })
     }
 
@@ -298,13 +300,15 @@ impl WebChat {
             self.end(at, conn, "Replaced by a new session", service);
         }
         if self.sessions.len() >= SESSIONS_MAX {
-            return Err(HttpResponse::error(503, "the server has too many sessions").with_header("retry-after", "60"));
+            return Err(
+                HttpResponse::error(503, "the server has too many sessions").with_header("retry-after", "60")
+            );
         }
         let conn = self.next;
         service.opened(at, conn, peer).map_err(|why| HttpResponse::error(503, why))?;
         self.next = Conn(conn.0 + 1);
         self.sessions.insert(conn, Session::new(conn, at.now));
-        self.tick_at.get_or_insert(at.now + TICK);
+        self.tick_at.get_or_insert(at.now + HEARTBEAT_INTERVAL);
         let token = self.tokens.token(conn);
         let cookie = self.tokens.cookie(request, &token);
         let job = Job::new(exchange, requests, Answer::Session { token, cookie });
@@ -373,7 +377,9 @@ impl WebChat {
                 }
             }
             // No client has received the token, so the session is unusable.
-            Answer::Session { .. } if has_left || !is_done => self.end(at, conn, "The login was not completed", service),
+            Answer::Session { .. } if has_left || !is_done => {
+                self.end(at, conn, "The login was not completed", service);
+            }
             _ => {}
         }
         let response = response.with_header("cache-control", "no-store");
@@ -400,13 +406,15 @@ impl WebChat {
     }
 
     /// Delivers events to their recipients. `requester` is the session whose request caused them.
-    fn show(&mut self, asker: Option<Conn>, events: Events) {
+    fn show(&mut self, requester: Option<Conn>, events: Events) {
         for (receivers, event) in events.0 {
             let stream_event = views::stream_event(&event);
             let receivers = match receivers {
                 Receivers::Some(receivers) => receivers,
-                Receivers::Asker => {
-                    let Some(session) = asker.and_then(|conn| self.sessions.get_mut(&conn)) else { continue };
+                Receivers::Requester => {
+                    let Some(session) = requester.and_then(|conn| self.sessions.get_mut(&conn)) else {
+                        continue;
+                    };
                     if let Event::Entered(person) = &event {
                         session.nick = Some(person.nick.clone());
                     }
@@ -429,7 +437,7 @@ impl WebChat {
                     session.nick = Some(nick.clone());
                 }
                 // If the channel was joined by invitation, only this event has its name.
-                if asker == Some(conn)
+                if requester == Some(conn)
                     && let (Event::Joined { .. }, Some(job)) = (&event, &mut session.current)
                     && let Answer::Joined(_) = job.answer
                 {
@@ -441,7 +449,7 @@ impl WebChat {
             // IRC clients may monitor a user without sharing a channel.
             if !others.is_empty() || matches!(event, Event::Away(_) | Event::Account(_) | Event::Realname(_))
             {
-                self.passed.send(others, event);
+                self.forwarded.send(others, event);
             }
         }
     }

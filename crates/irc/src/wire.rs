@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_and_its_tags_have_limits_of_their_own() {
+    fn a_line_and_its_tags_have_separate_limits() {
         let line = |tags: usize, rest: usize| format!("@{} {}", "a".repeat(tags), "b".repeat(rest));
         assert!(Line::parse(line(4094, 510).as_bytes()).is_ok());
         assert_eq!(Line::parse(line(4095, 1).as_bytes()), Err(LineError::TooLong));
@@ -256,7 +256,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_users_write_stays_where_it_was_put(
+        fn user_text_cannot_inject_lines_or_parameters(
             source in "\\PC{0,9}|[\r\n: a]{0,9}", word in "\\PC{0,9}|[\r\n\0: a]{0,9}", text in "[\r\n\0: a\\PC]{0,700}", value in "[; \\\\\r\n=a]{0,9}",
         ) {
             let mut reply = Reply::new(&source, "NOTICE").param(&word).text(&text);

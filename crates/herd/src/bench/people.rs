@@ -18,11 +18,11 @@ pub(super) struct Person {
 /// The capacity of the channel from the reader thread.
 const LINES_MAX: usize = 100_000;
 /// How often a client polls the member list with NAMES.
-const ASK_PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Person {
-    pub(super) fn connect(place: &str, nick: &str) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(place).with_context(|| format!("IRC at {place}"))?;
+    pub(super) fn connect(address: &str, nick: &str) -> anyhow::Result<Self> {
+        let stream = TcpStream::connect(address).with_context(|| format!("IRC at {address}"))?;
         stream.set_nodelay(true)?;
         let reader = BufReader::new(stream.try_clone()?);
         let (sender, lines) = bounded(LINES_MAX);
@@ -39,8 +39,8 @@ impl Person {
         Ok(person)
     }
 
-    pub(super) fn join(place: &str, nick: &str, group: &str) -> anyhow::Result<Self> {
-        let mut person = Self::connect(place, nick)?;
+    pub(super) fn join(address: &str, nick: &str, group: &str) -> anyhow::Result<Self> {
+        let mut person = Self::connect(address, nick)?;
         person.join_all(&[group.to_owned()], Duration::from_secs(30))?;
         Ok(person)
     }
@@ -81,7 +81,7 @@ impl Person {
             if found >= count {
                 return Ok(());
             }
-            thread::sleep(ASK_PAUSE);
+            thread::sleep(POLL_INTERVAL);
         }
         bail!("the {count} users did not all see each other within {limit:?}")
     }
@@ -91,22 +91,23 @@ impl Person {
         self.wait_until(|line| line.ends_with(&format!(":{text}")), limit)
     }
 
-    fn wait_until(&mut self, is_it: impl Fn(&str) -> bool, limit: Duration) -> anyhow::Result<Instant> {
+    fn wait_until(&mut self, matches: impl Fn(&str) -> bool, limit: Duration) -> anyhow::Result<Instant> {
         loop {
-            let (come, line) = self.next(limit)?;
-            if is_it(&line) {
-                return Ok(come);
+            let (arrived_at, line) = self.next(limit)?;
+            if matches(&line) {
+                return Ok(arrived_at);
             }
         }
     }
 
     fn next(&mut self, limit: Duration) -> anyhow::Result<(Instant, String)> {
         loop {
-            let (come, line) = self.lines.recv_timeout(limit).context("no more lines arrived from the server")?;
+            let (arrived_at, line) =
+                self.lines.recv_timeout(limit).context("no more lines arrived from the server")?;
             if let Some(token) = line.strip_prefix("PING ") {
                 self.send(&format!("PONG {token}"))?;
             } else {
-                return Ok((come, line));
+                return Ok((arrived_at, line));
             }
         }
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use ovid_testbed::chaos::members::journal::{Record, What};
 use ovid_testbed::chaos::members::{name_of, spread};
 
+use super::evidence::{Evidence, Listing, Post};
 use super::groups::Group;
-use super::ledger::{Evidence, Listing, Post};
 
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
@@ -39,7 +39,7 @@ struct Checked<'r> {
 const STORED_AFTER: Duration = Duration::from_secs(2);
 
 /// How long a node holds back a reply whose parent is missing. Message lists are always ordered correctly.
-const WAITS_MAX: Duration = Duration::from_secs(30);
+const PARENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Findings {
     /// Checks a run. `last` holds the final message list of each follower of each group.
@@ -61,7 +61,7 @@ impl Findings {
         };
         findings.violations.extend(checked.outsiders());
         findings.violations.extend(checked.repeated());
-        let (wrong, forced) = checked.answers_too_early();
+        let (wrong, forced) = checked.early_replies();
         findings.violations.extend(wrong);
         findings.forced = forced;
         findings.violations.extend(checked.differences());
@@ -74,15 +74,15 @@ impl Findings {
     fn check_lost(&mut self, checked: &Checked<'_>) {
         let listed: BTreeSet<u64> =
             checked.last.iter().flat_map(|listing| &listing.messages).copied().collect();
-        let keepers = checked.keepers();
+        let holders = checked.holders();
         for (number, post) in
             (0..).zip(&checked.evidence.posts).filter(|(number, _)| !listed.contains(number))
         {
-            if let Some(keeper) = keepers.get(&number) {
+            if let Some(holder) = holders.get(&number) {
                 self.violations.push(format!(
                     "{} is lost, although {} had it and kept its disk",
                     checked.name(number),
-                    name_of(*keeper)
+                    name_of(*holder)
                 ));
             } else if post.accepted.is_some() {
                 self.wiped += 1;
@@ -112,7 +112,7 @@ impl Checked<'_> {
     }
 
     /// Maps each message to a member that stored it and has not been wiped since.
-    fn keepers(&self) -> BTreeMap<u64, usize> {
+    fn holders(&self) -> BTreeMap<u64, usize> {
         let ends = |member: usize, from: Duration, until: Duration, is_wipe: bool| {
             let is_end = |what: &What| match what {
                 What::Wiped(wiped) => is_wipe && *wiped == member,
@@ -123,11 +123,11 @@ impl Checked<'_> {
             later.any(|record| is_end(&record.what))
         };
         let keeps = |member, from| !ends(member, from, Duration::MAX, true);
-        let mut keepers = BTreeMap::new();
+        let mut holders = BTreeMap::new();
         for (number, post) in (0..).zip(&self.evidence.posts) {
             // A node persists its own user's message before acknowledging it.
             if post.accepted.is_some() && keeps(post.by, post.sent) {
-                keepers.insert(number, post.by);
+                holders.insert(number, post.by);
             }
         }
         let pages = self.evidence.pages.iter().filter(|page| keeps(page.member, page.opened));
@@ -138,11 +138,11 @@ impl Checked<'_> {
             listing.messages.iter().map(|number| (listing.member, listing.at, listing.at, *number))
         });
         for (member, from, at, number) in shown.chain(listed) {
-            if !keepers.contains_key(&number) && !ends(member, from, at + STORED_AFTER, false) {
-                keepers.insert(number, member);
+            if !holders.contains_key(&number) && !ends(member, from, at + STORED_AFTER, false) {
+                holders.insert(number, member);
             }
         }
-        keepers
+        holders
     }
 
     /// The listings taken during the run and at its end.
@@ -195,7 +195,7 @@ impl Checked<'_> {
 
     /// Reports replies that appear before their parent on a page or in a list. Also counts the replies that a
     /// page was allowed to show early because the wait for the parent timed out.
-    fn answers_too_early(&self) -> (Vec<String>, u64) {
+    fn early_replies(&self) -> (Vec<String>, u64) {
         let pages = self.evidence.pages.iter().map(|page| (page.member, "page", page.shown.clone()));
         let lists = self.listings().map(|listing| {
             let shown = listing.messages.iter().map(|number| (listing.at, *number));
@@ -217,7 +217,7 @@ impl Checked<'_> {
                 if let Some((post, message)) =
                     self.evidence.post(number).and_then(|post| Some((post, post.answers?)))
                 {
-                    answered.insert(message, (number, at >= post.sent + WAITS_MAX));
+                    answered.insert(message, (number, at >= post.sent + PARENT_TIMEOUT));
                 }
             }
         }
@@ -278,8 +278,8 @@ impl Checked<'_> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::evidence::Page;
     use super::super::groups::Kind;
-    use super::super::ledger::Page;
     use super::*;
 
     fn s(seconds: u64) -> Duration {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_a_mistake_has_figures_only() {
+    fn a_correct_history_has_no_violations() {
         let findings = History::new().findings();
         assert_eq!(findings.violations, Vec::<String>::new());
         assert_eq!((findings.accepted, findings.answers, findings.shown, findings.wiped), (3, 1, 8, 0));
@@ -363,8 +363,7 @@ mod tests {
         let mut history = History::new();
         history.evidence.posts[1].answers = None;
         history.last[1].messages.reverse();
-        let expected =
-            "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it after";
+        let expected = "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it after";
         assert_eq!(history.violation(), expected);
         // The order must not change during the run either.
         let early = Listing { at: s(4), ..history.last[1].clone() };
@@ -374,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_before_its_message_is_found() {
+    fn a_reply_before_its_parent_is_found() {
         let mut history = History::new();
         history.evidence.pages[2].shown.reverse();
         let expected = "a page of m03 shows #1 before #0 of m01 to square at 1.0 s, which it answers";
@@ -383,13 +382,17 @@ mod tests {
             shown.0 = s(32);
         }
         let findings = history.findings();
-        assert_eq!((findings.violations, findings.forced), (Vec::new(), 1), "the wait for the parent timed out");
+        assert_eq!(
+            (findings.violations, findings.forced),
+            (Vec::new(), 1),
+            "the wait for the parent timed out"
+        );
         history.last[2].messages.reverse();
         assert!(!history.findings().violations.is_empty(), "lists always have the right order");
     }
 
     #[test]
-    fn somebody_who_sees_what_is_for_others_is_found() {
+    fn a_message_shown_to_a_non_member_is_found() {
         let mut history = History::new();
         history.evidence.pages[2].shown.push((s(5), 2));
         assert_eq!(history.violation(), "m03 sees #2 of m01 to tea (private) at 3.0 s, which is not for m03");
@@ -401,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn an_accepted_message_is_lost_only_if_all_who_had_it_were_wiped() {
+    fn an_accepted_message_may_be_lost_only_if_all_holders_were_wiped() {
         let mut history = History::new();
         history.last[3].messages.clear();
         history.last[4].messages.clear();

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_has_groups_of_each_kind_and_no_name_stands_for_two() {
+    fn every_user_has_open_and_direct_groups_with_unique_names() {
         for members in 4..20 {
             let groups = groups(members);
             for member in 0..members {

@@ -17,8 +17,8 @@ use ovid_testbed::chaos::members::hosts::Hosts;
 use ovid_testbed::chaos::members::{Service, name_of};
 use serde::Deserialize;
 
+use super::evidence::number_of;
 use super::groups::{Group, Kind};
-use super::ledger::number_of;
 use crate::groups::console::{Answer, MessageLine};
 use crate::groups::follower::WriteError;
 use crate::groups::node::CommandError;
@@ -54,7 +54,7 @@ struct Text {
 }
 
 /// Requests need a timeout because frozen nodes never respond.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_millis(100);
 
 impl Nodes {
@@ -96,7 +96,7 @@ impl Node {
     /// Sends a command. If the node rejects it, the error contains the reason.
     pub fn command(&self, line: &str) -> Result<Answer, HttpError> {
         let body = Bytes::copy_from_slice(line.as_bytes());
-        let answer = request(self.hosts.http(self.member), "POST", "/v1/command", body, ANSWER_LIMIT);
+        let answer = request(self.hosts.http(self.member), "POST", "/v1/command", body, REQUEST_TIMEOUT);
         let answer = answer.map_err(|error| match error {
             HttpError::Refused { status, text } => {
                 let text = match serde_json::from_str(&text) {
@@ -132,7 +132,7 @@ impl Node {
     /// the node stops or the run ends.
     pub fn watch(&self, is_ending: &AtomicBool, mut on_message: impl FnMut(u64)) -> Result<(), HttpError> {
         let at = self.hosts.http(self.member);
-        let session = request(at, "POST", "/v1/session", Bytes::new(), ANSWER_LIMIT)?;
+        let session = request(at, "POST", "/v1/session", Bytes::new(), REQUEST_TIMEOUT)?;
         let session: Session =
             serde_json::from_slice(&session).map_err(|error| HttpError::NoAnswer(anyhow!(error)))?;
         let request = Request::get("/v1/events")

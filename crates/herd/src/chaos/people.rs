@@ -13,8 +13,8 @@ use ovid_testbed::chaos::members::journal::Journal;
 use ovid_testbed::chaos::members::name_of;
 use ovid_testbed::chaos::workers::Workers;
 
+use super::evidence::{EvidenceCollector, Listing, Post, numbers_of, text_of};
 use super::groups::{Group, Kind};
-use super::ledger::{Ledger, Listing, Post, numbers_of, text_of};
 use super::nodes::{Node, is_for_now};
 
 /// The running users.
@@ -28,34 +28,34 @@ pub struct People {
 pub struct Surroundings {
     pub groups: Arc<Vec<Group>>,
     pub journal: Arc<Journal>,
-    pub ledger: Arc<Ledger>,
+    pub ledger: Arc<EvidenceCollector>,
 }
 
 struct Person {
     member: usize,
     node: Node,
-    around: Surroundings,
+    shared: Surroundings,
     rng: Rng,
 }
 
 /// How many messages a user reads before writing.
 const READ: usize = 20;
 /// The delay before a page is reopened.
-const REOPEN: Duration = Duration::from_millis(100);
+const REOPEN_DELAY: Duration = Duration::from_millis(100);
 
 impl People {
     /// Starts one user per node. Each writes `rate` messages per second on average.
     pub fn start(
         nodes: Vec<Node>,
-        around: &Surroundings,
+        shared: &Surroundings,
         (mut rng, rate): (Rng, u32),
     ) -> anyhow::Result<Self> {
         let mut workers = Workers::default();
         for (member, node) in nodes.into_iter().enumerate() {
-            let (name, around) = (name_of(member), around.clone());
-            let person = Person { member, node: node.clone(), around: around.clone(), rng: rng.fork() };
+            let (name, shared) = (name_of(member), shared.clone());
+            let person = Person { member, node: node.clone(), shared: shared.clone(), rng: rng.fork() };
             workers.spawn(&format!("person {name}"), move |ending| person.run(rate, ending))?;
-            workers.spawn(&format!("page {name}"), move |ending| watch(member, &node, &around, ending))?;
+            workers.spawn(&format!("page {name}"), move |ending| watch(member, &node, &shared, ending))?;
         }
         Ok(Self { workers })
     }
@@ -69,17 +69,17 @@ impl People {
 impl Person {
     fn run(mut self, rate: u32, is_ending: &AtomicBool) -> anyhow::Result<()> {
         self.node.enter()?;
-        let groups = Arc::clone(&self.around.groups);
+        let groups = Arc::clone(&self.shared.groups);
         let own = groups.iter().enumerate().filter(|(_, group)| group.people.contains(&self.member));
         let own: Vec<(usize, &Group)> = own.collect();
         while !is_ending.load(Ordering::Relaxed) {
             let (number, group) = self.rng.pick(&own).copied().expect("everybody has groups");
             match self.write(number, group) {
                 Ok(()) => {}
-                Err(HttpError::NoConnection(_)) => self.around.ledger.counts().unsent += 1,
-                Err(HttpError::NoAnswer(_)) => self.around.ledger.counts().unknown += 1,
+                Err(HttpError::NoConnection(_)) => self.shared.ledger.counts().unsent += 1,
+                Err(HttpError::NoAnswer(_)) => self.shared.ledger.counts().unknown += 1,
                 Err(HttpError::Refused { text, .. }) if is_for_now(group.kind, &text) => {
-                    self.around.ledger.counts().unsent += 1;
+                    self.shared.ledger.counts().unsent += 1;
                 }
                 // Faults never justify rejecting a valid message.
                 Err(HttpError::Refused { status, text }) => bail!(
@@ -96,12 +96,12 @@ impl Person {
 
     /// Reads a group and writes a message to it. Half of the messages reply to the latest message.
     fn write(&mut self, number: usize, group: &Group) -> Result<(), HttpError> {
-        let Surroundings { journal, ledger, .. } = &self.around;
+        let Surroundings { journal, ledger, .. } = &self.shared;
         let at = journal.now();
         let messages = numbers_of(&self.node.read(group, READ)?);
         let answers = messages.last().copied().filter(|_| self.rng.chance(Probability::percent(50)));
         ledger.evidence().listings.push(Listing { member: self.member, group: number, at, messages });
-        post(&self.node, self.member, &self.around, number, answers)
+        post(&self.node, self.member, &self.shared, number, answers)
     }
 }
 
@@ -109,11 +109,11 @@ impl Person {
 fn post(
     node: &Node,
     member: usize,
-    around: &Surroundings,
+    shared: &Surroundings,
     group: usize,
     answers: Option<u64>,
 ) -> Result<(), HttpError> {
-    let Surroundings { groups, journal, ledger } = around;
+    let Surroundings { groups, journal, ledger } = shared;
     let number = ledger.add_post(Post { by: member, group, answers, sent: journal.now(), accepted: None });
     let verb = if groups[group].kind == Kind::Direct { "to" } else { "say" };
     let text = text_of(number, answers);
@@ -124,19 +124,19 @@ fn post(
 }
 
 /// Writes one more message to each of a user's groups, and returns the errors.
-pub fn write_to_all(node: &Node, member: usize, around: &Surroundings) -> anyhow::Result<Vec<String>> {
+pub fn write_to_all(node: &Node, member: usize, shared: &Surroundings) -> anyhow::Result<Vec<String>> {
     node.enter()?;
-    let groups = around.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
+    let groups = shared.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
     let refusal = |(number, group): (usize, &Group)| {
-        let error = post(node, member, around, number, None).err()?;
+        let error = post(node, member, shared, number, None).err()?;
         Some(format!("{} cannot write to {} in the end: {error}", name_of(member), group.title()))
     };
     Ok(groups.filter_map(refusal).collect())
 }
 
 /// Keeps a page open throughout the run. Opens a new page after each restart of the node.
-fn watch(member: usize, node: &Node, around: &Surroundings, is_ending: &AtomicBool) -> anyhow::Result<()> {
-    let Surroundings { journal, ledger, .. } = around;
+fn watch(member: usize, node: &Node, shared: &Surroundings, is_ending: &AtomicBool) -> anyhow::Result<()> {
+    let Surroundings { journal, ledger, .. } = shared;
     node.enter()?;
     while !is_ending.load(Ordering::Relaxed) {
         let page = ledger.add_page(member, journal.now());
@@ -146,7 +146,7 @@ fn watch(member: usize, node: &Node, around: &Surroundings, is_ending: &AtomicBo
         if let Err(HttpError::Refused { status, text }) = end {
             bail!("{} rejected a page with status {status}: {text}", name_of(member));
         }
-        thread::sleep(REOPEN);
+        thread::sleep(REOPEN_DELAY);
     }
     Ok(())
 }

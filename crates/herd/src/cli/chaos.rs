@@ -25,8 +25,14 @@ impl Target for HerdTarget {
 
     fn check(nodes: usize, args: &ChaosArgs, kinds: &[FaultKind]) -> anyhow::Result<()> {
         ensure!(nodes > 3, "--servers {nodes}: expected at least 4, so that private groups have outsiders");
-        ensure!(args.clients.is_none(), "--clients: each node has exactly one user; use --servers or --rate instead");
-        ensure!(!kinds.contains(&FaultKind::Move), "--faults move: not supported, because a running node cannot change its address");
+        ensure!(
+            args.clients.is_none(),
+            "--clients: each node has exactly one user; use --servers or --rate instead"
+        );
+        ensure!(
+            !kinds.contains(&FaultKind::Move),
+            "--faults move: not supported, because a running node cannot change its address"
+        );
         hosts::check_ports(nodes, args.base_port)
     }
 

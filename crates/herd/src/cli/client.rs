@@ -92,7 +92,7 @@ pub(super) struct TellArgs {
 }
 
 /// Generous, because listing all groups takes a while.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn group(args: &GroupArgs, verb: &str) -> anyhow::Result<()> {
     show_done(args.node.send(&format!("{verb} {}", args.group))?, true)
@@ -175,7 +175,7 @@ fn shown(message: &MessageLine, zone: &TimeZone) -> String {
 impl NodeArgs {
     fn send(&self, line: &str) -> anyhow::Result<Answer> {
         let body = Bytes::copy_from_slice(line.as_bytes());
-        let answer = match request(self.http, "POST", "/v1/command", body, PATIENCE) {
+        let answer = match request(self.http, "POST", "/v1/command", body, REQUEST_TIMEOUT) {
             Ok(answer) => answer,
             Err(HttpError::NoConnection(error)) => {
                 let what = format!(

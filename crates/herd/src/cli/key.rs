@@ -11,7 +11,8 @@ use ovid_grid::grid::random_bytes;
 
 use crate::groups::person::{Identity, read_seed, seed_letters};
 
-const HEADER: &str = "# The key of a person in ovid herd. Whoever has this file is you: copy it to your other machines, and give it to nobody.";
+const HEADER: &str = "# The key of a person in ovid herd. Whoever has this file is you: copy it to your \
+    other machines, and give it to nobody.";
 
 /// Reads the key, or generates one if the file does not exist. Returns the key in text form.
 pub(super) fn find(path: &Path) -> anyhow::Result<String> {
@@ -24,7 +25,9 @@ pub(super) fn find(path: &Path) -> anyhow::Result<String> {
                 bail!("{shown} has no key: expected a line of 52 letters and digits");
             };
             if fs::metadata(path).is_ok_and(|file| file.permissions().mode() & 0o077 != 0) {
-                warn!("herd: other users of this machine can read the key in {shown}: fix this with `chmod 600`");
+                warn!(
+                    "herd: other users of this machine can read the key in {shown}: fix this with `chmod 600`"
+                );
             }
             Ok(seed_letters(seed))
         }
@@ -37,7 +40,8 @@ pub(super) fn find(path: &Path) -> anyhow::Result<String> {
                 .mode(0o600)
                 .open(path)
                 .with_context(|| format!("cannot create the key file {shown}"))?;
-            file.write_all(format!("{HEADER}\n{letters}\n").as_bytes()).context("cannot write the key file")?;
+            file.write_all(format!("{HEADER}\n{letters}\n").as_bytes())
+                .context("cannot write the key file")?;
             file.sync_all().context("cannot write the key file")?;
             log::info!("herd: created a key file={shown} person={}", Identity::of_seed(seed).id());
             Ok(letters)

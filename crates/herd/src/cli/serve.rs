@@ -217,7 +217,10 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr) {
         };
         let _ = writeln!(out, "on other machines: ovid herd --join {host}");
     } else if args.join.is_empty() && args.listen.is_none() {
-        let _ = writeln!(out, "only this machine reaches this node; to accept others, use --lan or --listen 0.0.0.0");
+        let _ = writeln!(
+            out,
+            "only this machine reaches this node; to accept others, use --lan or --listen 0.0.0.0"
+        );
     }
     if let Port(Some(irc)) = args.irc {
         let _ = writeln!(out, "in an IRC client:  irssi -c {} -p {}", irc.ip(), irc.port());

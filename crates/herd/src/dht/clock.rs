@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_calendar_is_corrected_by_the_median_and_a_right_one_stays() {
+    fn the_median_corrects_a_wrong_clock_and_keeps_a_correct_one() {
         let now = Time::ZERO + Duration::from_secs(9);
         let (right_ms, year_ms) = (1_700_000_000_000, 365 * 24 * 3_600_000);
         for start_ms in [right_ms, right_ms - year_ms, right_ms + year_ms, 0] {
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn few_machines_of_a_site_agree_on_a_possible_time() {
+    fn a_small_local_network_agrees_on_a_plausible_time() {
         let (now, noon_ms, hour_ms) = (Time::ZERO, 1_800_000_000_000, 3_600_000);
         let at_home = |host| SocketAddr::from(([192, 168, 1, host], 7_946));
         for (clocks, expected_ms) in [

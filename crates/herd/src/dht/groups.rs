@@ -22,7 +22,7 @@ use ovid_agent::time::Time;
 
 use super::id::Id;
 use super::keys::PublicKey;
-use super::{Dht, DhtError, DhtEvent, Found, GROUP_NAME_BYTES_MAX, LISTED, SLOTS, Search};
+use super::{Dht, DhtError, DhtEvent, Found, GROUP_NAME_BYTES_MAX, LISTING_LIFETIME, SLOTS, Search};
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
@@ -81,16 +81,16 @@ struct Prefix {
 }
 
 /// The number of names at which a leaf splits.
-const SPLIT: usize = 32;
+const SPLIT_THRESHOLD: usize = 32;
 /// How many of a key's names are also published at its parent.
-const CLIMBERS: usize = 8;
+const PROMOTED_NAMES: usize = 8;
 /// How many followers list a group.
 const PUBLISHERS: usize = 3;
 /// The starting depth for a node that knows nothing about the tree.
 const FIRST_GUESS: u8 = 4;
 const DEPTH_MAX: u8 = 24;
 /// How often a listing checks that it is still at the correct leaf.
-const CHECK: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const LISTINGS_MAX: usize = 16_384;
 const LISTS_MAX: usize = 16;
 /// Limits the queued directory reads, to leave room for the owner's searches.
@@ -111,7 +111,7 @@ impl Dht {
         // Start at the depth that this node's other listings have found.
         let leaf = self.groups.listings.values().map(|listing| listing.leaf).max().unwrap_or(FIRST_GUESS);
         let new = || Listing {
-            place: place_of(name),
+            place: hash_of(name),
             leaf,
             step: Step::Guess,
             due: now,
@@ -119,7 +119,7 @@ impl Dht {
             records: BTreeMap::new(),
         };
         self.groups.listings.entry(name.to_owned()).or_insert_with(new);
-        self.upkeep.next_at = self.upkeep.next_at.min(now);
+        self.maintenance.next_at = self.maintenance.next_at.min(now);
         Ok(())
     }
 
@@ -149,7 +149,7 @@ impl Dht {
         let list = Search(self.last_search);
         let waiting = [Prefix { bits: 0, depth: 0 }].into();
         self.groups.lists.insert(list, List { waiting, ..List::default() });
-        self.read_on(now, list);
+        self.continue_read(now, list);
         Ok(list)
     }
 
@@ -162,7 +162,7 @@ impl Dht {
         let due: Vec<(String, Prefix)> = due
             .map(|(name, listing)| {
                 // Retry later in case the search never completes.
-                listing.due = now + CHECK;
+                listing.due = now + CHECK_INTERVAL;
                 (name.clone(), listing.prefix())
             })
             .collect();
@@ -194,13 +194,13 @@ impl Dht {
                     if !new.is_empty() {
                         self.events.push_back(DhtEvent::Groups { search: list, names: new });
                     }
-                    self.read_on(now, list);
+                    self.continue_read(now, list);
                 }
             }
         }
     }
 
-    fn read_on(&mut self, now: Time, list: Search) {
+    fn continue_read(&mut self, now: Time, list: Search) {
         while let Some(state) = self.groups.lists.get_mut(&list)
             && state.reading < READING_MAX
             && let Some(prefix) = state.waiting.pop_front()
@@ -226,18 +226,18 @@ impl Dht {
         let Some(listing) = self.groups.listings.get_mut(name) else { return };
         let names = names_of(found, listing.prefix(), own);
         let deeper = names.values().filter(|entry| entry.leaf > listing.prefix().depth).count();
-        let is_split = names.len() >= SPLIT || deeper >= CLIMBERS;
+        let is_split = names.len() >= SPLIT_THRESHOLD || deeper >= PROMOTED_NAMES;
         match listing.step {
             Step::Guess | Step::Descend if is_split && listing.leaf < DEPTH_MAX => {
                 listing.leaf += 1;
                 listing.step = Step::Descend;
                 listing.due = now;
-                self.upkeep.next_at = now;
+                self.maintenance.next_at = now;
             }
             Step::Guess if names.is_empty() && listing.leaf > 0 => {
                 listing.leaf /= 2;
                 listing.due = now;
-                self.upkeep.next_at = now;
+                self.maintenance.next_at = now;
             }
             _ => self.publish_at(now, name, &names),
         }
@@ -260,14 +260,14 @@ impl Dht {
             is_needed.then(|| self.free_slot(prefix.key(), slots)).flatten().map(|slot| (prefix.key(), slot))
         });
         let has_slot = place.is_some() || others >= PUBLISHERS;
-        let climbs = prefix.depth > 0 && rank < CLIMBERS;
+        let climbs = prefix.depth > 0 && rank < PROMOTED_NAMES;
         // Records at other depths are stale if the leaf has moved or the name is no longer promoted.
         let is_old = |depth: &u8| *depth > leaf || has_slot && !climbs && *depth < prefix.depth;
         let old: Vec<u8> = listing.records.keys().copied().filter(is_old).collect();
         if let Some((key, slot)) = place {
             // A valid name is a valid value, so this fails only if the node has too many publications. Other
             // followers then list the group.
-            let _ = self.publish(now, key, slot, value, LISTED);
+            let _ = self.publish(now, key, slot, value, LISTING_LIFETIME);
         }
         for depth in &old {
             self.withdraw_at(now, name, *depth);
@@ -282,7 +282,7 @@ impl Dht {
                 (Step::Descend, now)
             }
             Some(parent) if climbs => (Step::Climb(parent), now),
-            _ => (Step::Guess, now + CHECK),
+            _ => (Step::Guess, now + CHECK_INTERVAL),
         };
     }
 
@@ -361,7 +361,7 @@ fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry>
     let mut names: BTreeMap<u64, Entry> = BTreeMap::new();
     for found in found {
         let Some((leaf, name)) = entry_of(&found.value, at) else { continue };
-        let entry = names.entry(place_of(name)).or_default();
+        let entry = names.entry(hash_of(name)).or_default();
         entry.leaf = entry.leaf.max(leaf);
         entry.others += usize::from(found.publisher != own);
     }
@@ -373,10 +373,10 @@ fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry>
 fn entry_of(value: &[u8], at: Prefix) -> Option<(u8, &str)> {
     let (leaf, name) = value.split_first()?;
     let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty())?;
-    (Prefix::new(place_of(name), at.depth) == at).then_some((*leaf, name))
+    (Prefix::new(hash_of(name), at.depth) == at).then_some((*leaf, name))
 }
 
-fn place_of(name: &str) -> u64 {
+fn hash_of(name: &str) -> u64 {
     let bytes = Id::of("ovid group", name.as_bytes()).to_bytes();
     bytes[..8].iter().fold(0, |place, &byte| place << 8 | u64::from(byte))
 }
@@ -387,13 +387,13 @@ mod tests {
 
     #[test]
     fn names_that_belong_to_another_key_do_not_split_a_leaf() {
-        let at = Prefix::new(place_of("mercury"), 4);
+        let at = Prefix::new(hash_of("mercury"), 4);
         let found = |number: usize| {
             let value = [&[DEPTH_MAX], format!("name {number}").as_bytes()].concat().into();
             Found { publisher: PublicKey([1; 32]), slot: 0, value, published_ms: 1 }
         };
         let is_here =
-            |found: &Found| place_of(&String::from_utf8_lossy(&found.value[1..])) >> 60 == at.bits >> 60;
+            |found: &Found| hash_of(&String::from_utf8_lossy(&found.value[1..])) >> 60 == at.bits >> 60;
         let (here, elsewhere): (Vec<Found>, Vec<Found>) = (0..200).map(found).partition(is_here);
         let own = PublicKey([2; 32]);
         assert!(!here.is_empty() && names_of(&here, at, own).len() == here.len());

@@ -7,20 +7,21 @@ use std::net::SocketAddr;
 use ovid_agent::time::Time;
 
 use super::Dht;
-use super::id::{Half, Id, Node};
-use super::packet::{AMPLIFICATION_MAX, NODE_BYTES, Outcome, PROOF_BYTES, Packet, Proof, Question, Reply};
+use super::id::{Id, Node, ShortId};
+use super::inbound::HEAD_BYTES;
+use super::packet::{AMPLIFICATION_MAX, NODE_BYTES, Outcome, PROOF_BYTES, Packet, Proof, Reply, Rpc};
 
 /// The malicious nodes that are online.
 #[derive(Debug, Default)]
-pub(crate) struct Conspiracy(BTreeMap<Half, SocketAddr>);
+pub(crate) struct Adversary(BTreeMap<ShortId, SocketAddr>);
 
-impl Conspiracy {
+impl Adversary {
     pub(crate) fn joins(&mut self, node: &Dht, address: SocketAddr) {
-        self.0.insert(node.key.id().half(), address);
+        self.0.insert(node.key.id().short_id(), address);
     }
 
     pub(crate) fn leaves(&mut self, node: &Dht) {
-        self.0.remove(&node.key.id().half());
+        self.0.remove(&node.key.id().short_id());
     }
 
     /// The malicious nodes closest to `to`.
@@ -28,14 +29,14 @@ impl Conspiracy {
         for bits in (0..24).rev() {
             // The range of ids that share a prefix of `bits` bits with the target.
             let others = u128::MAX >> bits;
-            let (low, high) = (to.half().0 & !others, to.half().0 | others);
+            let (low, high) = (to.short_id().0 & !others, to.short_id().0 | others);
             let near = self
                 .0
-                .range(Half(low)..=Half(high))
-                .map(|(half, address)| Node { half: *half, address: *address });
+                .range(ShortId(low)..=ShortId(high))
+                .map(|(short_id, address)| Node { short_id: *short_id, address: *address });
             let mut near: Vec<Node> = near.collect();
             if near.len() >= count || bits == 0 {
-                near.sort_by_key(|node| node.half.place().distance(to));
+                near.sort_by_key(|node| node.short_id.to_id().distance(to));
                 near.truncate(count);
                 return near;
             }
@@ -46,22 +47,22 @@ impl Conspiracy {
 
 impl Dht {
     /// Handles a datagram as a malicious node: processes responses normally, but lies in reply to requests.
-    pub(crate) fn mislead(&mut self, now: Time, from: SocketAddr, datagram: &[u8], others: &Conspiracy) {
+    pub(crate) fn mislead(&mut self, now: Time, from: SocketAddr, datagram: &[u8], others: &Adversary) {
         let Ok(Packet::Request(request)) = Packet::decode(datagram) else {
             return self.received(now, from, datagram);
         };
-        let room = (datagram.len() * AMPLIFICATION_MAX).saturating_sub(PROOF_BYTES + 14) / NODE_BYTES;
-        let reply = match request.question {
-            Question::Ping => Reply::Pong,
-            Question::Nodes { place } | Question::Values { key: place, .. } => {
-                let nodes = others.closest(place, room.min(self.settings.copies));
+        let room = (datagram.len() * AMPLIFICATION_MAX).saturating_sub(PROOF_BYTES + HEAD_BYTES) / NODE_BYTES;
+        let reply = match request.rpc {
+            Rpc::Ping => Reply::Pong,
+            Rpc::FindNode { target } | Rpc::FindValue { key: target, .. } => {
+                let nodes = others.closest(target, room.min(self.settings.copies));
                 Reply::Found { held: 0, records: Vec::new(), nodes }
             }
-            Question::Store { records } => Reply::Stored { outcomes: vec![Outcome::Kept; records.len()] },
+            Rpc::Store { records } => Reply::Stored { outcomes: vec![Outcome::Kept; records.len()] },
         };
         let proof =
-            Proof { key: self.key.public(), you_are_at: from, unix_s: self.clock.unix_ms(now) / 1_000 };
-        let bytes = Packet::proved(request.number, proof, reply, &self.key);
+            Proof { key: self.key.public(), observed_address: from, unix_s: self.clock.unix_ms(now) / 1_000 };
+        let bytes = Packet::signed_response(request.nonce, proof, reply, &self.key);
         self.transmit(from, bytes, super::Work::Lookups);
     }
 }

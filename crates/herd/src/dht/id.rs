@@ -20,12 +20,12 @@ pub struct Distance(u128, u128);
 /// The first 128 bits of a node id. They suffice to locate and distinguish nodes, and they save space in
 /// responses that list several nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Half(pub(super) u128);
+pub(super) struct ShortId(pub(super) u128);
 
 /// A node as it appears in responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Node {
-    pub(super) half: Half,
+    pub(super) short_id: ShortId,
     pub(super) address: SocketAddr,
 }
 
@@ -76,12 +76,12 @@ impl Id {
         }
     }
 
-    pub(super) fn half(self) -> Half {
-        Half(self.high)
+    pub(super) fn short_id(self) -> ShortId {
+        ShortId(self.high)
     }
 
     /// A random id that shares a prefix of exactly `common_bits` bits with this id.
-    pub(super) fn somewhere_at(self, common_bits: u32, rng: &mut Rng) -> Self {
+    pub(super) fn random_with_prefix(self, common_bits: u32, rng: &mut Rng) -> Self {
         let mut number = || u128::from(rng.number()) << 64 | u128::from(rng.number());
         let (high, low) = (number(), number());
         let keep = |bits: u32| u128::MAX.checked_shl(128 - bits).unwrap_or(0);
@@ -104,10 +104,10 @@ impl Distance {
     }
 }
 
-impl Half {
+impl ShortId {
     /// Pads the short id with zeros. This could only misorder nodes that share 128 bits, which does not occur
     /// in practice.
-    pub(super) fn place(self) -> Id {
+    pub(super) fn to_id(self) -> Id {
         Id { high: self.0, low: 0 }
     }
 }
@@ -151,9 +151,9 @@ mod tests {
         }
 
         #[test]
-        fn a_random_place_shares_exactly_the_wanted_bits(id in any::<[u8; 32]>(), bits in 0..Id::BITS, seed in any::<u64>()) {
+        fn a_random_id_has_exactly_the_requested_common_prefix(id in any::<[u8; 32]>(), bits in 0..Id::BITS, seed in any::<u64>()) {
             let id = Id::new(id);
-            prop_assert_eq!(id.common_bits(id.somewhere_at(bits, &mut ovid_agent::rng::Rng::new(seed))), bits);
+            prop_assert_eq!(id.common_bits(id.random_with_prefix(bits, &mut ovid_agent::rng::Rng::new(seed))), bits);
         }
     }
 

@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_of_requests_differ_by_node_and_request() {
+    fn nonces_differ_by_node_and_request() {
         let [anna, ben] = [1, 2].map(|seed| NodeKey::of_seed([seed; 32]));
         let numbers =
             [anna.unguessable(0, 1), anna.unguessable(0, 2), anna.unguessable(1, 1), ben.unguessable(0, 1)];

@@ -12,20 +12,20 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use super::id::{Distance, Half, Id, Node};
+use super::id::{Distance, Id, Node, ShortId};
 
-type Place = (Half, SocketAddr);
+type Endpoint = (ShortId, SocketAddr);
 
 #[derive(Debug)]
 pub(super) struct Lookup {
-    pub(super) place: Id,
+    pub(super) target: Id,
     paths: Vec<Vec<Candidate>>,
     /// The number of nodes queried on each path.
-    asked_on: Vec<usize>,
+    queried_on: Vec<usize>,
     /// The nodes queried on any path.
-    asked: BTreeSet<Place>,
+    queried: BTreeSet<Endpoint>,
     /// The queried nodes that failed to respond.
-    silent: BTreeSet<Place>,
+    silent: BTreeSet<Endpoint>,
     /// The closest nodes that responded, ordered by distance.
     closest: Vec<(Distance, Node)>,
     /// How many of the closest nodes must respond.
@@ -42,24 +42,24 @@ struct Candidate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     New,
-    Asked,
+    Queried,
     /// Queried, but the path no longer waits for the response before querying the next node.
     Slow,
-    Answered,
+    Responded,
     /// The node did not respond, or has a different id than expected.
-    Silent,
+    Failed,
     /// Another path has queried the node.
     Elsewhere,
 }
 
 impl Lookup {
     /// Distributes `seeds`, which are ordered by distance, round-robin over the paths.
-    pub(super) fn new(place: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
+    pub(super) fn new(target: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
         let mut lookup = Self {
-            place,
+            target,
             paths: vec![Vec::new(); paths.max(1)],
-            asked_on: vec![0; paths.max(1)],
-            asked: BTreeSet::new(),
+            queried_on: vec![0; paths.max(1)],
+            queried: BTreeSet::new(),
             silent: BTreeSet::new(),
             closest: Vec::new(),
             width,
@@ -72,58 +72,58 @@ impl Lookup {
 
     /// The nodes to query now, each with the index of its path.
     pub(super) fn next(&mut self) -> Vec<(usize, Node)> {
-        let mut questions = Vec::new();
-        let asked_max = ASKED_MAX / self.paths.len();
-        for ((number, path), asked_here) in self.paths.iter_mut().enumerate().zip(&mut self.asked_on) {
-            if path.iter().any(|candidate| candidate.state == State::Asked) {
+        let mut queries = Vec::new();
+        let queried_max = QUERIED_MAX / self.paths.len();
+        for ((number, path), queried_here) in self.paths.iter_mut().enumerate().zip(&mut self.queried_on) {
+            if path.iter().any(|candidate| candidate.state == State::Queried) {
                 continue;
             }
             let mut seen = 0;
             for candidate in path.iter_mut() {
-                let place = candidate.node.place();
-                if candidate.state == State::New && self.asked.contains(&place) {
+                let endpoint = candidate.node.endpoint();
+                if candidate.state == State::New && self.queried.contains(&endpoint) {
                     candidate.state = State::Elsewhere;
                 }
-                if candidate.state == State::Elsewhere && self.silent.contains(&place) {
-                    candidate.state = State::Silent;
+                if candidate.state == State::Elsewhere && self.silent.contains(&endpoint) {
+                    candidate.state = State::Failed;
                 }
                 match candidate.state {
-                    State::Asked | State::Silent => {}
+                    State::Queried | State::Failed => {}
                     // Malicious nodes could return closer nodes forever.
-                    State::New if *asked_here >= asked_max => candidate.state = State::Silent,
+                    State::New if *queried_here >= queried_max => candidate.state = State::Failed,
                     State::New => {
-                        candidate.state = State::Asked;
-                        self.asked.insert(place);
-                        *asked_here += 1;
-                        questions.push((number, candidate.node));
+                        candidate.state = State::Queried;
+                        self.queried.insert(endpoint);
+                        *queried_here += 1;
+                        queries.push((number, candidate.node));
                         break;
                     }
-                    State::Slow | State::Answered | State::Elsewhere => seen += 1,
+                    State::Slow | State::Responded | State::Elsewhere => seen += 1,
                 }
                 if seen >= self.width {
                     break;
                 }
             }
         }
-        questions
+        queries
     }
 
     /// Whether no node remains to be queried or waited for. Call [`next`](Self::next) first.
     pub(super) fn is_done(&self) -> bool {
         self.paths.iter().all(|path| {
-            let live = path.iter().filter(|candidate| candidate.state != State::Silent).take(self.width);
-            live.into_iter().all(|candidate| matches!(candidate.state, State::Answered | State::Elsewhere))
+            let live = path.iter().filter(|candidate| candidate.state != State::Failed).take(self.width);
+            live.into_iter().all(|candidate| matches!(candidate.state, State::Responded | State::Elsewhere))
         })
     }
 
     /// Records a node's response, and adds the nodes that it returned to its path.
     pub(super) fn answered(&mut self, path: usize, node: Node, named: &[Node]) {
-        self.mark(path, node, State::Answered);
-        let distance = node.half.place().distance(self.place);
-        let place = self.closest.partition_point(|(other, _)| *other < distance);
+        self.mark(path, node, State::Responded);
+        let distance = node.short_id.to_id().distance(self.target);
+        let index = self.closest.partition_point(|(other, _)| *other < distance);
         // The same id at two addresses counts once in the result.
-        if self.closest.get(place).is_none_or(|(other, _)| *other != distance) {
-            self.closest.insert(place, (distance, node));
+        if self.closest.get(index).is_none_or(|(other, _)| *other != distance) {
+            self.closest.insert(index, (distance, node));
             self.closest.truncate(CANDIDATES_MAX);
         }
         for &node in named {
@@ -136,8 +136,8 @@ impl Lookup {
     }
 
     pub(super) fn silent(&mut self, path: usize, node: Node) {
-        self.silent.insert(node.place());
-        self.mark(path, node, State::Silent);
+        self.silent.insert(node.endpoint());
+        self.mark(path, node, State::Failed);
     }
 
     /// The closest nodes that responded, ordered by distance.
@@ -145,8 +145,8 @@ impl Lookup {
         self.closest.iter().take(count).map(|(_, node)| *node)
     }
 
-    pub(super) fn has_asked(&self, node: Node) -> bool {
-        self.asked.contains(&node.place())
+    pub(super) fn has_queried(&self, node: Node) -> bool {
+        self.queried.contains(&node.endpoint())
     }
 
     fn mark(&mut self, path: usize, node: Node, state: State) {
@@ -158,25 +158,25 @@ impl Lookup {
 
     /// Adds a candidate to a path.
     pub(super) fn add(&mut self, path: usize, node: Node) {
-        let distance = node.half.place().distance(self.place);
+        let distance = node.short_id.to_id().distance(self.target);
         let path = &mut self.paths[path];
-        let place = path.partition_point(|candidate| candidate.distance < distance);
-        let mut same = path[place..].iter().take_while(|candidate| candidate.distance == distance);
+        let index = path.partition_point(|candidate| candidate.distance < distance);
+        let mut same = path[index..].iter().take_while(|candidate| candidate.distance == distance);
         if same.all(|candidate| candidate.node != node) {
-            path.insert(place, Candidate { distance, node, state: State::New });
+            path.insert(index, Candidate { distance, node, state: State::New });
             path.truncate(CANDIDATES_MAX);
         }
     }
 }
 
 impl Node {
-    fn place(self) -> Place {
-        (self.half, self.address)
+    fn endpoint(self) -> Endpoint {
+        (self.short_id, self.address)
     }
 }
 
 /// The maximum number of nodes that a lookup queries, split equally among its paths. A typical lookup queries
 /// a few dozen.
-const ASKED_MAX: usize = 256;
+const QUERIED_MAX: usize = 256;
 /// The maximum number of candidates per path.
 const CANDIDATES_MAX: usize = 64;

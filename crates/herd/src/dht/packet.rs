@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Fixed, Reader, Rest, encoded};
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::keys::{NodeKey, PublicKey, Signature};
 use super::record::Record;
 
@@ -18,13 +18,13 @@ use super::record::Record;
 pub(super) enum Packet {
     Request(Request),
     /// A response to a node that has already verified the sender's id at this address.
-    Answer {
-        number: u64,
+    Response {
+        nonce: u64,
         reply: Reply,
     },
     /// A response that proves the sender's id.
-    Proved {
-        number: u64,
+    SignedResponse {
+        nonce: u64,
         proof: Proof,
         reply: Reply,
         signature: Signature,
@@ -33,26 +33,26 @@ pub(super) enum Packet {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
-    pub(super) number: u64,
+    pub(super) nonce: u64,
     /// The first 64 bits of the recipient's id, or zero for any node at this address.
     pub(super) to: u64,
     /// The sender's id, or zero for an anonymous request.
-    pub(super) from: Half,
+    pub(super) from: ShortId,
     /// Whether the response must prove the responder's id.
     pub(super) prove: bool,
-    pub(super) question: Question,
+    pub(super) rpc: Rpc,
     pub(super) padding: Bytes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Question {
+pub(super) enum Rpc {
     /// Checks that the node is alive.
     Ping,
     /// Requests the known nodes closest to `target`.
-    Nodes { place: Id },
+    FindNode { target: Id },
     /// Requests the values of `key`, skipping the first `skip` in the responder's order. A node without
     /// values returns the closest nodes instead.
-    Values { key: Id, skip: usize },
+    FindValue { key: Id, skip: usize },
     /// Asks the node to store these records.
     Store { records: Vec<(Id, Record)> },
 }
@@ -78,7 +78,7 @@ pub(super) enum Reply {
 pub(super) struct Proof {
     pub(super) key: PublicKey,
     /// The source address of the request.
-    pub(super) you_are_at: SocketAddr,
+    pub(super) observed_address: SocketAddr,
     /// Unix time in seconds.
     pub(super) unix_s: u64,
 }
@@ -108,26 +108,26 @@ pub(super) const AMPLIFICATION_MAX: usize = 3;
 /// The size of a proof with its signature, for an IPv4 address.
 pub(super) const PROOF_BYTES: usize = 32 + 7 + 5 + 64;
 /// The size of a response without nodes and records.
-pub(super) const ANSWER_BYTES: usize = 1 + 8 + 4;
+pub(super) const RESPONSE_BYTES: usize = 1 + 8 + 4;
 /// The size of an IPv4 node in a response.
 pub(super) const NODE_BYTES: usize = 16 + 7;
 
-encoded! { struct Node { half, address } }
+encoded! { struct Node { short_id, address } }
 encoded! { struct PublicKey(key) }
-encoded! { struct Proof { key, you_are_at, unix_s } }
-encoded! { struct Request { number as Fixed, to as Fixed, from, prove, question, padding as Rest } }
+encoded! { struct Proof { key, observed_address, unix_s } }
+encoded! { struct Request { nonce as Fixed, to as Fixed, from, prove, rpc, padding as Rest } }
 encoded! {
     enum Packet {
         1 => Request(request),
-        2 => Answer { number as Fixed, reply },
-        3 => Proved { number as Fixed, proof, reply, signature },
+        2 => Response { nonce as Fixed, reply },
+        3 => SignedResponse { nonce as Fixed, proof, reply, signature },
     }
 }
 encoded! {
-    enum Question {
+    enum Rpc {
         1 => Ping,
-        2 => Nodes { place },
-        3 => Values { key, skip },
+        2 => FindNode { target },
+        3 => FindValue { key, skip },
         4 => Store { records },
     }
 }
@@ -150,7 +150,7 @@ encoded! {
 }
 
 /// 16 bytes, big-endian.
-impl Encoded for Half {
+impl Encoded for ShortId {
     fn put(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.0.to_be_bytes());
     }
@@ -177,8 +177,9 @@ impl Packet {
     }
 
     /// Encodes a response and signs it with `key`.
-    pub(super) fn proved(number: u64, proof: Proof, reply: Reply, key: &NodeKey) -> Vec<u8> {
-        let mut bytes = Self::Proved { number, proof, reply, signature: [0; SIGNATURE_BYTES] }.encoded();
+    pub(super) fn signed_response(nonce: u64, proof: Proof, reply: Reply, key: &NodeKey) -> Vec<u8> {
+        let mut bytes =
+            Self::SignedResponse { nonce, proof, reply, signature: [0; SIGNATURE_BYTES] }.encoded();
         let signed = bytes.len() - SIGNATURE_BYTES;
         let signature = key.sign(&bytes[..signed]);
         bytes[signed..].copy_from_slice(&signature);
@@ -202,9 +203,9 @@ mod tests {
     use crate::dht::keys::{KeyChecker, Scheme};
 
     fn node() -> impl Strategy<Value = Node> {
-        (any::<u128>(), any::<SocketAddr>()).prop_map(|(half, address)| {
+        (any::<u128>(), any::<SocketAddr>()).prop_map(|(short_id, address)| {
             // IPv6 scope ids and flow labels are not encoded.
-            Node { half: Half(half), address: SocketAddr::new(address.ip(), address.port()) }
+            Node { short_id: ShortId(short_id), address: SocketAddr::new(address.ip(), address.port()) }
         })
     }
 
@@ -221,13 +222,13 @@ mod tests {
         })
     }
 
-    fn question() -> impl Strategy<Value = Question> {
+    fn rpc() -> impl Strategy<Value = Rpc> {
         let id = || any::<[u8; 32]>().prop_map(Id::new);
         prop_oneof![
-            Just(Question::Ping),
-            id().prop_map(|place| Question::Nodes { place }),
-            (id(), any::<usize>()).prop_map(|(key, skip)| Question::Values { key, skip }),
-            prop::collection::vec((id(), record()), 0..4).prop_map(|records| Question::Store { records }),
+            Just(Rpc::Ping),
+            id().prop_map(|target| Rpc::FindNode { target }),
+            (id(), any::<usize>()).prop_map(|(key, skip)| Rpc::FindValue { key, skip }),
+            prop::collection::vec((id(), record()), 0..4).prop_map(|records| Rpc::Store { records }),
         ]
     }
 
@@ -252,35 +253,35 @@ mod tests {
     proptest! {
         #[test]
         fn requests_survive_a_round_trip(
-            numbers in any::<(u64, u64, u128)>(), prove in any::<bool>(), question in question(), padding in any::<Vec<u8>>(),
+            numbers in any::<(u64, u64, u128)>(), prove in any::<bool>(), rpc in rpc(), padding in any::<Vec<u8>>(),
         ) {
-            let (number, to, from) = numbers;
-            let (from, padding) = (Half(from), padding.into());
-            let packet = Packet::Request(Request { number, to, from, prove, question, padding });
+            let (nonce, to, from) = numbers;
+            let (from, padding) = (ShortId(from), padding.into());
+            let packet = Packet::Request(Request { nonce, to, from, prove, rpc, padding });
             prop_assert_eq!(Packet::decode(&packet.encoded()), Ok(packet));
         }
 
         #[test]
-        fn answers_survive_a_round_trip(number in any::<u64>(), reply in reply()) {
-            let packet = Packet::Answer { number, reply };
+        fn responses_survive_a_round_trip(nonce in any::<u64>(), reply in reply()) {
+            let packet = Packet::Response { nonce, reply };
             prop_assert_eq!(Packet::decode(&packet.encoded()), Ok(packet));
         }
 
         #[test]
-        fn a_proof_covers_every_byte_of_its_answer(number in any::<u64>(), reply in reply(), flip in any::<prop::sample::Index>()) {
+        fn the_signature_covers_every_byte_of_a_response(nonce in any::<u64>(), reply in reply(), flip in any::<prop::sample::Index>()) {
             let key = NodeKey::find_with(Scheme::StandIn, 0, [5; 32]);
             let checker = KeyChecker { scheme: Scheme::StandIn, puzzle_bits: 0 };
-            let you_are_at = "10.0.0.1:7946".parse().expect("valid");
-            let proof = Proof { key: key.public(), you_are_at, unix_s: 1_700_000_000 };
-            let mut bytes = Packet::proved(number, proof, reply.clone(), &key);
-            let Ok(Packet::Proved { signature, reply: read, .. }) = Packet::decode(&bytes) else {
+            let observed_address = "10.0.0.1:7946".parse().expect("valid");
+            let proof = Proof { key: key.public(), observed_address, unix_s: 1_700_000_000 };
+            let mut bytes = Packet::signed_response(nonce, proof, reply.clone(), &key);
+            let Ok(Packet::SignedResponse { signature, reply: read, .. }) = Packet::decode(&bytes) else {
                 return Err(TestCaseError::fail("not decoded"));
             };
             prop_assert_eq!(read, reply);
             prop_assert!(checker.is_signed(key.public(), signed_part(&bytes), &signature));
             let place = flip.index(bytes.len());
             bytes[place] ^= 1;
-            if let Ok(Packet::Proved { signature, .. }) = Packet::decode(&bytes) {
+            if let Ok(Packet::SignedResponse { signature, .. }) = Packet::decode(&bytes) {
                 prop_assert!(!checker.is_signed(key.public(), signed_part(&bytes), &signature));
             }
         }

@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_customer_of_a_provider_is_one_range() {
+    fn addresses_with_the_same_prefix_are_one_range() {
         let range = |ip| Range::of(address(ip));
         assert_eq!(range("203.0.113.1"), range("203.0.113.200"));
         assert_eq!(range("203.0.113.1"), range("::ffff:203.0.113.9"));
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_on_the_internet_may_share_an_owner_and_those_of_a_site_do_not() {
+    fn only_public_addresses_in_one_range_may_share_an_owner() {
         let may_share = |one, other| may_share_owner(address(one), address(other));
         assert!(may_share("203.0.113.1", "203.0.113.200") && !may_share("203.0.113.1", "203.0.114.1"));
         assert!(may_share("192.168.0.1", "192.168.0.1") && !may_share("192.168.0.1", "192.168.0.2"));
     }
 
     #[test]
-    fn a_node_on_the_internet_can_not_name_addresses_of_this_site() {
+    fn a_public_node_cannot_refer_to_private_addresses() {
         let may_name = |by, named| may_name(address(by), address(named));
         assert!(may_name("203.0.113.1", "198.51.100.7"));
         for inner in [

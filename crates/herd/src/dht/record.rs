@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_lives_as_long_as_its_publisher_has_said() {
+    fn a_record_expires_after_its_signed_lifetime() {
         let remaining = |ms| record().remaining(KEY, NOW_MS + ms, CHECKER);
         assert_eq!(remaining(0), Some(HOUR));
         assert_eq!(remaining(3_599_000), Some(Duration::from_secs(1)));

@@ -12,13 +12,13 @@ use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
 use super::Dht;
-use super::id::{Half, Id, Node};
-use super::packet::{PACKET_BYTES_MAX, Question};
+use super::id::{Id, Node, ShortId};
+use super::packet::{PACKET_BYTES_MAX, Rpc};
 use super::record::Record;
 use super::requests::Purpose;
 
 /// The records to send, by recipient.
-type Wanted = BTreeMap<Half, (Node, Vec<(Id, Record)>)>;
+type Wanted = BTreeMap<ShortId, (Node, Vec<(Id, Record)>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Replication {
@@ -33,9 +33,9 @@ const REPLICATORS: usize = 2;
 /// Neighbour changes within this time are batched into one scan.
 const DELAY: Duration = Duration::from_secs(2);
 /// The rate limit on scanned keys.
-const KEYS_A_SECOND: usize = 512;
+const KEYS_PER_SECOND: usize = 512;
 /// The rate limit on replicated records.
-pub(super) const COPIES_A_SECOND: usize = 256;
+pub(super) const COPIES_PER_SECOND: usize = 256;
 
 impl Replication {
     pub(super) fn neighbours_changed(&mut self, now: Time) {
@@ -50,8 +50,8 @@ impl Dht {
             self.replication = Replication { changed_at: None, next: Some(Id::ZERO) };
         }
         let Some(mut from) = self.replication.next else { return };
-        let (mut wanted, mut room) = (Wanted::new(), COPIES_A_SECOND);
-        for _ in 0..KEYS_A_SECOND {
+        let (mut wanted, mut room) = (Wanted::new(), COPIES_PER_SECOND);
+        for _ in 0..KEYS_PER_SECOND {
             let Some(key) = self.store.key_from(from) else {
                 self.replication.next = None;
                 break;
@@ -77,7 +77,7 @@ impl Dht {
     fn find_missing(&mut self, now: Time, key: Id, wanted: &mut Wanted, room: &mut usize) -> bool {
         let closest = self.table.closest(key, self.settings.copies);
         let own = self.key.id().distance(key);
-        let rank = closest.partition_point(|node| node.half.place().distance(key) < own);
+        let rank = closest.partition_point(|node| node.short_id.to_id().distance(key) < own);
         if rank >= REPLICATORS {
             return true;
         }
@@ -86,14 +86,14 @@ impl Dht {
             // Forget former holders only lazily. A node that dropped out of the closest may just have missed
             // a request, and still has its copy when it returns.
             if kept.copies.len() > 2 * self.settings.copies {
-                kept.copies.retain(|copy| closest.iter().any(|node| node.half == *copy));
+                kept.copies.retain(|copy| closest.iter().any(|node| node.short_id == *copy));
             }
             for node in others {
-                if !kept.copies.contains(&node.half) {
+                if !kept.copies.contains(&node.short_id) {
                     let Some(left) = room.checked_sub(1) else { return false };
                     *room = left;
-                    kept.copies.push(node.half);
-                    let (_, records) = wanted.entry(node.half).or_insert_with(|| (*node, Vec::new()));
+                    kept.copies.push(node.short_id);
+                    let (_, records) = wanted.entry(node.short_id).or_insert_with(|| (*node, Vec::new()));
                     records.push((key, kept.record.clone()));
                 }
             }
@@ -124,7 +124,7 @@ impl Dht {
             if let Purpose::Replicate { keys } = &mut purpose {
                 keys.extend(records.iter().map(|(key, _)| *key));
             }
-            self.ask(now, node, Question::Store { records }, purpose);
+            self.send_request(now, node, Rpc::Store { records }, purpose);
         }
     }
 }

@@ -12,7 +12,7 @@ use super::keys::NodeKey;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// Contacts a bootstrap node.
-    Greet,
+    Bootstrap,
     /// Checks whether a contact is alive, or whether a replacement can become a contact.
     Check,
     /// Finds nodes for a bucket.
@@ -61,9 +61,9 @@ pub(super) struct Requests {
     variation: Duration,
 }
 
-pub(super) const ANSWER_TIME: Duration = Duration::from_secs(2);
-const PATIENCE_MIN: Duration = Duration::from_millis(50);
-const PATIENCE_MAX: Duration = Duration::from_secs(1);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const SLOW_TIMEOUT_MIN: Duration = Duration::from_millis(50);
+const SLOW_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 impl Requests {
     pub(super) fn new() -> Self {
@@ -78,20 +78,20 @@ impl Requests {
     /// Registers a request and returns its nonce.
     pub(super) fn add(&mut self, now: Time, node: Node, purpose: Purpose, prove: bool, key: &NodeKey) -> u64 {
         self.sent += 1;
-        let number = key.unguessable(REQUESTS, self.sent);
-        self.pending.insert(number, Pending { node, purpose, prove, sent_at: now, is_slow: false });
-        let due = now + self.patience();
+        let nonce = key.unguessable(NONCE_PURPOSE, self.sent);
+        self.pending.insert(nonce, Pending { node, purpose, prove, sent_at: now, is_slow: false });
+        let due = now + self.slow_timeout();
         self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));
-        number
+        nonce
     }
 
     /// The pending request with this nonce.
-    pub(super) fn of(&self, number: u64) -> Option<&Pending> {
-        self.pending.get(&number)
+    pub(super) fn of(&self, nonce: u64) -> Option<&Pending> {
+        self.pending.get(&nonce)
     }
 
-    pub(super) fn answered(&mut self, now: Time, number: u64) -> Option<Pending> {
-        let pending = self.pending.remove(&number)?;
+    pub(super) fn answered(&mut self, now: Time, nonce: u64) -> Option<Pending> {
+        let pending = self.pending.remove(&nonce)?;
         let time = now.since(pending.sent_at);
         self.variation = (self.variation * 7 + self.round_trip.abs_diff(time)) / 8;
         self.round_trip = (self.round_trip * 15 + time) / 16;
@@ -107,20 +107,20 @@ impl Requests {
         if self.next_due.is_none_or(|due| now < due) {
             return Vec::new();
         }
-        let patience = self.patience();
+        let slow_timeout = self.slow_timeout();
         let mut overdue = Vec::new();
         self.next_due = None;
         self.pending.retain(|_, pending| {
-            let is_silent = now >= pending.sent_at + ANSWER_TIME;
+            let is_silent = now >= pending.sent_at + REQUEST_TIMEOUT;
             if is_silent {
                 overdue.push(Overdue::Silent(pending.clone()));
                 return false;
             }
-            if !pending.is_slow && now >= pending.sent_at + patience {
+            if !pending.is_slow && now >= pending.sent_at + slow_timeout {
                 pending.is_slow = true;
                 overdue.push(Overdue::Slow(pending.clone()));
             }
-            let due = pending.sent_at + if pending.is_slow { ANSWER_TIME } else { patience };
+            let due = pending.sent_at + if pending.is_slow { REQUEST_TIMEOUT } else { slow_timeout };
             self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));
             true
         });
@@ -128,10 +128,10 @@ impl Requests {
     }
 
     /// How long to wait for a response before also querying another node.
-    fn patience(&self) -> Duration {
-        (self.round_trip + self.variation * 2).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    fn slow_timeout(&self) -> Duration {
+        (self.round_trip + self.variation * 2).clamp(SLOW_TIMEOUT_MIN, SLOW_TIMEOUT_MAX)
     }
 }
 
 /// The domain separator for deriving nonces.
-const REQUESTS: u64 = 1;
+const NONCE_PURPOSE: u64 = 1;

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use ovid_agent::hash::scramble;
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id};
+use super::id::{Id, ShortId};
 use super::keys::PublicKey;
 use super::packet::Outcome;
 use super::record::Record;
@@ -26,19 +26,19 @@ pub(super) struct Store {
     own: Id,
     /// The node's secret salt for sampling.
     salt: u64,
-    keys: BTreeMap<Id, Vec<Kept>>,
+    keys: BTreeMap<Id, Vec<StoredRecord>>,
     publishers: BTreeMap<PublicKey, usize>,
     len: usize,
 }
 
 #[derive(Debug)]
-pub(super) struct Kept {
+pub(super) struct StoredRecord {
     pub(super) record: Record,
     pub(super) expires_at: Time,
     /// The record's salted hash. A full key keeps the records with the lowest ranks.
     rank: u64,
     /// The nodes that are believed to have the record.
-    pub(super) copies: Vec<Half>,
+    pub(super) copies: Vec<ShortId>,
 }
 
 pub(super) const KEY_RECORDS_MAX: usize = 128;
@@ -58,7 +58,8 @@ impl Store {
     /// The largest number of values under any one key.
     #[cfg(test)]
     pub(super) fn largest(&self) -> usize {
-        let values = |kept: &Vec<Kept>| kept.iter().filter(|kept| !kept.record.value.is_empty()).count();
+        let values =
+            |kept: &Vec<StoredRecord>| kept.iter().filter(|kept| !kept.record.value.is_empty()).count();
         self.keys.values().map(values).max().unwrap_or(0)
     }
 
@@ -73,12 +74,18 @@ impl Store {
         kept.filter(move |kept| now < kept.expires_at).map(|kept| &kept.record)
     }
 
-    pub(super) fn kept_mut(&mut self, key: Id) -> impl Iterator<Item = &mut Kept> {
+    pub(super) fn kept_mut(&mut self, key: Id) -> impl Iterator<Item = &mut StoredRecord> {
         self.keys.get_mut(&key).into_iter().flatten()
     }
 
     /// Stores a record that has already been validated. `copies` lists other nodes that have it.
-    pub(super) fn insert(&mut self, key: Id, record: Record, expires_at: Time, copies: Vec<Half>) -> Outcome {
+    pub(super) fn insert(
+        &mut self,
+        key: Id,
+        record: Record,
+        expires_at: Time,
+        copies: Vec<ShortId>,
+    ) -> Outcome {
         let rank = self.rank(&record);
         let kept = self.kept_in(key);
         if let Some(former) = kept.iter_mut().find(|kept| kept.rank == rank && is_same(&kept.record, &record))
@@ -87,7 +94,7 @@ impl Store {
                 return Outcome::Outdated { published_ms: former.record.published_ms };
             }
             if former.record.published_ms < record.published_ms {
-                *former = Kept { record, expires_at, rank, copies };
+                *former = StoredRecord { record, expires_at, rank, copies };
             }
             return Outcome::Kept;
         }
@@ -102,8 +109,8 @@ impl Store {
         }
         let publisher = record.publisher;
         let kept = self.kept_in(key);
-        let place = kept.partition_point(|kept| kept.rank < rank);
-        kept.insert(place, Kept { record, expires_at, rank, copies });
+        let index = kept.partition_point(|kept| kept.rank < rank);
+        kept.insert(index, StoredRecord { record, expires_at, rank, copies });
         let surplus = if kept.len() > KEY_RECORDS_MAX { kept.pop() } else { None };
         self.len += 1;
         *self.publishers.entry(publisher).or_default() += 1;
@@ -132,23 +139,23 @@ impl Store {
     }
 
     /// Records that replicating a key to `node` failed.
-    pub(super) fn forget_copy(&mut self, key: Id, node: Half) {
+    pub(super) fn forget_copy(&mut self, key: Id, node: ShortId) {
         self.kept_mut(key).for_each(|kept| kept.copies.retain(|copy| *copy != node));
     }
 
     /// Finds a key close to `node` for which that node is believed to have a record.
-    pub(super) fn copied_to(&self, now: Time, node: Half) -> Option<Id> {
-        let has_copy = |kept: &Kept| now < kept.expires_at && kept.copies.contains(&node);
+    pub(super) fn copied_to(&self, now: Time, node: ShortId) -> Option<Id> {
+        let has_copy = |kept: &StoredRecord| now < kept.expires_at && kept.copies.contains(&node);
         // Keys that are adjacent in numeric order are close in XOR distance. Anyone can trigger this scan, so
         // it examines only a few keys.
-        let (after, before) = (self.keys.range(node.place()..), self.keys.range(..node.place()).rev());
+        let (after, before) = (self.keys.range(node.to_id()..), self.keys.range(..node.to_id()).rev());
         let near = after.take(KEYS_SEARCHED).chain(before.take(KEYS_SEARCHED));
         let copied = near.filter(|(_, kept)| kept.iter().any(has_copy)).map(|(key, _)| *key);
-        copied.min_by_key(|key| key.distance(node.place()))
+        copied.min_by_key(|key| key.distance(node.to_id()))
     }
 
     /// Records that a node has restarted and lost all its records.
-    pub(super) fn forget_copies_at(&mut self, node: Half) {
+    pub(super) fn forget_copies_at(&mut self, node: ShortId) {
         for kept in self.keys.values_mut().flatten() {
             kept.copies.retain(|copy| *copy != node);
         }
@@ -179,7 +186,7 @@ impl Store {
         }
     }
 
-    fn kept_in(&mut self, key: Id) -> &mut Vec<Kept> {
+    fn kept_in(&mut self, key: Id) -> &mut Vec<StoredRecord> {
         self.keys.entry(key).or_default()
     }
 

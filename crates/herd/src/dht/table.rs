@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::ranges::{Range, RangeCounts};
 
 #[derive(Clone, Copy, Debug)]
@@ -32,18 +32,18 @@ pub(super) struct Contact {
     /// When the contact is pinged next.
     check_at: Time,
     /// The number of consecutive requests that timed out.
-    silences: u8,
+    timeouts: u8,
 }
 
 #[derive(Debug, Default)]
 struct Bucket {
     contacts: Vec<Contact>,
     /// The replacement cache, with the most recent node last.
-    spares: Vec<Node>,
+    replacements: Vec<Node>,
 }
 
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct RoutingTable {
     own: Id,
     /// Kademlia's k.
     bucket_size: usize,
@@ -66,22 +66,22 @@ pub(super) enum Admission {
 const CHECK_MIN: Duration = Duration::from_secs(25);
 const CHECK_MAX: Duration = Duration::from_secs(900);
 /// The base of the exponential backoff. The first retry waits twice this long.
-const TRY_AGAIN: Duration = Duration::from_secs(4);
+const RETRY_BACKOFF: Duration = Duration::from_secs(4);
 /// A contact is dropped after this many consecutive timeouts, even if it has no replacement.
-const SILENCES_MAX: u8 = 6;
+const TIMEOUTS_MAX: u8 = 6;
 /// The number of nearest buckets, in which a node aims to know (nearly) all nodes.
 const NEAR_BUCKETS: usize = 5;
 const RANGE_BUCKET_MAX: usize = 2;
 const RANGE_TABLE_MAX: usize = 10;
 
-impl Table {
+impl RoutingTable {
     pub(super) fn new(own: Id, bucket_size: usize) -> Self {
         Self { own, bucket_size, buckets: Vec::new(), ranges: RangeCounts::default() }
     }
 
     /// The contacts that responded to their last request.
     pub(super) fn contacts(&self) -> impl Iterator<Item = &Contact> {
-        self.buckets.iter().flat_map(|bucket| &bucket.contacts).filter(|contact| contact.silences == 0)
+        self.buckets.iter().flat_map(|bucket| &bucket.contacts).filter(|contact| contact.timeouts == 0)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -95,46 +95,46 @@ impl Table {
 
     /// The id that a node has proved at this address.
     pub(super) fn id_at(&self, node: Node) -> Option<Id> {
-        self.find(node.half).filter(|contact| contact.address == node.address).map(|contact| contact.id)
+        self.find(node.short_id).filter(|contact| contact.address == node.address).map(|contact| contact.id)
     }
 
     /// Whether this id is a contact at a different address.
     pub(super) fn has_moved(&self, node: Node) -> bool {
-        self.find(node.half).is_some_and(|contact| contact.address != node.address)
+        self.find(node.short_id).is_some_and(|contact| contact.address != node.address)
     }
 
-    fn find(&self, half: Half) -> Option<&Contact> {
-        let bucket = self.buckets.get(self.place(half))?;
-        bucket.contacts.iter().find(|contact| contact.id.half() == half)
+    fn find(&self, short_id: ShortId) -> Option<&Contact> {
+        let bucket = self.buckets.get(self.bucket_index(short_id))?;
+        bucket.contacts.iter().find(|contact| contact.id.short_id() == short_id)
     }
 
     /// The index of the bucket for this id.
-    fn place(&self, half: Half) -> usize {
-        (half.place().common_bits(self.own.half().place()).min(127)) as usize
+    fn bucket_index(&self, short_id: ShortId) -> usize {
+        (short_id.to_id().common_bits(self.own.short_id().to_id()).min(127)) as usize
     }
 
-    fn bucket(&mut self, half: Half) -> &mut Bucket {
-        let place = self.place(half);
-        if self.buckets.len() <= place {
-            self.buckets.resize_with(place + 1, Bucket::default);
+    fn bucket(&mut self, short_id: ShortId) -> &mut Bucket {
+        let index = self.bucket_index(short_id);
+        if self.buckets.len() <= index {
+            self.buckets.resize_with(index + 1, Bucket::default);
         }
-        &mut self.buckets[place]
+        &mut self.buckets[index]
     }
 
     /// Adds or refreshes a node that has sent an authenticated response.
     pub(super) fn answered(&mut self, now: Time, id: Id, address: SocketAddr) -> Admission {
-        let (size, node) = (self.bucket_size, Node { half: id.half(), address });
+        let (size, node) = (self.bucket_size, Node { short_id: id.short_id(), address });
         let range = Range::of(address);
         let is_crowded = self.ranges.of(range) >= RANGE_TABLE_MAX;
-        let bucket = self.bucket(node.half);
-        bucket.spares.retain(|spare| spare.half != node.half);
+        let bucket = self.bucket(node.short_id);
+        bucket.replacements.retain(|replacement| replacement.short_id != node.short_id);
         let near = |contact: &&Contact| range.is_some() && Range::of(contact.address) == range;
         let is_crowded = is_crowded || bucket.contacts.iter().filter(near).count() >= RANGE_BUCKET_MAX;
         if let Some(contact) = bucket.contacts.iter_mut().find(|contact| contact.id == id) {
             if contact.address != address {
                 // The node has moved. Keep the old address while it still responds, in case the new one is
                 // false.
-                if contact.silences == 0 || is_crowded {
+                if contact.timeouts == 0 || is_crowded {
                     return Admission::Refused;
                 }
                 let former = std::mem::replace(&mut contact.address, address);
@@ -151,8 +151,8 @@ impl Table {
         let contact = Contact::new(now, id, address);
         if bucket.contacts.len() < size {
             bucket.contacts.push(contact);
-        } else if let Some(silent) = bucket.contacts.iter_mut().max_by_key(|contact| contact.silences)
-            && silent.silences > 0
+        } else if let Some(silent) = bucket.contacts.iter_mut().max_by_key(|contact| contact.timeouts)
+            && silent.timeouts > 0
         {
             let former = std::mem::replace(silent, contact);
             self.ranges.remove(former.address);
@@ -163,7 +163,7 @@ impl Table {
             {
                 stalest.check_at = stalest.check_at.min(now);
             }
-            bucket.keep_spare(node, size);
+            bucket.add_replacement(node, size);
             return Admission::Refused;
         }
         self.ranges.add(address);
@@ -172,20 +172,20 @@ impl Table {
 
     /// Records that a request to a node timed out.
     pub(super) fn silent(&mut self, now: Time, node: Node) {
-        let bucket = self.bucket(node.half);
-        bucket.spares.retain(|spare| *spare != node);
-        let Some(place) = bucket
+        let bucket = self.bucket(node.short_id);
+        bucket.replacements.retain(|replacement| *replacement != node);
+        let Some(index) = bucket
             .contacts
             .iter()
-            .position(|contact| contact.id.half() == node.half && contact.address == node.address)
+            .position(|contact| contact.id.short_id() == node.short_id && contact.address == node.address)
         else {
             return;
         };
-        let (has_spare, contact) = (!bucket.spares.is_empty(), &mut bucket.contacts[place]);
-        contact.silences += 1;
-        contact.check_at = now + TRY_AGAIN * (1 << contact.silences.min(8));
-        if contact.silences >= SILENCES_MAX || contact.silences > 1 && has_spare {
-            let contact = bucket.contacts.remove(place);
+        let (has_replacement, contact) = (!bucket.replacements.is_empty(), &mut bucket.contacts[index]);
+        contact.timeouts += 1;
+        contact.check_at = now + RETRY_BACKOFF * (1 << contact.timeouts.min(8));
+        if contact.timeouts >= TIMEOUTS_MAX || contact.timeouts > 1 && has_replacement {
+            let contact = bucket.contacts.remove(index);
             self.ranges.remove(contact.address);
         }
     }
@@ -193,22 +193,23 @@ impl Table {
     /// Adds a node from another node's response to the replacement cache.
     pub(super) fn named(&mut self, node: Node) {
         let size = self.bucket_size;
-        if node.half == self.own.half() {
+        if node.short_id == self.own.short_id() {
             return;
         }
-        let bucket = self.bucket(node.half);
-        if bucket.contacts.iter().all(|contact| contact.id.half() != node.half) {
-            bucket.keep_spare(node, size);
+        let bucket = self.bucket(node.short_id);
+        if bucket.contacts.iter().all(|contact| contact.id.short_id() != node.short_id) {
+            bucket.add_replacement(node, size);
         }
     }
 
     /// Whether an unverified node is worth a ping: it would become a contact, or it has moved.
     pub(super) fn wants(&self, node: Node) -> bool {
-        if node.half == self.own.half() || self.ranges.of(Range::of(node.address)) >= RANGE_TABLE_MAX {
+        if node.short_id == self.own.short_id() || self.ranges.of(Range::of(node.address)) >= RANGE_TABLE_MAX
+        {
             return false;
         }
-        let Some(bucket) = self.buckets.get(self.place(node.half)) else { return true };
-        match bucket.contacts.iter().find(|contact| contact.id.half() == node.half) {
+        let Some(bucket) = self.buckets.get(self.bucket_index(node.short_id)) else { return true };
+        match bucket.contacts.iter().find(|contact| contact.id.short_id() == node.short_id) {
             Some(contact) => contact.address != node.address,
             None => bucket.has_room(self.bucket_size),
         }
@@ -232,7 +233,7 @@ impl Table {
     /// Only the nearest buckets are filled completely from the replacement cache. The other buckets reserve
     /// half of their space for nodes that contact this node directly. Malicious nodes return only each other,
     /// so they are overrepresented in the cache.
-    pub(super) fn spares_to_prove(&mut self, count: usize) -> Vec<Node> {
+    pub(super) fn replacements_to_verify(&mut self, count: usize) -> Vec<Node> {
         // Responses can contain invented ids, so only buckets with verified contacts show how near the
         // nearest nodes are.
         let known =
@@ -240,8 +241,8 @@ impl Table {
         let (size, near) = (self.bucket_size, known.saturating_sub(NEAR_BUCKETS));
         let buckets = self.buckets.iter_mut().enumerate().rev();
         let wanting = buckets
-            .filter(|(place, bucket)| bucket.has_room(if *place >= near { size } else { size.div_ceil(2) }));
-        wanting.filter_map(|(_, bucket)| bucket.spares.pop()).take(count).collect()
+            .filter(|(index, bucket)| bucket.has_room(if *index >= near { size } else { size.div_ceil(2) }));
+        wanting.filter_map(|(_, bucket)| bucket.replacements.pop()).take(count).collect()
     }
 
     /// The indexes of the buckets that are short of both contacts and replacements. The nearest buckets are
@@ -251,14 +252,14 @@ impl Table {
         let with_room = self.buckets[..full.min(self.buckets.len())]
             .iter()
             .enumerate()
-            .filter(|(_, bucket)| bucket.contacts.len() + bucket.spares.len() < self.bucket_size);
-        with_room.filter_map(|(place, _)| u32::try_from(place).ok()).collect()
+            .filter(|(_, bucket)| bucket.contacts.len() + bucket.replacements.len() < self.bucket_size);
+        with_room.filter_map(|(index, _)| u32::try_from(index).ok()).collect()
     }
 
     /// The responsive contacts closest to `to`, ordered by distance.
     pub(super) fn closest(&self, to: Id, count: usize) -> Vec<Node> {
         self.closest_of(to, count, |bucket, nodes| {
-            let answering = bucket.contacts.iter().filter(|contact| contact.silences == 0);
+            let answering = bucket.contacts.iter().filter(|contact| contact.timeouts == 0);
             nodes.extend(answering.map(Contact::node));
         })
     }
@@ -268,26 +269,26 @@ impl Table {
     pub(super) fn candidates(&self, to: Id, count: usize) -> Vec<Node> {
         self.closest_of(to, count, |bucket, nodes| {
             nodes.extend(bucket.contacts.iter().map(Contact::node));
-            nodes.extend(&bucket.spares);
+            nodes.extend(&bucket.replacements);
         })
     }
 
     /// Visits the buckets in order of their distance to `to`: first the bucket that covers `to`, then all
     /// buckets with longer prefixes, then the buckets with ever shorter prefixes.
     fn closest_of(&self, to: Id, count: usize, take: impl Fn(&Bucket, &mut Vec<Node>)) -> Vec<Node> {
-        let place = self.place(to.half()).min(self.buckets.len());
+        let index = self.bucket_index(to.short_id()).min(self.buckets.len());
         let mut nodes = Vec::with_capacity(2 * self.bucket_size);
-        let sort = |nodes: &mut [Node]| nodes.sort_unstable_by_key(|node| node.half.place().distance(to));
-        if let Some(own) = self.buckets.get(place) {
+        let sort = |nodes: &mut [Node]| nodes.sort_unstable_by_key(|node| node.short_id.to_id().distance(to));
+        if let Some(own) = self.buckets.get(index) {
             take(own, &mut nodes);
             sort(&mut nodes);
         }
         if nodes.len() < count {
             let sorted = nodes.len();
-            self.buckets.iter().skip(place + 1).for_each(|bucket| take(bucket, &mut nodes));
+            self.buckets.iter().skip(index + 1).for_each(|bucket| take(bucket, &mut nodes));
             sort(&mut nodes[sorted..]);
         }
-        for bucket in self.buckets[..place].iter().rev() {
+        for bucket in self.buckets[..index].iter().rev() {
             if nodes.len() >= count {
                 break;
             }
@@ -302,15 +303,15 @@ impl Table {
 
 impl Contact {
     fn new(now: Time, id: Id, address: SocketAddr) -> Self {
-        Self { id, address, since: now, answered_at: now, check_at: now + CHECK_MIN, silences: 0 }
+        Self { id, address, since: now, answered_at: now, check_at: now + CHECK_MIN, timeouts: 0 }
     }
 
     pub(super) fn node(&self) -> Node {
-        Node { half: self.id.half(), address: self.address }
+        Node { short_id: self.id.short_id(), address: self.address }
     }
 
     fn answered(&mut self, now: Time) {
-        self.silences = 0;
+        self.timeouts = 0;
         self.answered_at = now;
         self.check_at = now + (now.since(self.since) / 4).clamp(CHECK_MIN, CHECK_MAX);
     }
@@ -319,14 +320,14 @@ impl Contact {
 impl Bucket {
     /// Whether the bucket has a free slot or an unresponsive contact.
     fn has_room(&self, size: usize) -> bool {
-        self.contacts.iter().filter(|contact| contact.silences == 0).count() < size
+        self.contacts.iter().filter(|contact| contact.timeouts == 0).count() < size
     }
 
-    fn keep_spare(&mut self, node: Node, size: usize) {
-        self.spares.retain(|spare| spare.half != node.half);
-        if self.spares.len() >= size {
-            self.spares.remove(0);
+    fn add_replacement(&mut self, node: Node, size: usize) {
+        self.replacements.retain(|replacement| replacement.short_id != node.short_id);
+        if self.replacements.len() >= size {
+            self.replacements.remove(0);
         }
-        self.spares.push(node);
+        self.replacements.push(node);
     }
 }

@@ -31,10 +31,10 @@ pub struct Herd {
     clients: Clients,
     original: Original,
     /// The clients waiting for their message to be stored, by writer token.
-    writers: BTreeMap<u64, Asker>,
+    writers: BTreeMap<u64, Requester>,
     commands: u64,
     /// The clients waiting for a list of groups.
-    lists: BTreeMap<Search, Asker>,
+    lists: BTreeMap<Search, Requester>,
     watcher: Option<Watcher>,
 }
 
@@ -51,7 +51,7 @@ struct Settings {
 
 /// The origin of a command, where its response goes.
 #[derive(Clone, Copy, Debug)]
-enum Asker {
+enum Requester {
     Terminal(Request),
     Http(Exchange),
 }
@@ -68,8 +68,9 @@ impl Configure for Herd {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let identity: Option<String> = setup.attr("identity")?;
         let identity = match identity {
-            Some(letters) => super::person::bytes_of(&letters)
-                .ok_or_else(|| Mistake::in_attr("identity", "expected a secret key of 52 letters and digits"))?,
+            Some(letters) => super::person::from_base32(&letters).ok_or_else(|| {
+                Mistake::in_attr("identity", "expected a secret key of 52 letters and digits")
+            })?,
             None => setup.secret(),
         };
         // The first IRC client can replace the default nickname.
@@ -161,7 +162,7 @@ impl Agent for Herd {
             Input::Commands { mut commands } => {
                 if let Some(line) = commands.take() {
                     let line = String::from_utf8_lossy(line).trim_end().to_owned();
-                    self.command(now, &line, Asker::Terminal(commands.will_answer()), out);
+                    self.command(now, &line, Requester::Terminal(commands.will_answer()), out);
                 }
             }
             Input::Restore { rows, first, .. } => self.node.stored.restore(rows, first),
@@ -224,18 +225,18 @@ impl Herd {
     fn node_event(&mut self, event: NodeEvent, out: &mut Outbox<NoMessage>) {
         match event {
             NodeEvent::Message { message, writer: Some(writer), .. } => {
-                if let Some(asker) = self.writers.remove(&writer) {
-                    answer(asker, &Answer::Done(message.id.to_string()), out);
+                if let Some(requester) = self.writers.remove(&writer) {
+                    answer(requester, &Answer::Done(message.id.to_string()), out);
                 }
             }
             NodeEvent::NotWritten { writer, why, .. } => {
-                if let Some(asker) = self.writers.remove(&writer) {
-                    answer(asker, &Answer::Error(format!("not stored: {why}")), out);
+                if let Some(requester) = self.writers.remove(&writer) {
+                    answer(requester, &Answer::Error(format!("not stored: {why}")), out);
                 }
             }
             NodeEvent::Listed { list, names } => {
-                if let Some(asker) = self.lists.remove(&list) {
-                    answer(asker, &Answer::Groups(self.all_groups(names)), out);
+                if let Some(requester) = self.lists.remove(&list) {
+                    answer(requester, &Answer::Groups(self.all_groups(names)), out);
                 }
             }
             _ => {}
@@ -255,20 +256,20 @@ impl Herd {
         lines
     }
 
-    fn command(&mut self, now: Time, line: &str, asker: Asker, out: &mut Outbox<NoMessage>) {
+    fn command(&mut self, now: Time, line: &str, requester: Requester, out: &mut Outbox<NoMessage>) {
         self.commands += 1;
         let writer = self.commands;
         // Register first, because the message's event can be emitted before the command returns.
-        self.writers.insert(writer, asker);
+        self.writers.insert(writer, requester);
         match self.node.command(now, line, writer) {
             Outcome::Writing => {}
             Outcome::Answer(text) => {
                 self.writers.remove(&writer);
-                answer(asker, &text, out);
+                answer(requester, &text, out);
             }
             Outcome::Listing(list) => {
                 self.writers.remove(&writer);
-                self.lists.insert(list, asker);
+                self.lists.insert(list, requester);
             }
         }
     }
@@ -294,10 +295,13 @@ impl Herd {
         let is_own = request.peer.is_none_or(|peer| peer.ip().to_canonical().is_loopback());
         match (&*request.method, &*request.segments()) {
             ("POST", ["v1", "command"]) if !is_own => {
-                out.respond(exchange, HttpResponse::error(403, "commands are accepted only from this machine"));
+                out.respond(
+                    exchange,
+                    HttpResponse::error(403, "commands are accepted only from this machine"),
+                );
             }
             ("POST", ["v1", "command"]) => match std::str::from_utf8(&request.body) {
-                Ok(line) => self.command(now, line.trim_end(), Asker::Http(exchange), out),
+                Ok(line) => self.command(now, line.trim_end(), Requester::Http(exchange), out),
                 Err(_) => out.respond(exchange, HttpResponse::error(400, "the command is not UTF-8")),
             },
             _ => self.clients.http(now, &mut self.node, exchange, request),
@@ -305,13 +309,13 @@ impl Herd {
     }
 }
 
-fn answer(asker: Asker, answer: &Answer, out: &mut Outbox<NoMessage>) {
-    match asker {
-        Asker::Terminal(request) => {
+fn answer(requester: Requester, answer: &Answer, out: &mut Outbox<NoMessage>) {
+    match requester {
+        Requester::Terminal(request) => {
             let line = serde_json::to_string(answer).expect("an answer is serializable");
             out.reply(request, line);
         }
-        Asker::Http(exchange) => {
+        Requester::Http(exchange) => {
             let status = if matches!(answer, Answer::Error(_)) { 400 } else { 200 };
             out.respond(exchange, HttpResponse::json(answer).with_status(status));
         }

@@ -9,12 +9,12 @@
 //! - Clients receive changes in the order in which the node reports them. They therefore know users by the
 //!   nicknames in [`State::people`], which track the node's names one event at a time.
 
-mod answers;
 mod events;
 mod history;
 mod invitations;
 mod people;
-mod reading;
+mod read_state;
+mod replies;
 mod requests;
 mod service;
 #[cfg(test)]
@@ -37,10 +37,10 @@ use ovid_irc::web_chat::WebChat;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules};
 
 use self::people::Known;
-use self::reading::Reading;
+use self::read_state::ReadState;
 use super::message::{GroupId, Place};
 use super::node::{Node, NodeEvent};
-use super::person::{PersonId, letters_of};
+use super::person::{PersonId, to_base32};
 use crate::dht::Search;
 
 const PORT: PortId = PortId(17);
@@ -64,7 +64,7 @@ struct State {
     /// Whether the configuration sets the user's nickname.
     has_nick: bool,
     sessions: BTreeMap<Conn, Session>,
-    readings: BTreeMap<GroupId, Reading>,
+    read_states: BTreeMap<GroupId, ReadState>,
     /// The groups whose read marker may need storing, and the groups whose backlog is still arriving.
     touched: BTreeSet<GroupId>,
     arriving: BTreeSet<GroupId>,
@@ -101,7 +101,7 @@ struct Listing {
 #[derive(Debug, Default)]
 struct Session {
     /// Whether the client has completed registration.
-    is_in: bool,
+    is_registered: bool,
     /// The groups that are hidden in this client.
     hidden: BTreeSet<GroupId>,
     /// Unseen messages that are queued for this client.
@@ -154,7 +154,7 @@ impl Clients {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        let arriving = self.state.arriving.iter().filter_map(|id| self.state.readings.get(id)?.deadline());
+        let arriving = self.state.arriving.iter().filter_map(|id| self.state.read_states.get(id)?.deadline());
         [self.listen_at, self.irc.deadline(), self.web.deadline(), arriving.min()].into_iter().flatten().min()
     }
 
@@ -165,7 +165,7 @@ impl Clients {
         self.irc.timeout(moment(node, now), &self.state.rules);
         let mut chat = Chat { node, state: &mut self.state, now };
         self.web.timeout(moment(chat.node, now), &mut chat);
-        chat.show_old_history();
+        chat.show_backlog();
     }
 
     /// Handles an HTTP request. The response may be sent later.
@@ -216,9 +216,9 @@ impl Clients {
         let mut events = Events::default();
         let writer = chat.on_event(event, &mut events);
         // Changes caused by a request are part of its response.
-        let asker =
+        let requester =
             if events.is_empty() { writer } else { writer.or_else(|| chat.state.waiting.pop_front()) };
-        match asker {
+        match requester {
             Some(conn) => self.irc.finish(at, conn, events, &mut chat),
             None => self.irc.deliver(at, events, &mut chat),
         }
@@ -274,7 +274,7 @@ impl State {
             password,
             has_nick,
             sessions: BTreeMap::new(),
-            readings: BTreeMap::new(),
+            read_states: BTreeMap::new(),
             touched: BTreeSet::new(),
             arriving: BTreeSet::new(),
             people: BTreeMap::new(),
@@ -290,14 +290,16 @@ impl State {
 
     /// The clients in which a group is visible.
     fn viewers(&self, group: GroupId) -> Vec<Conn> {
-        let sessions =
-            self.sessions.iter().filter(|(_, session)| session.is_in && !session.hidden.contains(&group));
+        let sessions = self
+            .sessions
+            .iter()
+            .filter(|(_, session)| session.is_registered && !session.hidden.contains(&group));
         sessions.map(|(conn, _)| *conn).collect()
     }
 
     /// All registered clients.
     fn all(&self) -> Vec<Conn> {
-        self.sessions.iter().filter(|(_, session)| session.is_in).map(|(conn, _)| *conn).collect()
+        self.sessions.iter().filter(|(_, session)| session.is_registered).map(|(conn, _)| *conn).collect()
     }
 }
 
@@ -312,10 +314,12 @@ impl Chat<'_> {
         for (id, group) in self.node.groups() {
             let mark = former.get(&stored_name(id)).and_then(|mark| Reader::new(mark).read_all().ok());
             // Without a stored marker, no client has connected yet, so all messages count as backlog.
-            let mark = mark.unwrap_or_else(|| reading::Mark::new(unix_ms));
+            let mark = mark.unwrap_or_else(|| read_state::ReadMarker::new(unix_ms));
             let messages = group.follower().history().range(Unbounded, Unbounded);
             let others = messages.filter(|message| message.id.stream.author != me);
-            self.state.readings.insert(id, Reading::restore(&mark, others.map(|message| message.place())));
+            self.state
+                .read_states
+                .insert(id, ReadState::restore(&mark, others.map(|message| message.place())));
         }
         self.state.own = (self.node.me().nick.as_str().into(), self.node.me().away.clone());
     }
@@ -323,7 +327,7 @@ impl Chat<'_> {
     /// Stores the read markers that have changed.
     fn store(&mut self) {
         for id in std::mem::take(&mut self.state.touched) {
-            if let Some(mark) = self.state.readings.get_mut(&id).and_then(Reading::take_mark) {
+            if let Some(mark) = self.state.read_states.get_mut(&id).and_then(ReadState::take_mark) {
                 self.node.stored.set(stored_name(id), Some(mark.encoded().into()));
             }
         }
@@ -372,7 +376,7 @@ const CLIENTS_MAX: usize = 100;
 const SENT_MAX: usize = 20_000;
 
 fn stored_name(group: GroupId) -> String {
-    format!("{STORED}{}", letters_of(&group.0))
+    format!("{STORED}{}", to_base32(&group.0))
 }
 
 fn moment(node: &Node, now: Time) -> Moment {

@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_right_is_not_corrected_any_more() {
+    fn the_correction_ends_when_the_clock_is_fixed() {
         let calendar = Calendar::new(NOON + 7_200_000);
         let mut clock = Clock::new(calendar.clone());
         for port in [2, 3] {

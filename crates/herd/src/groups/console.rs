@@ -3,10 +3,10 @@
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
 
-use super::charter::{FOR_GOOD, Role, Ruling};
 use super::group::Access;
 use super::message::{GroupId, Kind};
 use super::node::{CommandError, Node};
+use super::policy::{FOR_GOOD, PolicyChange, Role};
 use crate::dht::Search;
 
 /// The response to a command.
@@ -71,18 +71,18 @@ impl Node {
     pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {
-            "say" | "do" | "to" => self.command_to_write(now, verb, rest, writer).map(|()| Outcome::Writing),
+            "say" | "do" | "to" => self.write_command(now, verb, rest, writer).map(|()| Outcome::Writing),
             "groups" => self.list_groups(now).map_or_else(
                 // If the directory cannot be read, list only the followed groups.
                 |_| Ok(Outcome::Answer(Answer::Groups(self.group_lines()))),
                 |list| Ok(Outcome::Listing(list)),
             ),
-            _ => self.command_at_once(now, verb, rest).map(Outcome::Answer),
+            _ => self.immediate_command(now, verb, rest).map(Outcome::Answer),
         };
         result.unwrap_or_else(|error| Outcome::Answer(Answer::Error(error)))
     }
 
-    fn command_to_write(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
+    fn write_command(&mut self, now: Time, verb: &str, rest: &str, writer: u64) -> Result<(), String> {
         let (name, text) = split(rest);
         let group = if verb == "to" {
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
@@ -94,7 +94,7 @@ impl Node {
         self.write(now, group, kind, text, writer).map(drop).map_err(text_of)
     }
 
-    fn command_at_once(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
+    fn immediate_command(&mut self, now: Time, verb: &str, rest: &str) -> Result<Answer, String> {
         let (first, second) = split(rest);
         let done = |text: String| Ok(Answer::Done(text));
         match verb {
@@ -138,7 +138,7 @@ impl Node {
             }
             "topic" | "mute" | "unmute" | "remove" | "readmit" | "moderator" | "dismiss" => {
                 let id = self.find_group(first).map_err(text_of)?;
-                self.command_to_rule(now, id, verb, second)?;
+                self.policy_command(now, id, verb, second)?;
                 done(String::new())
             }
             "status" => {
@@ -150,26 +150,26 @@ impl Node {
         }
     }
 
-    fn command_to_rule(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
-        let ruling = if verb == "topic" {
-            Ruling::Topic(rest.to_owned())
+    fn policy_command(&mut self, now: Time, id: GroupId, verb: &str, rest: &str) -> Result<(), String> {
+        let change = if verb == "topic" {
+            PolicyChange::Topic(rest.to_owned())
         } else {
             let (name, minutes) = split(rest);
             let person = self.find_person(name).ok_or(CommandError::NobodyKnown).map_err(text_of)?;
             match verb {
-                "mute" if minutes.is_empty() => Ruling::Muted { person, until_ms: FOR_GOOD },
+                "mute" if minutes.is_empty() => PolicyChange::Muted { person, until_ms: FOR_GOOD },
                 "mute" => {
                     let minutes: u64 =
                         minutes.parse().map_err(|_| format!("{minutes:?} is not a number of minutes"))?;
                     let until_ms = self.at(now).unix_ms.saturating_add(minutes.saturating_mul(60_000));
-                    Ruling::Muted { person, until_ms }
+                    PolicyChange::Muted { person, until_ms }
                 }
-                "unmute" => Ruling::Muted { person, until_ms: 0 },
-                "remove" | "readmit" => Ruling::Removed { person, yes: verb == "remove" },
-                _ => Ruling::Moderator { person, yes: verb == "moderator" },
+                "unmute" => PolicyChange::Muted { person, until_ms: 0 },
+                "remove" | "readmit" => PolicyChange::Removed { person, yes: verb == "remove" },
+                _ => PolicyChange::Moderator { person, yes: verb == "moderator" },
             }
         };
-        self.rule(now, id, ruling).map_err(text_of)
+        self.change_policy(now, id, change).map_err(text_of)
     }
 }
 
@@ -189,7 +189,7 @@ impl Node {
             name: self.label(id),
             people: Some(group.follower().people().online().count()),
             messages: group.follower().history().len(),
-            topic: group.follower().charter().topic().to_owned(),
+            topic: group.follower().policy().topic().to_owned(),
             is_private: !matches!(group.follower().group().access(), Access::Open | Access::Founded),
         };
         let mut lines: Vec<GroupLine> = self.groups().map(line).collect();
@@ -240,8 +240,8 @@ impl Node {
     }
 }
 
-const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, unmute, remove, readmit, \
-     moderator, dismiss, ignore, unignore, nick, status and key";
+const COMMANDS: &str = "follow, leave, found, invite, groups, who, log, say, do, to, topic, mute, \
+    unmute, remove, readmit, moderator, dismiss, ignore, unignore, nick, status and key";
 
 /// Splits a line into its first word and the rest.
 fn split(line: &str) -> (&str, &str) {

@@ -27,7 +27,6 @@ use thiserror::Error;
 
 use self::encryption::Encryption;
 use self::repair::Repair;
-use super::charter::{self, Charter, Ruling, RulingError, Setting};
 use super::clock::Moment;
 use super::group::{Access, GroupRef, Invitation};
 use super::history::{AHEAD_MS_MAX, History, Limits, Refused};
@@ -35,6 +34,7 @@ use super::keys::SealError;
 use super::message::{AFTER_MAX, Content, GroupId, Message, MessageId, Place, Stream, TEXT_BYTES_MAX};
 use super::packet::Packet;
 use super::person::{Identity, PersonId};
+use super::policy::{self, GroupPolicy, PolicyChange, PolicyError, Setting};
 use super::presence::{Change, People, Presence};
 use super::secrets::Secrets;
 
@@ -55,7 +55,7 @@ pub struct Follower {
     group: GroupRef,
     id: GroupId,
     history: History,
-    charter: Charter,
+    policy: GroupPolicy,
     encryption: Encryption,
     people: People,
     repair: Repair,
@@ -97,7 +97,7 @@ pub enum FollowerEvent {
     /// The keys of a private group have changed and must be stored.
     Keys,
     /// The settings have changed and must be stored. The list holds the user-visible changes.
-    Charter(Vec<charter::Change>),
+    Charter(Vec<policy::Change>),
     /// A user requests direct conversations with the users who recognize these call tokens.
     Calls(PersonId, Vec<u64>),
     /// Another node's Unix time in milliseconds.
@@ -122,7 +122,7 @@ impl Follower {
         let id = group.id();
         Self {
             history: History::new(id, limits),
-            charter: Charter::new(group.clone()),
+            policy: GroupPolicy::new(group.clone()),
             encryption: Encryption::new(&group, secrets),
             people: People::default(),
             repair: Repair::new(rng, now),
@@ -151,8 +151,8 @@ impl Follower {
         &self.history
     }
 
-    pub fn charter(&self) -> &Charter {
-        &self.charter
+    pub fn policy(&self) -> &GroupPolicy {
+        &self.policy
     }
 
     pub fn people(&self) -> &People {
@@ -190,7 +190,7 @@ impl Follower {
     ) {
         self.encryption.restore(keys);
         // Skip the timestamp check: stored settings are valid even if the local clock is wrong now.
-        self.charter.merge(settings, u64::MAX);
+        self.policy.merge(settings, u64::MAX);
         self.history.restore(at.unix_ms, messages);
         self.encryption.find_unread(at, me, &self.history);
     }
@@ -204,10 +204,10 @@ impl Follower {
         if content.text.len() > TEXT_BYTES_MAX {
             return Err(WriteError::Long(content.text.len()));
         }
-        if !self.charter.may_write(me.identity.id(), at.unix_ms) {
+        if !self.policy.may_write(me.identity.id(), at.unix_ms) {
             return Err(WriteError::Forbidden);
         }
-        let bodies = self.encryption.seal(&me.identity, &self.charter, content)?;
+        let bodies = self.encryption.seal(&me.identity, &self.policy, content)?;
         if bodies.len() > 1 {
             self.events.push_back(FollowerEvent::Keys);
         }
@@ -215,8 +215,8 @@ impl Follower {
     }
 
     /// Applies and broadcasts a policy change, if the user is allowed to make it.
-    pub fn rule(&mut self, at: Moment, me: &Me, ruling: Ruling) -> Result<(), RulingError> {
-        let settings = self.charter.set(&me.identity, at.unix_ms, ruling)?;
+    pub fn change_policy(&mut self, at: Moment, me: &Me, change: PolicyChange) -> Result<(), PolicyError> {
+        let settings = self.policy.set(&me.identity, at.unix_ms, change)?;
         self.take_settings(at, settings.clone());
         self.send_to_all(&Packet::Settings { settings, wants_yours: false });
         Ok(())
@@ -228,8 +228,8 @@ impl Follower {
         at: Moment,
         me: &Me,
         invitation: Option<&Invitation>,
-    ) -> Result<(), RulingError> {
-        let setting = self.charter.introduce(&me.identity, at.unix_ms, &me.nick, invitation)?;
+    ) -> Result<(), PolicyError> {
+        let setting = self.policy.introduce(&me.identity, at.unix_ms, &me.nick, invitation)?;
         self.take_settings(at, vec![setting.clone()]);
         self.send_to_all(&Packet::Settings { settings: vec![setting], wants_yours: false });
         Ok(())
@@ -240,7 +240,7 @@ impl Follower {
     /// then call [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
-        let settings = if is_sure { self.charter.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
+        let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
         if !settings.is_empty() {
             self.take_settings(at, settings.clone());
             self.send_to_all(&Packet::Settings { settings, wants_yours: false });
@@ -248,7 +248,7 @@ impl Follower {
         let messages = self.history.take_back(me.identity.id(), latest_ms);
         self.last_own = None;
         // Messages that were rejected under the old time may be acceptable now.
-        self.repair.hurry(at.now);
+        self.repair.reset_backoff(at.now);
         messages.iter().map(|message| self.sign(at, me, message.body.clone())).collect()
     }
 
@@ -292,15 +292,15 @@ impl Follower {
         let period = if self.repair.has_neighbours() { self.people.period() } else { PERIOD_ALONE };
         self.announce_at = at.now + period;
         let lasts = period * 5 / 2 + period / 4;
-        self.say_who_is_there(at, me, u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
+        self.broadcast_presence(at, me, u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX));
     }
 
     /// Announces that the user is leaving.
     pub fn leave(&mut self, at: Moment, me: &Me) {
-        self.say_who_is_there(at, me, 0);
+        self.broadcast_presence(at, me, 0);
     }
 
-    fn say_who_is_there(&mut self, at: Moment, me: &Me, lasts_ms: u64) {
+    fn broadcast_presence(&mut self, at: Moment, me: &Me, lasts_ms: u64) {
         let known = self.people.get(me.identity.id()).and_then(|person| person.said_by(me.start));
         // Ignore a previous announcement from the future, which the other followers have rejected.
         let known = known.filter(|known| known.time_ms <= at.unix_ms + AHEAD_MS_MAX);
@@ -328,7 +328,7 @@ impl Follower {
             self.announce(at, me);
         }
         self.expire_at = self.expire_at.min(at.now + EXPIRE_PERIOD);
-        self.encryption.hurry(at.now);
+        self.encryption.reset_backoff(at.now);
         self.compare(at);
     }
 
@@ -342,7 +342,7 @@ impl Follower {
             Some(Packet::Message(message)) => {
                 self.take(at, message, false);
             }
-            Some(Packet::Presence(presence)) => self.somebody_is_there(at, presence),
+            Some(Packet::Presence(presence)) => self.handle_presence(at, presence),
             Some(Packet::Settings { settings, wants_yours: false }) => self.take_settings(at, settings),
             _ => self.counts.misunderstood += 1,
         }
@@ -355,7 +355,7 @@ impl Follower {
         match packet {
             Some(Packet::People(people)) => {
                 for presence in people {
-                    self.somebody_is_there(at, presence);
+                    self.handle_presence(at, presence);
                 }
             }
             Some(Packet::Settings { settings, wants_yours }) => {
@@ -365,7 +365,7 @@ impl Follower {
                 }
             }
             Some(Packet::KeyRequest(request)) => {
-                for keys in self.encryption.answer(&self.charter, &request) {
+                for keys in self.encryption.answer(&self.policy, &request) {
                     self.send(from, &Packet::Keys(keys));
                 }
             }
@@ -386,7 +386,7 @@ impl Follower {
             let left = self.people.expire(at.unix_ms);
             self.events.extend(left.into_iter().map(FollowerEvent::People));
             self.history.trim(at.unix_ms);
-            self.encryption.clean(at.now, &self.charter, &self.history);
+            self.encryption.clean(at.now, &self.policy, &self.history);
         }
         self.history.timeout(at.now, at.unix_ms);
         self.request_keys(at, me);
@@ -424,9 +424,9 @@ impl Follower {
         // A broadcast requires that its author may write now. A repaired message is checked against the time
         // when it was written.
         let is_allowed = if is_repair {
-            self.charter.could_write(author, message.time_ms)
+            self.policy.could_write(author, message.time_ms)
         } else {
-            self.charter.may_write(author, at.unix_ms)
+            self.policy.may_write(author, at.unix_ms)
         };
         if !is_allowed {
             self.counts.forbidden += 1;
@@ -434,7 +434,7 @@ impl Follower {
         }
         match self.history.accept(at.now, at.unix_ms, message) {
             Ok(()) => {
-                self.repair.hurry(at.now);
+                self.repair.reset_backoff(at.now);
                 return true;
             }
             Err(Refused::Forged) => self.counts.forged += 1,
@@ -445,11 +445,11 @@ impl Follower {
     }
 
     fn take_settings(&mut self, at: Moment, settings: Vec<Setting>) {
-        let changes = self.charter.merge(settings, at.unix_ms);
+        let changes = self.policy.merge(settings, at.unix_ms);
         for change in &changes.list {
             // In a public group, moderators want a removed user's messages gone. In a private group, dropping
             // them would leave half of a conversation.
-            if let charter::Change::Removed { person, yes: true } = change
+            if let policy::Change::Removed { person, yes: true } = change
                 && *self.group.access() == Access::Founded
             {
                 self.history.drop_author(*person);
@@ -461,7 +461,7 @@ impl Follower {
     }
 
     fn send_settings(&mut self, to: SocketAddr, wants_yours: bool) {
-        let settings: Vec<Setting> = self.charter.all_settings().cloned().collect();
+        let settings: Vec<Setting> = self.policy.all_settings().cloned().collect();
         for part in settings.chunks(SETTINGS_MAX) {
             self.send(to, &Packet::Settings { settings: part.to_vec(), wants_yours: false });
         }
@@ -470,12 +470,13 @@ impl Follower {
         }
     }
 
-    fn somebody_is_there(&mut self, at: Moment, presence: Presence) {
+    fn handle_presence(&mut self, at: Moment, presence: Presence) {
         if !self.people.is_new(at.unix_ms, &presence) {
             return;
         }
         if !presence.is_genuine(self.id) {
-            return self.counts.forged += 1;
+            self.counts.forged += 1;
+            return;
         }
         let (person, calls) = (presence.from.author, presence.calls.clone());
         self.events.extend(self.people.accept(at.unix_ms, presence).map(FollowerEvent::People));
@@ -485,12 +486,12 @@ impl Follower {
     }
 
     fn send_to_all(&mut self, packet: &Packet) {
-        let bytes = self.encryption.cover(packet.encoded());
+        let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::ToAll(bytes));
     }
 
     fn send(&mut self, to: SocketAddr, packet: &Packet) {
-        let bytes = self.encryption.cover(packet.encoded());
+        let bytes = self.encryption.seal_packet(packet.encoded());
         self.sends.push_back(Transmission::To(to, bytes));
     }
 }

@@ -27,7 +27,7 @@ use unicode_normalization::char::is_combining_mark;
 
 pub use self::invitation::{Invitation, InvitationError, NODES_MAX, PREFIX as INVITATION_PREFIX};
 use super::message::GroupId;
-use super::person::{BoxKey, Identity, PersonId, letters_of};
+use super::person::{BoxKey, Identity, PersonId, to_base32};
 
 /// Identifies a group by its name and access type.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,7 +77,9 @@ pub enum NameError {
     Beginning,
     #[error("a group name may contain letters, digits, `-` and `_`, but not {0:?}")]
     Character(char),
-    #[error("a dot in a group name must be followed by a founder's suffix of {FOUNDER_LETTERS} letters and digits")]
+    #[error(
+        "a dot in a group name must be followed by a founder's suffix of {FOUNDER_LETTERS} letters and digits"
+    )]
     Dot,
 }
 
@@ -200,7 +202,7 @@ fn founder_part(first: &str, founder: PersonId) -> String {
     let mut hash = Sha256::new_with_prefix(b"ovid herd founder");
     hash.update(founder.0);
     hash.update(first);
-    let mut letters = letters_of(&hash.finalize()[..8]);
+    let mut letters = to_base32(&hash.finalize()[..8]);
     letters.truncate(FOUNDER_LETTERS);
     letters
 }
@@ -265,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused_with_the_reason() {
+    fn invalid_names_are_rejected_with_the_reason() {
         let refused = |text: &str| text.parse::<GroupRef>().expect_err(text);
         assert_eq!(refused(""), NameError::Empty);
         assert_eq!(refused(&"a".repeat(NAME_BYTES_MAX + 1)), NameError::Long);
@@ -287,10 +289,10 @@ mod tests {
     }
 
     #[test]
-    fn every_letter_has_one_form() {
+    fn normalisation_is_idempotent() {
         for character in ('\0'..=char::MAX).filter(|character| is_allowed(*character)) {
-            let once = folded(&folded(&character.to_string()));
-            assert_eq!(folded(&once), once, "{character:?}");
+            let ephemeral = folded(&folded(&character.to_string()));
+            assert_eq!(folded(&ephemeral), ephemeral, "{character:?}");
         }
     }
 
@@ -326,7 +328,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_name_is_read_as_it_is_written(text in "[\\PC.]{1,20}", salt: [u8; 32]) {
+        fn names_survive_a_round_trip(text in "[\\PC.]{1,20}", salt: [u8; 32]) {
             let [ann, ..] = people().map(|person| person.id());
             let groups = [
                 text.parse(),

@@ -113,7 +113,7 @@ encoded! { struct Inventory { runs, horizon, horizons } }
 /// How far a message's timestamp may be ahead of the local clock.
 pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
 /// How long a message waits for its predecessors.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of tracked heads. A new message refers to only some of them.
 const HEADS_MAX: usize = 64;
 
@@ -357,7 +357,9 @@ impl History {
 impl History {
     /// Shows the messages whose wait has timed out, and evicts expired messages.
     pub fn timeout(&mut self, now: Time, unix_ms: u64) {
-        while let Some((_, id)) = self.waits.front().copied().filter(|(since, _)| *since + PATIENCE <= now) {
+        while let Some((_, id)) =
+            self.waits.front().copied().filter(|(since, _)| *since + PREDECESSOR_TIMEOUT <= now)
+        {
             self.waits.pop_front();
             self.show_waiting(id);
         }
@@ -367,7 +369,7 @@ impl History {
     /// When [`History::timeout`] must be called next. Expired messages set no deadline, since evicting them
     /// is not urgent.
     pub fn deadline(&self) -> Option<Time> {
-        self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PATIENCE)
+        self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PREDECESSOR_TIMEOUT)
     }
 
     /// The next message to show.

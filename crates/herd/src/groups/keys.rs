@@ -38,10 +38,10 @@ pub use self::key::KeyId;
 use self::key::{GroupKey, NewKey};
 pub use self::seal::Envelope;
 use self::seal::{OVERHEAD, Secret};
-use super::charter::{Charter, Role};
 use super::group::{Access, GroupRef};
 use super::message::{BODY_BYTES_MAX, Content};
 use super::person::{Identity, PersonId};
+use super::policy::{GroupPolicy, Role};
 
 /// A user's keys for one group. The encoding contains the secret keys, so only the user may have access to a
 /// file that holds it.
@@ -125,7 +125,7 @@ impl Keyring {
     pub fn seal(
         &mut self,
         me: &Identity,
-        charter: &Charter,
+        policy: &GroupPolicy,
         content: &Content,
         fresh: &mut dyn FnMut() -> [u8; 32],
     ) -> Result<Sealed, SealError> {
@@ -133,7 +133,7 @@ impl Keyring {
         if text.len() + TEXT_OVERHEAD > BODY_BYTES_MAX {
             return Err(SealError::Long);
         }
-        if charter.role(me.id()) == Role::Outsider {
+        if policy.role(me.id()) == Role::Outsider {
             return Err(SealError::Outsider);
         }
         let (mut keys, author) = (Vec::new(), &me.id().0);
@@ -143,11 +143,11 @@ impl Keyring {
                 Body::Direct(direct(secret.0).seal(author, &text, fresh()).into())
             }
             Access::Private { .. } => {
-                let key = if let Some(key) = self.current(charter) {
+                let key = if let Some(key) = self.current(policy) {
                     key.clone()
                 } else {
-                    let key = GroupKey::new(self.group.id(), me, charter.epoch().clone(), fresh());
-                    keys = self.bodies_of(&key, charter, fresh);
+                    let key = GroupKey::new(self.group.id(), me, policy.epoch().clone(), fresh());
+                    keys = self.bodies_of(&key, policy, fresh);
                     self.keep(key.clone());
                     key
                 };
@@ -188,8 +188,8 @@ impl Keyring {
 
     /// Drops the keys that none of `bodies` uses, except the current key. `bodies` must cover the whole
     /// history.
-    pub fn keep_used<'b>(&mut self, charter: &Charter, bodies: impl IntoIterator<Item = &'b Bytes>) {
-        let mut used: BTreeSet<_> = self.current(charter).map(|key| key.id).into_iter().collect();
+    pub fn keep_used<'b>(&mut self, policy: &GroupPolicy, bodies: impl IntoIterator<Item = &'b Bytes>) {
+        let mut used: BTreeSet<_> = self.current(policy).map(|key| key.id).into_iter().collect();
         used.extend(bodies.into_iter().filter_map(|body| match Reader::new(body).read_all() {
             Ok(Body::Text { key, .. }) => Some(key),
             _ => None,
@@ -198,9 +198,9 @@ impl Keyring {
     }
 
     /// The key for new messages. Followers with the same keys and policy pick the same one.
-    fn current(&self, charter: &Charter) -> Option<&GroupKey> {
+    fn current(&self, policy: &GroupPolicy) -> Option<&GroupKey> {
         let is_current = |key: &&GroupKey| {
-            key.epoch.tag == charter.epoch().tag && charter.role(key.maker) != Role::Outsider
+            key.epoch.tag == policy.epoch().tag && policy.role(key.creator) != Role::Outsider
         };
         self.keys.iter().filter(is_current).max_by_key(|key| key.id)
     }
@@ -208,18 +208,18 @@ impl Keyring {
     fn bodies_of(
         &self,
         key: &GroupKey,
-        charter: &Charter,
+        policy: &GroupPolicy,
         fresh: &mut dyn FnMut() -> [u8; 32],
     ) -> Vec<Bytes> {
         let envelope = Envelope::of(&self.group).expect("private groups have a secret");
-        let parts = key.sealed_for(charter.members().iter(), fresh());
+        let parts = key.sealed_for(policy.members().iter(), fresh());
         parts
             .iter()
             .map(|part| Body::NewKey(envelope.seal(&part.encoded(), fresh())).encoded().into())
             .collect()
     }
 
-    fn learn(&mut self, me: &Identity, maker: PersonId, sealed: &[u8]) -> Opened {
+    fn learn(&mut self, me: &Identity, creator: PersonId, sealed: &[u8]) -> Opened {
         let new = Envelope::of(&self.group).and_then(|envelope| envelope.open(sealed));
         let Some(new) = new.and_then(|bytes| Reader::copying(&bytes).read_all::<NewKey>().ok()) else {
             return Opened::Damaged;
@@ -228,7 +228,7 @@ impl Keyring {
         if self.keys.iter().any(|key| key.id == id) {
             return Opened::Learned(id);
         }
-        let Some(key) = new.open(self.group.id(), me, maker) else { return Opened::Missing(id) };
+        let Some(key) = new.open(self.group.id(), me, creator) else { return Opened::Missing(id) };
         self.keep(key);
         Opened::Learned(id)
     }

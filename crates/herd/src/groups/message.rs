@@ -14,7 +14,7 @@ use bytes::Bytes;
 use ovid_agent::WireError;
 use ovid_agent::codec::{Encoded, Reader, encoded};
 
-use super::person::{Identity, PersonId, Signature, letters_of};
+use super::person::{Identity, PersonId, Signature, to_base32};
 
 /// Identifies a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -180,7 +180,7 @@ impl FromStr for MessageName {
 
 impl fmt::Debug for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&letters_of(&self.0[..5]))
+        f.write_str(&to_base32(&self.0[..5]))
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_has_a_name() {
+    fn a_printed_message_id_can_be_parsed() {
         let (_, message) = message("hello");
         let name: MessageName = message.id.to_string().parse().expect("a name");
         assert_eq!((name.start, name.number, name.mark), (77, 3, message.id.stream.author.mark()));

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_chooses_a_name_that_looks_like_another_one() {
+    fn invalid_nicknames_cannot_imitate_other_users() {
         let eve = Identity::of_seed([2; 32]).id();
         let mut names = Names::default();
         for wrong in ["ann^k3f5w2m7", "", "a b", "ann\n", "äpfel", "7up", &"a".repeat(99)] {

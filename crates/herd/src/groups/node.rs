@@ -6,11 +6,11 @@
 //!
 //! [`Node`] knows nothing about clients. They call its methods and display its [events](NodeEvent).
 
-mod finding;
-mod following;
+mod discovery;
 mod groups;
 mod inputs;
-mod writing;
+mod subscriptions;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -26,7 +26,6 @@ use ovid_overlay::{MemberId, Members};
 use thiserror::Error;
 
 pub use self::groups::Group;
-use super::charter::{self, RulingError};
 use super::clock::{Clock, Moment};
 use super::follower::{Me, WriteError};
 use super::group::{GroupRef, InvitationError, NameError};
@@ -35,6 +34,7 @@ use super::lan::Lan;
 use super::message::{Content, GroupId, Message, MessageId};
 use super::names::Names;
 use super::person::{Identity, PersonId};
+use super::policy::{self, PolicyError};
 use super::presence;
 use super::secrets::Secrets;
 use super::stored::Stored;
@@ -143,7 +143,7 @@ pub enum NodeEvent {
     },
     Charter {
         group: GroupId,
-        change: charter::Change,
+        change: policy::Change,
     },
     /// The sorted names of the groups that other nodes follow and this node does not.
     Listed {
@@ -166,7 +166,7 @@ pub enum CommandError {
     #[error("{0}")]
     Write(#[from] WriteError),
     #[error("{0}")]
-    Ruling(#[from] RulingError),
+    Ruling(#[from] PolicyError),
     #[error("you do not follow a group with this name")]
     NotFollowed,
     #[error("this node knows no user with this name")]
@@ -185,7 +185,7 @@ pub enum CommandError {
 /// The maximum number of groups that a node can follow.
 pub const GROUPS_MAX: usize = 10_000;
 /// The ports for DHT datagrams and for multicast.
-const TABLE: PortId = PortId(1);
+const DHT_PORT: PortId = PortId(1);
 const LAN: PortId = PortId(2);
 
 impl Node {
@@ -347,12 +347,12 @@ impl fmt::Debug for Node {
 }
 
 /// The node's DHT key. It is stored, because solving the puzzle takes a while.
-fn table_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKey {
+fn dht_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKey {
     let kept = stored.and_then(|seed| seed.as_ref().try_into().ok()).map(NodeKey::of_seed);
     kept.unwrap_or_else(|| NodeKey::find_with(Scheme::Ed25519, puzzle_bits, secret))
 }
 
-fn table_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
+fn dht_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
     let contacts = settings.join.iter().filter(|contact| !contact.is_named()).map(|contact| contact.socket());
     DhtSettings { puzzle_bits: settings.puzzle_bits, ..DhtSettings::new(contacts.collect(), calendar) }
 }

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use ovid_agent::codec::{Fixed, encoded};
 
-use super::charter::Setting;
 use super::history::Inventory;
 use super::message::Message;
+use super::policy::Setting;
 use super::presence::Presence;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

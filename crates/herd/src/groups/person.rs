@@ -59,7 +59,7 @@ impl PersonId {
 
 impl fmt::Display for PersonId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&letters_of(&self.0))
+        f.write_str(&to_base32(&self.0))
     }
 }
 
@@ -71,7 +71,7 @@ impl fmt::Debug for PersonId {
 
 impl fmt::Debug for BoxKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&letters_of(&self.0[..5]))
+        f.write_str(&to_base32(&self.0[..5]))
     }
 }
 
@@ -79,7 +79,7 @@ impl FromStr for PersonId {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        bytes_of(text).map(Self).ok_or(KeyError)
+        from_base32(text).map(Self).ok_or(KeyError)
     }
 }
 
@@ -130,23 +130,23 @@ impl fmt::Debug for Identity {
 }
 
 /// Encodes bytes as lower-case base32.
-pub(super) fn letters_of(bytes: &[u8]) -> String {
+pub(super) fn to_base32(bytes: &[u8]) -> String {
     letters().encode(bytes)
 }
 
 /// Decodes 32 bytes from base32, ignoring case.
-pub(super) fn bytes_of(text: &str) -> Option<[u8; 32]> {
+pub(super) fn from_base32(text: &str) -> Option<[u8; 32]> {
     letters().decode(text.to_ascii_lowercase().as_bytes()).ok()?.try_into().ok()
 }
 
 /// Encodes the seed of an [`Identity`] as base32, for a key file.
 pub fn seed_letters(seed: [u8; 32]) -> String {
-    letters_of(&seed)
+    to_base32(&seed)
 }
 
 /// Decodes a seed from base32.
 pub fn read_seed(letters: &str) -> Option<[u8; 32]> {
-    bytes_of(letters)
+    from_base32(letters)
 }
 
 /// Base32 (RFC 4648) in lower case, without padding.
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_person_is_whoever_has_the_key() {
+    fn the_seed_determines_the_identity_and_its_signatures() {
         let [ann, ben] = [1, 2].map(|byte| Identity::of_seed([byte; 32]));
         assert_eq!(Identity::of_seed(ann.seed()).id(), ann.id());
         let signature = ann.sign(b"hello");
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn two_people_have_a_secret_that_no_third_one_has() {
+    fn only_two_users_can_compute_their_shared_secret() {
         let [ann, ben, eve] = [1, 2, 3].map(|byte| Identity::of_seed([byte; 32]));
         let common = ann.common_secret(ben.box_key());
         assert!(common.is_some());
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_as_they_are_written() {
+    fn keys_survive_a_round_trip() {
         let ann = Identity::of_seed([1; 32]).id();
         let text = ann.to_string();
         assert_eq!((text.len(), text.parse(), text.to_uppercase().parse()), (KEY_LETTERS, Ok(ann), Ok(ann)));

@@ -66,7 +66,7 @@ const NODES_MAX: usize = 16;
 /// The renewal period in small groups.
 const PERIOD: Duration = Duration::from_secs(20);
 /// The maximum rate of presence announcements in a group.
-const A_SECOND: usize = 5;
+const ANNOUNCEMENTS_PER_SECOND: usize = 5;
 /// How far a presence's timestamp may be ahead of the local clock.
 const AHEAD_MS_MAX: u64 = 5 * 60_000;
 const LASTS_MS_MAX: u64 = 3 * 3_600_000;
@@ -177,7 +177,7 @@ impl People {
 
     /// How often a node renews its presence.
     pub fn period(&self) -> Duration {
-        PERIOD.max(Duration::from_secs((self.people.len() / A_SECOND) as u64))
+        PERIOD.max(Duration::from_secs((self.people.len() / ANNOUNCEMENTS_PER_SECOND) as u64))
     }
 }
 
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_is_there_as_long_as_one_of_their_nodes_says_so() {
+    fn a_user_is_online_while_any_of_their_nodes_announces_it() {
         let mut people = People::default();
         let id = Identity::of_seed([1; 32]).id();
         let mut accept = |presence: Presence| {
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_speaks_for_others_or_from_the_past() {
+    fn forged_expired_and_future_presences_are_rejected() {
         let people = People::default();
         let forged = Presence { nick: "eve".to_owned(), ..says(1, 1, "ann", NOON, 9_000) };
         assert!(!forged.is_genuine(GROUP) && !says(1, 1, "ann", NOON, 9_000).is_genuine(GroupId([2; 32])));

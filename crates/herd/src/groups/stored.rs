@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_finds_what_the_one_before_has_stored() {
+    fn stored_values_survive_a_restart() {
         let mut first = Stored::new(true);
         first.start();
         assert_eq!(first.take_record(0), None);

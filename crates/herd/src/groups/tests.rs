@@ -111,7 +111,7 @@ fn nodes_that_follow_a_group_find_each_other() {
 }
 
 #[test]
-fn a_group_in_which_nothing_happens_is_quiet() {
+fn an_idle_group_causes_few_events() {
     let mut nodes = Nodes::new(10, false);
     for node in 0..10 {
         nodes.done(node, "follow mercury");
@@ -119,12 +119,12 @@ fn a_group_in_which_nothing_happens_is_quiet() {
     nodes.run(60);
     let before = nodes.world.figures().events;
     nodes.run(60);
-    let a_second = (nodes.world.figures().events - before) / 60 / 10;
-    assert!(a_second < 30, "each node handles {a_second} events per second");
+    let per_second = (nodes.world.figures().events - before) / 60 / 10;
+    assert!(per_second < 30, "each node handles {per_second} events per second");
 }
 
 #[test]
-fn who_comes_back_to_a_group_goes_on_there() {
+fn a_user_can_rejoin_a_group_and_keep_writing() {
     let mut nodes = Nodes::new(3, false);
     for node in [1, 2] {
         nodes.done(node, "follow mercury");
@@ -148,7 +148,7 @@ fn who_comes_back_to_a_group_goes_on_there() {
 }
 
 #[test]
-fn everybody_who_writes_gets_an_answer() {
+fn every_write_gets_a_response() {
     let mut nodes = Nodes::new(1, false);
     for group in ["mercury", "venus", "mars"] {
         nodes.done(0, &format!("follow {group}"));
@@ -165,7 +165,7 @@ fn everybody_who_writes_gets_an_answer() {
 }
 
 #[test]
-fn what_was_written_with_a_wrong_clock_reaches_everybody() {
+fn messages_written_with_a_wrong_clock_reach_all_followers() {
     for wrong in [5_000, NOON + 3_600_000, NOON + 400 * 86_400_000] {
         let mut nodes = Nodes::with_clocks(vec![NOON, NOON, NOON, wrong], false);
         let answer = nodes.done(3, "found court");
@@ -209,7 +209,7 @@ fn only_invited_people_read_a_private_group() {
 }
 
 #[test]
-fn somebody_who_was_invited_while_alone_is_a_member_after_a_restart() {
+fn an_invitation_used_without_peers_survives_a_restart() {
     let mut nodes = Nodes::new(3, false);
     nodes.done(1, "found private garden");
     let invitation = nodes.done(1, "invite garden");
@@ -229,7 +229,7 @@ fn somebody_who_was_invited_while_alone_is_a_member_after_a_restart() {
 }
 
 #[test]
-fn two_people_talk_alone() {
+fn two_users_exchange_direct_messages() {
     let mut nodes = Nodes::new(3, false);
     for node in 0..3 {
         nodes.done(node, "follow mercury");
@@ -257,7 +257,10 @@ fn a_founder_moderates() {
     nodes.run(10);
     nodes.done(2, &format!("say {name} buy my things"));
     nodes.run(1);
-    assert!(matches!(nodes.ask(1, &format!("mute {name} n2")), Answer::Error(_)), "n1 is not a moderator yet");
+    assert!(
+        matches!(nodes.ask(1, &format!("mute {name} n2")), Answer::Error(_)),
+        "n1 is not a moderator yet"
+    );
     nodes.done(0, &format!("moderator {name} n1"));
     nodes.run(1);
     nodes.done(1, &format!("mute {name} n2 10"));
@@ -288,7 +291,7 @@ fn a_node_remembers_its_groups_and_loses_nothing_in_a_crash() {
 }
 
 #[test]
-fn who_stays_goes_on_when_another_one_leaves() {
+fn a_follower_keeps_working_after_another_leaves() {
     let mut nodes = Nodes::new(3, false);
     for node in 1..3 {
         nodes.done(node, "follow mercury");

@@ -31,7 +31,7 @@ struct Client {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    Asking,
+    Reading,
     Waiting,
     Ending,
 }
@@ -43,14 +43,14 @@ pub(super) enum ClientEvent {
     Foreign,
     Nothing,
     /// A complete request, without its terminator.
-    Asked(Conn, Vec<u8>),
+    Request(Conn, Vec<u8>),
     Gone(Conn),
 }
 
 /// The maximum size of a request, in bytes.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// How long a client may take to send its request, and later to close the connection.
-const CLIENT_TIME: Duration = Duration::from_secs(10);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS_MAX: usize = 1_024;
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
@@ -91,7 +91,7 @@ impl Clients {
     }
 
     fn opened(&mut self, now: Time, conn: Conn) {
-        let client = Client { received: Vec::new(), stage: Stage::Asking, due: Some(now + CLIENT_TIME) };
+        let client = Client { received: Vec::new(), stage: Stage::Reading, due: Some(now + CLIENT_TIMEOUT) };
         self.open.insert(conn, client);
         if self.open.len() > CLIENTS_MAX {
             debug!("herd: too many clients at {}", self.at);
@@ -100,7 +100,7 @@ impl Clients {
     }
 
     fn received(&mut self, conn: Conn, bytes: &[u8]) -> ClientEvent {
-        let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage == Stage::Asking) else {
+        let Some(client) = self.open.get_mut(&conn).filter(|client| client.stage == Stage::Reading) else {
             return ClientEvent::Nothing;
         };
         // The terminator may have started in the previous read.
@@ -115,13 +115,13 @@ impl Clients {
         let mut request = std::mem::take(&mut client.received);
         request.truncate(end);
         (client.stage, client.due) = (Stage::Waiting, None);
-        ClientEvent::Asked(conn, request)
+        ClientEvent::Request(conn, request)
     }
 
     /// Sends a response. The connection stays open until the client closes it or times out.
     pub(super) fn answer(&mut self, now: Time, conn: Conn, bytes: Vec<u8>) {
         if let Some(client) = self.open.get_mut(&conn) {
-            client.due = Some(now + CLIENT_TIME);
+            client.due = Some(now + CLIENT_TIMEOUT);
             self.requests.push_back(NetworkRequest::Frames { conn, bytes: bytes.into() });
         }
     }

@@ -67,8 +67,8 @@ impl Control {
         match self.clients.network(now, event) {
             ClientEvent::Foreign => return false,
             ClientEvent::Nothing | ClientEvent::Gone(_) => {}
-            ClientEvent::Asked(conn, request) => {
-                match Command::read(&request).and_then(|command| command.carry_out(node, seeds)) {
+            ClientEvent::Request(conn, request) => {
+                match Command::read(&request).and_then(|command| command.execute(node, seeds)) {
                     Some(answer) => self.clients.answer(now, conn, json::written(&answer, "\n\n")),
                     None => self.clients.end(conn),
                 }
@@ -132,7 +132,7 @@ impl Command {
     }
 
     /// Runs the command and returns its response. `None` closes the connection.
-    fn carry_out(self, node: &mut impl Node, seeds: &[String]) -> Option<Value> {
+    fn execute(self, node: &mut impl Node, seeds: &[String]) -> Option<Value> {
         Some(match self {
             Self::Follow(group) => json!({ "add_group": node.follow(&group) }),
             Self::Unfollow(group) => {

@@ -9,7 +9,9 @@ use serde_json::ser::{Formatter, Serializer};
 /// Serializes a value and appends the terminator `end`.
 pub(super) fn written(value: &Value, end: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
-    value.serialize(&mut Serializer::with_formatter(&mut bytes, Python)).expect("writing JSON to a buffer cannot fail");
+    value
+        .serialize(&mut Serializer::with_formatter(&mut bytes, Python))
+        .expect("writing JSON to a buffer cannot fail");
     bytes.extend_from_slice(end.as_bytes());
     bytes
 }
@@ -51,7 +53,7 @@ mod tests {
 
     /// The expected text is the output of `json.dumps` in Python 2.7.
     #[test]
-    fn it_is_written_as_by_python() {
+    fn the_output_matches_python() {
         let value =
             json!({"a": [1, "Ärger\u{7f}\n\t\u{1}\"\\/", null, [], {}], "b": "\u{1F411} <é>", "c": true});
         let expected = r#"{"a": [1, "\u00c4rger\u007f\n\t\u0001\"\\/", null, [], {}], "b": "\ud83d\udc11 <\u00e9>", "c": true}"#;

@@ -17,7 +17,7 @@
 //! none could be reached in time. A manager crash therefore loses no registration.
 
 mod followers;
-mod question;
+mod query;
 mod request;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,8 +29,8 @@ use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Conn, NetworkEvent, NetworkRequest, PortId};
 use serde_json::Value;
 
-use self::followers::Named;
-use self::question::{FirstPings, Question};
+use self::followers::Registry;
+use self::query::{FirstPings, Query};
 use self::request::Request;
 use super::clients::{ClientEvent, Clients};
 use super::json;
@@ -44,9 +44,9 @@ pub struct Manager {
     /// The address of the DHT port.
     table_at: SocketAddr,
     calendar: Calendar,
-    named: Named,
+    registry: Registry,
     pings: BTreeMap<Conn, Ping>,
-    questions: BTreeMap<Conn, Question>,
+    queries: BTreeMap<Conn, Query>,
     first_pings: FirstPings,
     /// Queries wait until this time for the DHT node to join.
     begins_at: Option<Time>,
@@ -62,9 +62,9 @@ struct Ping {
 }
 
 /// The maximum time that a `ping` waits for its registration to be published.
-const PING_TIME: Duration = Duration::from_secs(3);
+const PING_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum time after startup that queries wait for the DHT node to join.
-const BEGINNING: Duration = Duration::from_secs(4);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Manager {
     pub const PORT: u16 = 8338;
@@ -84,11 +84,11 @@ impl Manager {
             clients: Clients::new(port, at, b"\n"),
             table_at,
             calendar,
-            named: Named::default(),
+            registry: Registry::default(),
             pings: BTreeMap::new(),
-            questions: BTreeMap::new(),
+            queries: BTreeMap::new(),
             first_pings: FirstPings::new(),
-            begins_at: has_contacts.then_some(now + BEGINNING),
+            begins_at: has_contacts.then_some(now + JOIN_TIMEOUT),
         }
     }
 
@@ -99,11 +99,11 @@ impl Manager {
             ClientEvent::Nothing => {}
             ClientEvent::Gone(conn) => {
                 self.pings.remove(&conn);
-                if let Some(question) = self.questions.remove(&conn) {
-                    question.stop(now, table);
+                if let Some(query) = self.queries.remove(&conn) {
+                    query.stop(now, table);
                 }
             }
-            ClientEvent::Asked(conn, line) => match Request::read(&line) {
+            ClientEvent::Request(conn, line) => match Request::read(&line) {
                 Some(request) => self.requested(now, conn, request, table),
                 None => self.clients.end(conn),
             },
@@ -126,12 +126,12 @@ impl Manager {
     fn ping(&mut self, now: Time, conn: Conn, address: &str, groups: Vec<String>, table: &mut Dht) {
         let (at, mut places) = ((now, self.calendar.unix_ms(now)), BTreeSet::new());
         for group in &groups {
-            match self.named.add(at, group, address, table) {
+            match self.registry.add(at, group, address, table) {
                 Ok(place) => places.extend(place),
                 Err(why) => debug!("herd: {address:?} is not added to {group:?}: {why}"),
             }
         }
-        self.pings.insert(conn, Ping { places, groups, due: now + PING_TIME });
+        self.pings.insert(conn, Ping { places, groups, due: now + PING_TIMEOUT });
         self.end_pings(now, table);
     }
 
@@ -150,22 +150,22 @@ impl Manager {
     }
 
     fn ask(&mut self, now: Time, conn: Conn, groups: Option<Vec<String>>, table: &mut Dht) {
-        let mut question = Question::new(self.begins_at.unwrap_or(now), groups);
+        let mut query = Query::new(self.begins_at.unwrap_or(now), groups);
         if self.begins_at.is_none() {
-            question.start(now, table, &self.named, &self.first_pings);
+            query.start(now, table, &self.registry, &self.first_pings);
         }
-        self.questions.insert(conn, question);
+        self.queries.insert(conn, query);
         self.answer_done(now, table);
     }
 
     /// Responds to the queries that are complete or have timed out.
     fn answer_done(&mut self, now: Time, table: &mut Dht) {
-        let is_done = |question: &Question| question.is_done() || question.due <= now;
-        let done = self.questions.iter().filter(|(_, question)| is_done(question));
+        let is_done = |query: &Query| query.is_done() || query.due <= now;
+        let done = self.queries.iter().filter(|(_, query)| is_done(query));
         for conn in done.map(|(conn, _)| *conn).collect::<Vec<_>>() {
-            let Some(question) = self.questions.remove(&conn) else { continue };
-            question.stop(now, table);
-            let answer = question.answer(&self.named, &mut self.first_pings);
+            let Some(query) = self.queries.remove(&conn) else { continue };
+            query.stop(now, table);
+            let answer = query.answer(&self.registry, &mut self.first_pings);
             self.answer(now, conn, &answer);
         }
     }
@@ -201,8 +201,7 @@ impl Manager {
             _ => {}
         }
         let known = &self.first_pings;
-        let is_own =
-            self.questions.values_mut().any(|question| question.table_event(now, event, table, known));
+        let is_own = self.queries.values_mut().any(|query| query.table_event(now, event, table, known));
         if is_own {
             self.answer_done(now, table);
         }
@@ -212,14 +211,14 @@ impl Manager {
     /// Starts the waiting queries once the DHT node has joined or the wait has timed out.
     fn begin(&mut self, now: Time, table: &mut Dht) {
         self.begins_at = None;
-        for question in self.questions.values_mut() {
-            question.start(now, table, &self.named, &self.first_pings);
+        for query in self.queries.values_mut() {
+            query.start(now, table, &self.registry, &self.first_pings);
         }
     }
 
     pub fn timeout(&mut self, now: Time, table: &mut Dht) {
         self.clients.timeout(now);
-        self.named.expire(now, table);
+        self.registry.expire(now, table);
         if self.begins_at.is_some_and(|at| at <= now) {
             self.begin(now, table);
         }
@@ -229,9 +228,9 @@ impl Manager {
 
     pub fn deadline(&self) -> Option<Time> {
         let pings = self.pings.values().map(|ping| ping.due);
-        let questions = self.questions.values().map(|question| question.due);
-        let others = [self.clients.deadline(), self.named.deadline(), self.begins_at];
-        pings.chain(questions).chain(others.into_iter().flatten()).min()
+        let queries = self.queries.values().map(|query| query.due);
+        let others = [self.clients.deadline(), self.registry.deadline(), self.begins_at];
+        pings.chain(queries).chain(others.into_iter().flatten()).min()
     }
 
     pub fn next_request(&mut self) -> Option<NetworkRequest> {

@@ -50,8 +50,8 @@ enum Kind {
 pub const PERIOD: Duration = Duration::from_secs(5);
 /// The token of connections to managers. The agent must not use it for other connections.
 pub const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
-const REQUEST_TIME: Duration = Duration::from_secs(10);
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const SEEDS_MAX: usize = 1_024;
 
 impl Registration {
@@ -121,7 +121,7 @@ impl Registration {
 
     fn opened(&mut self, now: Time, conn: Conn, node: &impl Node) {
         let Some(request) = &mut self.request else { return };
-        (request.conn, request.due) = (Some(conn), Some(now + REQUEST_TIME));
+        (request.conn, request.due) = (Some(conn), Some(now + REQUEST_TIMEOUT));
         let groups = node.groups();
         let message = match request.kind {
             Kind::Ping => json!({ "command": "ping", "data": { "ip": self.own, "groups": groups } }),
@@ -136,7 +136,7 @@ impl Registration {
         request.answer.extend_from_slice(bytes);
         // The original ends a response by closing the connection. Other implementations may end it with a
         // newline.
-        if request.answer.len() > ANSWER_BYTES_MAX || bytes.contains(&b'\n') {
+        if request.answer.len() > RESPONSE_BYTES_MAX || bytes.contains(&b'\n') {
             self.requests.push_back(NetworkRequest::HangUp { conn });
         }
     }

@@ -16,10 +16,10 @@ use self::followers::{Followers, followers};
 pub(super) use self::members::Members;
 use super::HasHerd;
 use super::journal::{Entry, Journal, Reader};
-use crate::groups::charter::Change;
 use crate::groups::message::{Content, GroupId, Message, MessageId};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
+use crate::groups::policy::Change;
 
 /// Checks the property *once*.
 pub(super) struct Once {
@@ -99,7 +99,7 @@ fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
 pub(super) struct Order {
     journal: Reader,
     /// When each message was first shown.
-    born: BTreeMap<(GroupId, MessageId), Time>,
+    first_shown: BTreeMap<(GroupId, MessageId), Time>,
     /// For each node, the messages that it must no longer show, each with a successor that it has already
     /// shown.
     passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
@@ -108,12 +108,12 @@ pub(super) struct Order {
 }
 
 /// After this time, a node may show a message even if a predecessor is missing.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Order {
     pub(super) fn new(journal: Journal) -> Self {
-        let (born, passed) = (BTreeMap::new(), BTreeMap::new());
-        Self { journal: Reader::new(journal), born, passed, restricted: BTreeSet::new() }
+        let (first_shown, passed) = (BTreeMap::new(), BTreeMap::new());
+        Self { journal: Reader::new(journal), first_shown, passed, restricted: BTreeSet::new() }
     }
 
     fn shown(&mut self, now: Time, peer: Peer, group: GroupId, message: &Message) -> Result<(), String> {
@@ -122,9 +122,9 @@ impl Order {
         if let Some(later) = passed.remove(&(group, message.id)).filter(|_| !is_restricted) {
             return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
         }
-        let born = *self.born.entry((group, message.id)).or_insert(now);
+        let first_shown = *self.first_shown.entry((group, message.id)).or_insert(now);
         // Skip the first showing. It is by the author, who may still lack the key of a predecessor.
-        if (born + Duration::from_nanos(1)..born + PATIENCE).contains(&now) {
+        if (first_shown + Duration::from_nanos(1)..first_shown + PREDECESSOR_TIMEOUT).contains(&now) {
             passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
         }
         Ok(())
@@ -181,7 +181,10 @@ fn same_order(followers: &Followers<'_>) -> Result<(), String> {
         let common: Vec<(usize, MessageId)> =
             log.iter().filter_map(|message| Some((*first.get(&message.id)?, message.id))).collect();
         if let Some(pair) = common.windows(2).find(|pair| pair[0].0 > pair[1].0) {
-            return Err(format!("node {peer} has {} before {}, unlike another follower", pair[0].1, pair[1].1));
+            return Err(format!(
+                "node {peer} has {} before {}, unlike another follower",
+                pair[0].1, pair[1].1
+            ));
         }
     }
     Ok(())
@@ -215,7 +218,7 @@ impl ForWhom {
     }
 
     /// Whether this is a direct message between two other users.
-    fn is_strange(peer: Peer, text: &str) -> bool {
+    fn is_between_others(peer: Peer, text: &str) -> bool {
         let Some(people) = text.strip_prefix(PRIVATE) else { return false };
         people.split('-').take(2).all(|person| person != peer.to_string())
     }
@@ -229,7 +232,7 @@ impl<A: HasHerd> Checker<A> for ForWhom {
     fn check(&mut self, _: &World<A>) -> Result<(), String> {
         for entry in self.journal.new_entries() {
             if let Entry::Event(peer, NodeEvent::Message { message, content, .. }) = entry
-                && Self::is_strange(peer, &content.text)
+                && Self::is_between_others(peer, &content.text)
                 && !content.text.starts_with(GROUP_SECRET)
             {
                 let author = message.id.stream.author;
@@ -250,7 +253,7 @@ impl<A: HasHerd> Checker<A> for ForWhom {
                 new.windows(PRIVATE.len()).enumerate().filter(|(_, part)| *part == PRIVATE.as_bytes())
             {
                 let text = String::from_utf8_lossy(&new[place..new.len().min(place + 32)]).into_owned();
-                if Self::is_strange(peer, &text) {
+                if Self::is_between_others(peer, &text) {
                     return Err(format!("the disk of node {peer} has {text:?}"));
                 }
             }

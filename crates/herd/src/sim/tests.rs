@@ -74,7 +74,7 @@ impl Broken {
         let node = self.herd.node();
         let group = node.find_group(label).ok().and_then(|id| node.group(id));
         let people = (0..6).map(|person| Identity::of_seed(seed_of(person)).id());
-        people.filter(|id| group.is_some_and(|group| group.follower().charter().is_removed(*id))).collect()
+        people.filter(|id| group.is_some_and(|group| group.follower().policy().is_removed(*id))).collect()
     }
 
     /// Passes a substitute command to the node.
@@ -165,14 +165,14 @@ fn a_node_that_does_not_listen_is_caught() {
 }
 
 #[test]
-fn a_node_that_tells_secrets_is_caught() {
+fn a_node_that_leaks_direct_messages_is_caught() {
     let mut caught =
         caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::KeepSecrets), &[]);
     assert_eq!(caught.next(), Some("for whom"));
 }
 
 #[test]
-fn a_node_that_tells_others_what_members_write_is_caught() {
+fn a_node_that_leaks_private_group_messages_is_caught() {
     for fails_to in [FailsTo::KeepToMembers, FailsTo::ShutOut] {
         let host: Host<Broken> = match fails_to {
             FailsTo::ShutOut => |herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::ShutOut),
@@ -196,7 +196,7 @@ fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
 /// Ben is removed from a private group and readmitted. Given a false record of the removals, the checker must
 /// report the correct nodes as faulty.
 #[test]
-fn the_checker_of_private_groups_notices_who_reads_too_much_or_too_little() {
+fn the_members_checker_detects_too_much_and_too_little_access() {
     let plan = Plan { servers: 2, faults: BTreeSet::new(), ..HerdScenario.default_plan() };
     let mut people = People::new(&plan, watched);
     let mut world = World::new(people.settings(&plan));
@@ -238,7 +238,7 @@ fn a_node_that_ignores_calls_is_caught() {
 }
 
 #[test]
-fn nodes_that_do_not_say_that_they_are_there_are_caught() {
+fn nodes_that_stop_announcing_their_presence_are_caught() {
     let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::StayAwake), &[]);
     assert!(caught.any(|checker| checker == "agree"));
 }

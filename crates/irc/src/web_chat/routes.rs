@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa::ToSchema;
 
-use super::calls::{self, Answer, LIST_MAX};
+use super::jobs::{self, Answer, LIST_MAX};
 use super::search::Search;
 use super::views::PersonView;
 use crate::{
@@ -105,7 +105,8 @@ impl NewSession {
         let name = |name: Option<String>| name.filter(|name| !name.trim().is_empty());
         let (nick, account) = (name(nick), name(account));
         let nick = given.map(|nick| nick.to_string()).or(nick).or_else(|| account.clone());
-        let nick = nick.ok_or_else(|| HttpResponse::error(400, "a nickname is required: set the field `nick`"))?;
+        let nick =
+            nick.ok_or_else(|| HttpResponse::error(400, "a nickname is required: set the field `nick`"))?;
         let secret = |password: String| Secret(Bytes::from(password));
         let mut requests = VecDeque::new();
         match password.filter(|password| !password.is_empty()) {
@@ -168,13 +169,13 @@ pub(super) fn plan(
         ("GET", ["channels"]) if service.looks_for_channels() => {
             one(Request::Channels { conditions: Vec::new() }, Answer::Channels)
         }
-        ("GET", ["channels"]) => Ok(Plan::Now(calls::channels(client, service))),
+        ("GET", ["channels"]) => Ok(Plan::Now(jobs::channels(client, service))),
         ("GET", ["people"]) => {
             let people = service.people(client);
             let people: Vec<_> = people.iter().take(LIST_MAX).map(|person| PersonView::of(person)).collect();
             Ok(Plan::Now(HttpResponse::json(&people)))
         }
-        ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(calls::own(client, name, service)))),
+        ("GET", ["people", name]) => Ok(Plan::Now(HttpResponse::found(jobs::own(client, name, service)))),
         ("GET", ["search"]) => search(at, request, service),
         ("GET", ["events"]) => Ok(Plan::Listen),
         ("DELETE", ["session"]) => Ok(Plan::End),
@@ -199,9 +200,10 @@ pub(super) fn plan(
             let target = if *kind == "channels" { channel_name(name, service)? } else { person(name)? };
             conversation(target, rest, request, service)
         }
-        _ if is_path(&parts) => {
-            Err(HttpResponse::error(405, format!("{method} is not allowed for this path; see /v1/openapi.json")))
-        }
+        _ if is_path(&parts) => Err(HttpResponse::error(
+            405,
+            format!("{method} is not allowed for this path; see /v1/openapi.json"),
+        )),
         _ => Err(HttpResponse::error(404, "there is no such path; see /v1/openapi.json")),
     }
 }
@@ -217,7 +219,7 @@ fn channel(
     service: &dyn Service,
 ) -> Result<Plan, HttpResponse> {
     match request.method.as_str() {
-        "GET" => Ok(Plan::Now(calls::channel(client, name, service))),
+        "GET" => Ok(Plan::Now(jobs::channel(client, name, service))),
         "PUT" => {
             let JoinOptions { key } = body(request)?;
             let join = Request::Join { channel: name.to_owned(), key };
@@ -247,7 +249,9 @@ fn conversation(
                 (Some(place), None, None) => Part::Before(place),
                 (None, Some(place), None) => Part::After(place),
                 (None, None, Some(place)) => Part::Around(place),
-                _ => return Err(HttpResponse::error(400, "expected at most one of before, after and around")),
+                _ => {
+                    return Err(HttpResponse::error(400, "expected at most one of before, after and around"));
+                }
             };
             let (limit, with_person) = (limit(request, MESSAGES_DEFAULT)?, !target.starts_with('#'));
             let wanted = HistoryRequest { target, part, limit, events: false };
@@ -301,7 +305,8 @@ fn search(at: Moment, request: &HttpRequest, service: &dyn Service) -> Result<Pl
     let text = request.param("q").unwrap_or_default();
     let only = request.param("in").filter(|name| !name.is_empty());
     let search = Search::new(at.now, &text, only, limit(request, MESSAGES_DEFAULT)?);
-    let search = search.ok_or_else(|| HttpResponse::error(400, "expected the search words in the parameter q"))?;
+    let search =
+        search.ok_or_else(|| HttpResponse::error(400, "expected the search words in the parameter q"))?;
     if service.has_index() {
         return Ok(Plan::Do([search.into_request()].into(), Answer::Found));
     }
@@ -323,7 +328,8 @@ pub(super) fn valid_nick(nick: &str, service: &dyn Service) -> Result<(), HttpRe
         return Ok(());
     }
     let why = format!(
-        "a nickname must have 1 to {bytes_max} ASCII letters, digits or symbols such as - and _, and cannot start with a digit"
+        "a nickname must have 1 to {bytes_max} ASCII letters, digits or symbols such as - and _, and \
+         cannot start with a digit"
     );
     Err(HttpResponse::error(400, why))
 }
@@ -334,10 +340,7 @@ fn channel_name(name: &str, service: &dyn Service) -> Result<String, HttpRespons
     if is_channel(&name) && name.len() <= service.rules().channel_bytes_max {
         return Ok(name);
     }
-    Err(HttpResponse::error(
-        400,
-        "invalid channel name: it is too long, or contains spaces or commas",
-    ))
+    Err(HttpResponse::error(400, "invalid channel name: it is too long, or contains spaces or commas"))
 }
 
 fn person(name: &str) -> Result<String, HttpResponse> {

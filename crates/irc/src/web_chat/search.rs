@@ -7,7 +7,7 @@ use std::time::Duration;
 use ovid_agent::HttpResponse;
 use ovid_agent::time::Time;
 
-use super::calls::{Step, messages};
+use super::jobs::{Step, messages};
 use super::views::MessageView;
 use crate::{Event, HistoryRequest, Moment, Part, Place, Request};
 
@@ -26,7 +26,7 @@ pub(super) struct Search {
 }
 
 /// The page size, and the maximum number of pages per search.
-const PART: usize = 100;
+const PAGE_SIZE: usize = 100;
 const READS_MAX: usize = 200;
 const TIME_MAX: Duration = Duration::from_secs(5);
 const WORDS_MAX: usize = 10;
@@ -77,7 +77,7 @@ impl Search {
                     targets.sort_by_key(|(_, at)| std::cmp::Reverse(*at));
                     self.ahead = targets.into_iter().map(|(name, _)| (name.to_string(), None)).collect();
                 }
-                Event::History { items, .. } => self.look_through(&items),
+                Event::History { items, .. } => self.scan_page(&items),
                 _ => {}
             }
         }
@@ -95,7 +95,12 @@ impl Search {
                 self.reads += 1;
                 self.reading = Some(target.clone());
                 let part = before.map_or(Part::Latest(None), |id| Part::Before(Place::Id(id)));
-                Step::Request(Request::History(HistoryRequest { target, part, limit: PART, events: false }))
+                Step::Request(Request::History(HistoryRequest {
+                    target,
+                    part,
+                    limit: PAGE_SIZE,
+                    events: false,
+                }))
             }
             rest => {
                 self.found.sort_by_key(|message| std::cmp::Reverse(message.time_ms));
@@ -106,10 +111,10 @@ impl Search {
         }
     }
 
-    fn look_through(&mut self, items: &[Event]) {
+    fn scan_page(&mut self, items: &[Event]) {
         let all = messages(items);
         // Queue the next page last, so that the conversations are scanned round-robin.
-        if let (Some(target), true) = (self.reading.take(), items.len() >= PART)
+        if let (Some(target), true) = (self.reading.take(), items.len() >= PAGE_SIZE)
             && let Some(first) = all.iter().find_map(|message| message.id.clone())
         {
             self.ahead.push_back((target, Some(first)));

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Exchange, HttpResponse};
 
-use super::calls::Job;
+use super::jobs::Job;
 
 #[derive(Debug)]
 pub(super) struct Session {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_that_breaks_off_gets_what_it_has_missed_or_begins_anew() {
+    fn a_resumed_stream_replays_missed_events_or_requests_a_reload() {
         let mut session = Session::new(Conn(10), Time::ZERO);
         for number in 0..5 {
             session.push(HttpResponse::event("a", &number.to_string()));

@@ -80,7 +80,7 @@ fn texts(answer: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn a_page_and_a_client_of_irc_are_in_one_channel() {
+fn a_web_client_and_an_irc_client_share_a_channel() {
     let mut lab = Lab::with("{}");
     let ann = lab.enter("ann");
     let bob = lab.irc_user("bob");
@@ -114,7 +114,7 @@ fn a_page_and_a_client_of_irc_are_in_one_channel() {
 }
 
 #[test]
-fn messages_are_read_in_parts_and_found_by_their_words() {
+fn messages_can_be_paginated_and_searched() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for token in [&ann, &bob] {
@@ -143,7 +143,11 @@ fn messages_are_read_in_parts_and_found_by_their_words() {
     let carl = lab.enter("carl");
     assert_eq!(texts(&lab.get(&carl, "/v1/people/ann/messages")), [""; 0]);
     assert_eq!(lab.ask(&carl, "GET", "/v1/search?q=number&in=%23tea", &Value::Null).0, 404);
-    assert_eq!(texts(&lab.get(&carl, "/v1/search?q=number")), [""; 0], "a search finds only readable messages");
+    assert_eq!(
+        texts(&lab.get(&carl, "/v1/search?q=number")),
+        [""; 0],
+        "a search finds only readable messages"
+    );
     assert_eq!(lab.ask(&carl, "GET", "/v1/channels/tea/messages", &Value::Null).0, 404);
 
     let all = lab.get(&bob, "/v1/conversations");
@@ -187,7 +191,7 @@ fn a_stream_that_reconnects_gets_what_it_has_missed() {
 }
 
 #[test]
-fn who_has_an_account_logs_in_and_the_session_begins_afterwards() {
+fn a_session_starts_after_the_password_is_checked() {
     let mut lab = Lab::with("{}");
     for (register, matches, status) in [(true, true, 201), (false, false, 403), (false, true, 201)] {
         let body = json!({ "nick": "ann", "password": "sesame", "register": register });
@@ -248,7 +252,7 @@ fn errors_are_json_with_their_status() {
 }
 
 #[test]
-fn a_text_cannot_become_a_command_for_clients_of_irc() {
+fn message_text_cannot_inject_irc_commands() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.irc_user("bob"));
     lab.post(&ann, "people/bob", "\u{1}VERSION\u{1}\r\nQUIT :me\rPART #tea");
@@ -259,7 +263,7 @@ fn a_text_cannot_become_a_command_for_clients_of_irc() {
 }
 
 #[test]
-fn sessions_that_nobody_uses_end_and_all_have_limits() {
+fn sessions_are_limited_and_expire_when_idle() {
     let mut lab = Lab::with("{}");
     let (ann, bob) = (lab.enter("ann"), lab.enter("bob"));
     for _ in 0..STREAMS_MAX {

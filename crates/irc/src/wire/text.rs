@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_are_short_and_together_they_are_the_text(text in "[a-z é😃\n]{0,200}", bytes_max in 4usize..40) {
+        fn pieces_fit_the_limit_and_concatenate_to_the_text(text in "[a-z é😃\n]{0,200}", bytes_max in 4usize..40) {
             let pieces = pieces(&text, bytes_max);
             prop_assert!(pieces.iter().all(|piece| !piece.is_empty() && piece.len() <= bytes_max));
             prop_assert_eq!(pieces.concat(), text.replace('\n', ""));

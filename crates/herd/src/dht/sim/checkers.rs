@@ -107,7 +107,8 @@ impl Checker<Node> for Authentic {
                     let late = world.now().since(*ended);
                     if late > LIFETIME + SEARCH_TIME_MAX {
                         return Err(format!(
-                            "node {peer} still finds {value:?} under key {key}, {late:?} after it stopped being published"
+                            "node {peer} still finds {value:?} under key {key}, {late:?} after it stopped \
+                             being published"
                         ));
                     }
                 }

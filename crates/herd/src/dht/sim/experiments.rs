@@ -111,9 +111,11 @@ impl Experiment for Churn {
             }
         }
         let method = format!(
-            "Session lengths are exponentially distributed, and a node with a new key replaces each node that leaves. {} Each node publishes one value \
-             after joining, and each honest node searches for the value of a random live node once a minute. Packets take 10 to 150 ms, and 1 % are lost. \
-             The network grows for {} s, runs for {} s, and is then measured for {} s. Traffic counts sent bytes, including 28 bytes of IP and UDP headers per packet.",
+            "Session lengths are exponentially distributed, and a node with a new key replaces each node \
+             that leaves. {} Each node publishes one value after joining, and each honest node searches \
+             for the value of a random live node once a minute. Packets take 10 to 150 ms, and 1 % are \
+             lost. The network grows for {} s, runs for {} s, and is then measured for {} s. Traffic \
+             counts sent bytes, including 28 bytes of IP and UDP headers per packet.",
             self.about_hostile(),
             network::FOUNDING.as_secs(),
             WARM_UP.as_secs(),
@@ -139,7 +141,8 @@ impl Churn {
             return String::new();
         }
         format!(
-            "{} % are hostile and collude: they return only other hostile nodes, return no values, and drop the records that they acknowledge.",
+            "{} % are hostile and collude: they return only other hostile nodes, return no values, and \
+             drop the records that they acknowledge.",
             self.hostile
         )
     }

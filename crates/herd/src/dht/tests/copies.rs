@@ -7,9 +7,9 @@ use ovid_agent::codec::Encoded;
 
 use super::network::{HOUR, Network, UNIX_MS, address};
 use crate::dht::id::{Id, Node};
-use crate::dht::packet::{Packet, Question, Request};
+use crate::dht::packet::{Packet, Request, Rpc};
 use crate::dht::record::Record;
-use crate::dht::replication::COPIES_A_SECOND;
+use crate::dht::replication::COPIES_PER_SECOND;
 
 /// Returns a network that stores ten large values under one key, and the two nodes closest to that key.
 fn with_values() -> (Network, usize, usize) {
@@ -34,10 +34,10 @@ fn copies(network: &mut Network, from: usize, to: usize) -> usize {
 #[test]
 fn a_forged_request_does_not_make_a_node_send_its_records() {
     let (mut network, node, victim) = with_values();
-    let place = network.node(victim).id();
-    let question = Question::Nodes { place };
+    let target = network.node(victim).id();
+    let rpc = Rpc::FindNode { target };
     let request =
-        Request { number: 1, to: 0, from: place.half(), prove: false, question, padding: Bytes::new() };
+        Request { nonce: 1, to: 0, from: target.short_id(), prove: false, rpc, padding: Bytes::new() };
     network.deliver(node, address(victim), &Packet::Request(request).encoded());
     assert_eq!(copies(&mut network, node, victim), 0);
 }
@@ -46,7 +46,7 @@ fn a_forged_request_does_not_make_a_node_send_its_records() {
 fn a_contact_that_has_missed_a_request_does_not_get_its_copies_again() {
     let (mut network, node, other) = with_values();
     let (id, now) = (network.node(other).id(), network.sim.now);
-    let contact = Node { half: id.half(), address: address(other) };
+    let contact = Node { short_id: id.short_id(), address: address(other) };
     network.node(node).table.silent(now, contact);
     network.node(node).replication.neighbours_changed(now);
     assert_eq!(copies(&mut network, node, other), 0);
@@ -57,7 +57,7 @@ fn a_contact_that_has_missed_a_request_does_not_get_its_copies_again() {
 }
 
 #[test]
-fn a_node_sends_a_limited_number_of_copies_in_a_second() {
+fn replication_is_rate_limited() {
     let mut network = Network::new(3);
     let (now, publisher) = (network.sim.now, network.key(1));
     let keys: Vec<Id> = (0..200).map(|number: u8| Id::of("test", &[number])).collect();
@@ -75,7 +75,7 @@ fn a_node_sends_a_limited_number_of_copies_in_a_second() {
     };
     network.node(1).replication.neighbours_changed(now);
     network.node(1).replicate(now + Duration::from_secs(2));
-    assert!((1..=COPIES_A_SECOND).contains(&copies(&mut network)));
+    assert!((1..=COPIES_PER_SECOND).contains(&copies(&mut network)));
     network.run(Duration::from_secs(20));
     assert!(copies(&mut network) >= 600, "the remaining copies are sent later");
 }

@@ -9,19 +9,19 @@ use ovid_agent::time::Time;
 use super::network::{HOUR, Network, address};
 use crate::dht::id::{Id, Node};
 use crate::dht::lookup::Lookup;
-use crate::dht::table::{Admission, Table};
+use crate::dht::table::{Admission, RoutingTable};
 
 fn at(seconds: u64) -> Time {
     Time::ZERO + Duration::from_secs(seconds)
 }
 
 /// Returns a table with a full bucket, and the bucket's three contacts plus a fourth node.
-fn full_bucket() -> (Table, Vec<(Id, Node)>) {
+fn full_bucket() -> (RoutingTable, Vec<(Id, Node)>) {
     let (own, mut rng) = (Id::of("test", b"own"), Rng::new(1));
-    let mut table = Table::new(own, 3);
+    let mut table = RoutingTable::new(own, 3);
     let nodes: Vec<(Id, Node)> = (0..4)
-        .map(|number| (own.somewhere_at(0, &mut rng), address(number)))
-        .map(|(id, address)| (id, Node { half: id.half(), address }))
+        .map(|number| (own.random_with_prefix(0, &mut rng), address(number)))
+        .map(|(id, address)| (id, Node { short_id: id.short_id(), address }))
         .collect();
     for (id, node) in &nodes[..3] {
         assert_eq!(table.answered(at(0), *id, node.address), Admission::New);
@@ -76,7 +76,10 @@ fn section_2_3_a_lookup_finds_the_closest_of_all_nodes() {
 #[test]
 fn section_2_3_a_lookup_asks_several_nodes_at_once_and_does_not_wait_for_slow_ones() {
     let nodes: Vec<Node> = (0..9)
-        .map(|number| Node { half: Id::of("test", &[number]).half(), address: address(usize::from(number)) })
+        .map(|number| Node {
+            short_id: Id::of("test", &[number]).short_id(),
+            address: address(usize::from(number)),
+        })
         .collect();
     let mut lookup = Lookup::new(Id::ZERO, 3, 8, &nodes);
     let asked = lookup.next();
@@ -110,7 +113,7 @@ fn section_2_3_a_node_that_joins_is_known_to_its_neighbours() {
     let neighbours = network.closest(own, 6);
     for neighbour in neighbours.into_iter().filter(|neighbour| *neighbour != new) {
         let contacts = network.node(neighbour).table.closest(own, 1);
-        assert_eq!(contacts[0].half, own.half(), "node {neighbour} does not know it");
+        assert_eq!(contacts[0].short_id, own.short_id(), "node {neighbour} does not know it");
     }
 }
 

@@ -11,7 +11,7 @@ use ovid_sim::network::{self, Event};
 
 use crate::dht::id::Id;
 use crate::dht::keys::{NodeKey, Scheme};
-use crate::dht::packet::{Outcome, Packet, Proof, Question, Reply, Request};
+use crate::dht::packet::{Outcome, Packet, Proof, Reply, Request, Rpc};
 use crate::dht::{Dht, DhtEvent, DhtInput, DhtSettings, Found, Search};
 
 pub(super) struct Network {
@@ -79,9 +79,9 @@ impl Network {
     }
 
     /// The live nodes closest to `target`.
-    pub(super) fn closest(&self, place: Id, count: usize) -> Vec<usize> {
+    pub(super) fn closest(&self, target: Id, count: usize) -> Vec<usize> {
         let mut nodes: Vec<_> =
-            self.sim.nodes().map(|(number, node)| (node.id().distance(place), number)).collect();
+            self.sim.nodes().map(|(number, node)| (node.id().distance(target), number)).collect();
         nodes.sort_unstable();
         nodes.into_iter().take(count).map(|(_, number)| number).collect()
     }
@@ -138,14 +138,13 @@ impl Network {
     pub(super) fn deliver(&mut self, number: usize, from: SocketAddr, bytes: &[u8]) {
         let now = self.sim.now;
         if let Some(outcome) = self.liars.get(&number)
-            && let Ok(Packet::Request(Request {
-                number: request, question: Question::Store { records }, ..
-            })) = Packet::decode(bytes)
+            && let Ok(Packet::Request(Request { nonce: request, rpc: Rpc::Store { records }, .. })) =
+                Packet::decode(bytes)
         {
             let (key, reply) = (self.key(number), Reply::Stored { outcomes: vec![*outcome; records.len()] });
             let unix_s = UNIX_MS / 1_000 + now.since(Time::ZERO).as_secs();
-            let proof = Proof { key: key.public(), you_are_at: from, unix_s };
-            return self.send(number, from, Packet::proved(request, proof, reply, &key).into());
+            let proof = Proof { key: key.public(), observed_address: from, unix_s };
+            return self.send(number, from, Packet::signed_response(request, proof, reply, &key).into());
         }
         self.handle(number, DhtInput::Datagram { from, bytes });
     }

@@ -16,7 +16,7 @@ use crate::dht::{DhtError, DhtEvent, DhtSettings};
 const KEY: &[u8] = b"key";
 
 #[test]
-fn a_value_lives_on_with_its_publisher_and_ends_soon_after_it() {
+fn a_value_is_republished_until_its_publisher_dies() {
     let mut network = Network::new(12);
     let key = Id::of("test", KEY);
     network.publish(1, key, "value");
@@ -28,7 +28,7 @@ fn a_value_lives_on_with_its_publisher_and_ends_soon_after_it() {
 }
 
 #[test]
-fn a_withdrawn_value_is_gone_at_once_and_copies_do_not_bring_it_back() {
+fn a_withdrawn_value_disappears_and_replication_does_not_restore_it() {
     let mut network = Network::new(20);
     let key = Id::of("test", KEY);
     network.publish(1, key, "value");
@@ -96,7 +96,7 @@ fn a_node_that_lies_about_the_time_of_a_record_does_not_stop_the_next_ones() {
 }
 
 #[test]
-fn a_publisher_waits_long_if_a_key_is_full_and_not_if_nodes_are_busy() {
+fn a_publisher_backs_off_for_a_full_key_but_not_for_busy_nodes() {
     for (outcome, tries) in [(Outcome::Full, 1..=1), (Outcome::Busy, 40..=80)] {
         let mut network = Network::new(12);
         let key = Id::of("test", KEY);
@@ -153,13 +153,13 @@ fn a_node_that_moves_is_found_at_its_new_address_and_learns_it() {
     assert!(network.events.contains(&(5, DhtEvent::SeenAt { address: new })));
     let known = (0..12).filter(|other| *other != 5).filter(|other| {
         let contact = network.sim.node(*other).table.closest(id, 1);
-        contact.first().is_some_and(|contact| contact.half == id.half() && contact.address == new)
+        contact.first().is_some_and(|contact| contact.short_id == id.short_id() && contact.address == new)
     });
     assert!(known.count() >= 8);
 }
 
 #[test]
-fn values_that_nobody_could_keep_are_refused_at_once() {
+fn invalid_values_are_rejected_immediately() {
     let mut network = Network::new(1);
     let (now, key) = (network.sim.now, Id::of("test", KEY));
     let mut publish =
@@ -202,7 +202,7 @@ fn a_full_key_keeps_a_random_sample_that_differs_from_node_to_node() {
 }
 
 #[test]
-fn a_full_node_gives_up_records_of_the_publishers_that_have_most() {
+fn a_full_node_evicts_records_of_the_largest_publishers() {
     let near = |number: usize| {
         let mut bytes = [0; 32];
         bytes[8..16].copy_from_slice(&(number as u64).to_be_bytes());

@@ -8,17 +8,17 @@ use ovid_agent::time::Time;
 use proptest::prelude::*;
 
 use super::network::{Network, address};
-use crate::dht::id::{Half, Id, Node};
-use crate::dht::packet::{Packet, Question, Request};
-use crate::dht::table::{Admission, Table};
+use crate::dht::id::{Id, Node, ShortId};
+use crate::dht::packet::{Packet, Request, Rpc};
+use crate::dht::table::{Admission, RoutingTable};
 
-fn question(kind: u8) -> Question {
+fn rpc(kind: u8) -> Rpc {
     let key = Id::of("test", b"key");
     match kind {
-        0 => Question::Ping,
-        1 => Question::Nodes { place: key },
-        2 => Question::Values { key, skip: 0 },
-        _ => Question::Store { records: Vec::new() },
+        0 => Rpc::Ping,
+        1 => Rpc::FindNode { target: key },
+        2 => Rpc::FindValue { key, skip: 0 },
+        _ => Rpc::Store { records: Vec::new() },
     }
 }
 
@@ -26,11 +26,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_answer_is_longer_than_three_times_its_request(kind in 0..4_u8, prove in any::<bool>(), padding in 0..1_200_usize) {
+    fn a_response_is_at_most_three_times_its_request(kind in 0..4_u8, prove in any::<bool>(), padding in 0..1_200_usize) {
         let mut network = Network::new(9);
         network.publish(1, Id::of("test", b"key"), "value");
         let request = Request {
-            number: 1, to: 0, from: Half::default(), prove, question: question(kind), padding: vec![0; padding].into(),
+            nonce: 1, to: 0, from: ShortId::default(), prove, rpc: rpc(kind), padding: vec![0; padding].into(),
         };
         let bytes = Packet::Request(request).encoded();
         let before = network.sent.len();
@@ -46,7 +46,7 @@ proptest! {
         let mut network = Network::new(3);
         network.deliver(1, address(2), &noise);
         let request = Request {
-            number: 1, to: 0, from: Half(5), prove: true, question: question(kind), padding: noise.into(),
+            nonce: 1, to: 0, from: ShortId(5), prove: true, rpc: rpc(kind), padding: noise.into(),
         };
         let mut bytes = Packet::Request(request).encoded();
         let place = damage.0.index(bytes.len());
@@ -61,11 +61,11 @@ proptest! {
 fn a_datagram_that_is_longer_than_a_packet_is_refused() {
     let mut network = Network::new(3);
     let mut bytes = Packet::Request(Request {
-        number: 1,
+        nonce: 1,
         to: 0,
-        from: Half::default(),
+        from: ShortId::default(),
         prove: false,
-        question: Question::Ping,
+        rpc: Rpc::Ping,
         padding: Bytes::new(),
     })
     .encoded();
@@ -79,30 +79,32 @@ fn a_datagram_that_is_longer_than_a_packet_is_refused() {
 }
 
 #[test]
-fn a_node_that_is_only_named_does_not_change_which_buckets_are_near() {
+fn an_unverified_node_does_not_change_which_buckets_are_near() {
     let own = Id::of("test", b"own");
-    let (mut table, mut rng) = (Table::new(own, 8), ovid_agent::rng::Rng::new(1));
+    let (mut table, mut rng) = (RoutingTable::new(own, 8), ovid_agent::rng::Rng::new(1));
     for number in 0..4 {
-        let id = own.somewhere_at(0, &mut rng);
+        let id = own.random_with_prefix(0, &mut rng);
         assert_eq!(table.answered(Time::ZERO, id, address(number)), Admission::New);
     }
-    let mut node =
-        |bits, number| Node { half: own.somewhere_at(bits, &mut rng).half(), address: address(number) };
-    let (spare, invented) = (node(0, 5), node(120, 6));
-    table.named(spare);
+    let mut node = |bits, number| Node {
+        short_id: own.random_with_prefix(bits, &mut rng).short_id(),
+        address: address(number),
+    };
+    let (replacement, invented) = (node(0, 5), node(120, 6));
+    table.named(replacement);
     table.named(invented);
-    assert!(table.spares_to_prove(9).contains(&spare));
+    assert!(table.replacements_to_verify(9).contains(&replacement));
 }
 
 #[test]
-fn a_flood_of_requests_takes_up_little_time() {
+fn signatures_are_rate_limited_under_a_request_flood() {
     let mut network = Network::new(3);
     let request = Request {
-        number: 1,
+        nonce: 1,
         to: 0,
-        from: Half::default(),
+        from: ShortId::default(),
         prove: true,
-        question: Question::Ping,
+        rpc: Rpc::Ping,
         padding: vec![0; 99].into(),
     };
     let (bytes, before) = (Packet::Request(request).encoded(), network.sent.len());
@@ -115,13 +117,13 @@ fn a_flood_of_requests_takes_up_little_time() {
 }
 
 #[test]
-fn one_range_of_addresses_gets_two_places_in_a_bucket_and_ten_in_the_table() {
+fn an_address_range_gets_two_contacts_per_bucket_and_ten_per_table() {
     let own = Id::of("test", b"own");
-    let (mut table, mut rng) = (Table::new(own, 8), ovid_agent::rng::Rng::new(1));
+    let (mut table, mut rng) = (RoutingTable::new(own, 8), ovid_agent::rng::Rng::new(1));
     let mut added = Vec::new();
     for bucket in 0..8 {
         for host in 0..5 {
-            let id = own.somewhere_at(bucket, &mut rng);
+            let id = own.random_with_prefix(bucket, &mut rng);
             let address = ([203, 0, 113, u8::try_from(bucket * 8 + host).expect("few")], 7_946).into();
             if table.answered(Time::ZERO, id, address) == Admission::New {
                 added.push(bucket);
@@ -131,7 +133,7 @@ fn one_range_of_addresses_gets_two_places_in_a_bucket_and_ten_in_the_table() {
     assert_eq!(added, [0, 0, 1, 1, 2, 2, 3, 3, 4, 4]);
     // Private addresses have no limit.
     for host in 0..8 {
-        let id = own.somewhere_at(7, &mut rng);
+        let id = own.random_with_prefix(7, &mut rng);
         assert_eq!(table.answered(Time::ZERO, id, ([192, 168, 0, host], 7_946).into()), Admission::New);
     }
 }

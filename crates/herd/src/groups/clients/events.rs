@@ -8,17 +8,17 @@ use ovid_irc::{Event, Events, Kind, Said, Stamp, Tags};
 
 use super::invitations::with_short_invitations;
 use super::people::{Known, mask_of};
-use super::reading::Reading;
+use super::read_state::ReadState;
 use super::{Chat, Writer, stored_name};
-use crate::groups::charter::Change;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{Content, GroupId, Kind as HerdKind, Message, Place};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
+use crate::groups::policy::Change;
 use crate::groups::presence;
 
 /// The maximum number of missed messages sent to a client in one batch.
-const MISSED_AT_ONCE: usize = 100;
+const MISSED_BATCH: usize = 100;
 
 impl Chat<'_> {
     /// Translates one event. Returns the client whose request it completes, if any.
@@ -43,11 +43,10 @@ impl Chat<'_> {
                     self.refresh(*person, self.away_of(*group, *person), events);
                 }
             },
-            NodeEvent::Charter { group, change } => self.charter_changed(*group, change, events),
+            NodeEvent::Charter { group, change } => self.policy_changed(*group, change, events),
             NodeEvent::Listed { list, names } => return self.listed(*list, names, events),
             NodeEvent::ClockCorrected { ms } => {
-                let text =
-                    format!("This machine's clock is off by {} seconds", ms.unsigned_abs() / 1000);
+                let text = format!("This machine's clock is off by {} seconds", ms.unsigned_abs() / 1000);
                 events.send(self.state.all(), Event::Remark(text));
             }
         }
@@ -59,7 +58,7 @@ impl Chat<'_> {
         // The other user may have been writing for a while, so no direct message counts as backlog.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
-        self.state.readings.insert(id, Reading::new(since_ms));
+        self.state.read_states.insert(id, ReadState::new(since_ms));
         self.state.touched.insert(id);
         for conn in self.state.all() {
             self.show_group(conn, id, events);
@@ -85,7 +84,7 @@ impl Chat<'_> {
             session.listed.retain(|(_, group)| *group != id);
             session.sent.remove(&id);
         }
-        self.state.readings.remove(&id);
+        self.state.read_states.remove(&id);
         self.state.arriving.remove(&id);
         self.node.stored.set(stored_name(id), None);
         for person in self.state.present.remove(&id).unwrap_or_default() {
@@ -113,16 +112,16 @@ impl Chat<'_> {
         }
         let said = self.said(id, message, content)?;
         self.state.touched.insert(id);
-        let reading = self.state.readings.get_mut(&id)?;
-        let is_shown = reading.add(self.now, place);
+        let read_state = self.state.read_states.get_mut(&id)?;
+        let is_shown = read_state.add(self.now, place);
         if !is_shown {
             self.state.arriving.insert(id);
         }
         if let Some(group) =
-            self.node.group(id).filter(|group| reading.len() > group.follower().history().len())
+            self.node.group(id).filter(|group| read_state.len() > group.follower().history().len())
         {
             let history = group.follower().history();
-            reading.retain(|place| history.get(place.id).is_some());
+            read_state.retain(|place| history.get(place.id).is_some());
         }
         if is_shown {
             self.show_new(id, place, &said, events);
@@ -141,8 +140,8 @@ impl Chat<'_> {
         events: &mut Events,
     ) -> Option<Conn> {
         self.show_answerable(id, events);
-        if let Some(reading) = self.state.readings.get_mut(&id) {
-            reading.saw(message.place());
+        if let Some(read_state) = self.state.read_states.get_mut(&id) {
+            read_state.saw(message.place());
             self.state.touched.insert(id);
         }
         let writer = writer.and_then(|writer| self.state.writers.remove(&writer));
@@ -161,14 +160,14 @@ impl Chat<'_> {
 
     /// Sends the clients their missing messages of a group, ahead of a message that may reply to them.
     fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
-        let is_arriving = self.state.readings.get_mut(&id).is_some_and(Reading::end_arrival);
+        let is_arriving = self.state.read_states.get_mut(&id).is_some_and(ReadState::end_arrival);
         for conn in self.state.viewers(id) {
             if is_arriving {
                 self.catch_up(conn, id);
             }
             // A client that is further behind catches up in batches, as fast as it reads.
             let session = self.state.sessions.get(&conn);
-            if session.is_some_and(|session| session.missed.len() <= MISSED_AT_ONCE) {
+            if session.is_some_and(|session| session.missed.len() <= MISSED_BATCH) {
                 self.send_missed(conn, events);
             }
         }
@@ -213,11 +212,12 @@ impl Chat<'_> {
 
     /// Sends a client the next batch of missed messages.
     pub(super) fn send_missed(&mut self, conn: Conn, events: &mut Events) {
-        for _ in 0..MISSED_AT_ONCE {
+        for _ in 0..MISSED_BATCH {
             let Some(session) = self.state.sessions.get_mut(&conn) else { return };
             let Some((place, id)) = session.missed.pop_first() else { return };
             // Another client may have shown the message in the meantime, or it may have expired.
-            let is_unseen = self.state.readings.get(&id).is_some_and(|reading| reading.is_unseen(place));
+            let is_unseen =
+                self.state.read_states.get(&id).is_some_and(|read_state| read_state.is_unseen(place));
             let group = self.node.group(id).filter(|_| is_unseen);
             let message = group.and_then(|group| group.follower().history().get(place.id)).map(Arc::clone);
             let Some(message) = message else { continue };
@@ -232,19 +232,19 @@ impl Chat<'_> {
 
     /// Queues the unseen messages of a group that have not been sent to this client yet.
     pub(super) fn catch_up(&mut self, conn: Conn, id: GroupId) {
-        let reading = self.state.readings.get(&id).filter(|reading| reading.deadline().is_none());
-        if let (Some(reading), Some(session)) = (reading, self.state.sessions.get_mut(&conn)) {
+        let read_state = self.state.read_states.get(&id).filter(|read_state| read_state.deadline().is_none());
+        if let (Some(read_state), Some(session)) = (read_state, self.state.sessions.get_mut(&conn)) {
             let sent: BTreeSet<Place> = session.sent.get(&id).into_iter().flatten().copied().collect();
-            let missed = reading.unseen().filter(|place| !sent.contains(place));
+            let missed = read_state.unseen().filter(|place| !sent.contains(place));
             session.missed.extend(missed.map(|place| (place, id)).filter(|it| !session.listed.contains(it)));
         }
     }
 
     /// Queues each backlog that has finished arriving.
-    pub(super) fn show_old_history(&mut self) {
+    pub(super) fn show_backlog(&mut self) {
         for id in self.state.arriving.clone() {
-            let reading = self.state.readings.get_mut(&id);
-            if reading.is_none_or(|reading| reading.has_arrived(self.now)) {
+            let read_state = self.state.read_states.get_mut(&id);
+            if read_state.is_none_or(|read_state| read_state.has_arrived(self.now)) {
                 self.state.arriving.remove(&id);
                 self.state.touched.insert(id);
                 for conn in self.state.viewers(id) {
@@ -267,8 +267,7 @@ impl Chat<'_> {
     }
 
     pub(super) fn came(&mut self, id: GroupId, person: PersonId, events: &mut Events) {
-        let is_removed =
-            self.node.group(id).is_none_or(|group| group.follower().charter().is_removed(person));
+        let is_removed = self.node.group(id).is_none_or(|group| group.follower().policy().is_removed(person));
         if person == self.me() || is_removed || !self.state.present.entry(id).or_default().insert(person) {
             return;
         }
@@ -332,8 +331,8 @@ impl Chat<'_> {
 
 /// Policy changes.
 impl Chat<'_> {
-    fn charter_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
-        use crate::groups::charter::Ruling;
+    fn policy_changed(&mut self, id: GroupId, change: &Change, events: &mut Events) {
+        use crate::groups::policy::PolicyChange;
         let Some(channel) = self.channel_name(id) else { return };
         let viewers = self.state.viewers(id);
         let mut modes = |by, changes: [String; 2]| {
@@ -342,28 +341,28 @@ impl Chat<'_> {
         };
         match change {
             Change::Topic(text) => {
-                let by = self.setter_or_service(id, |ruling| matches!(ruling, Ruling::Topic(_)));
+                let by = self.setter_or_service(id, |change| matches!(change, PolicyChange::Topic(_)));
                 let (text, stamp) = (text.as_str().into(), Stamp { id: None, time_ms: self.unix_ms() });
                 events.send(viewers, Event::Topic { by, channel, text, stamp });
             }
             Change::Moderator { person, yes } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Moderator { person: other, .. } if other == person);
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Moderator { person: other, .. } if other == person);
                 if self.is_present(id, *person) {
                     let sign = if *yes { "+o" } else { "-o" };
                     modes(
-                        self.setter_or_service(id, is_it),
+                        self.setter_or_service(id, matches),
                         [sign.to_owned(), self.person(*person).nick.to_string()],
                     );
                 }
             }
             Change::Muted { person, until_ms } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Muted { person: other, .. } if other == person);
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Muted { person: other, .. } if other == person);
                 let sign = if *until_ms > self.unix_ms() { "+q" } else { "-q" };
-                modes(self.setter_or_service(id, is_it), [sign.to_owned(), mask_of(*person)]);
+                modes(self.setter_or_service(id, matches), [sign.to_owned(), mask_of(*person)]);
             }
             Change::Removed { person, yes } => {
-                let is_it = |ruling: &Ruling| matches!(ruling, Ruling::Removed { person: other, .. } if other == person);
-                let (by, sign) = (self.setter_or_service(id, is_it), if *yes { "+b" } else { "-b" });
+                let matches = |change: &PolicyChange| matches!(change, PolicyChange::Removed { person: other, .. } if other == person);
+                let (by, sign) = (self.setter_or_service(id, matches), if *yes { "+b" } else { "-b" });
                 modes(Arc::clone(&by), [sign.to_owned(), mask_of(*person)]);
                 if *yes {
                     self.removed(id, *person, by, events);

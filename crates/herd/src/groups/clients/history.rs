@@ -124,10 +124,10 @@ impl Chat<'_> {
     /// Marks a conversation as read up to `upto_ms`.
     pub(super) fn read_until(&mut self, target: &str, upto_ms: u64) {
         let Some(id) = self.find_target(target) else { return };
-        let Some(reading) = self.state.readings.get_mut(&id) else { return };
-        let read: Vec<Place> = reading.unseen().take_while(|place| place.time_ms <= upto_ms).collect();
+        let Some(read_state) = self.state.read_states.get_mut(&id) else { return };
+        let read: Vec<Place> = read_state.unseen().take_while(|place| place.time_ms <= upto_ms).collect();
         for place in read {
-            reading.saw(place);
+            read_state.saw(place);
         }
         self.state.touched.insert(id);
     }
@@ -136,15 +136,16 @@ impl Chat<'_> {
     pub(super) fn confirmed(&mut self, client: Conn, ids: &[Arc<str>]) {
         let Some(session) = self.state.sessions.get_mut(&client) else { return };
         for name in ids.iter().filter_map(|id| id.parse::<MessageName>().ok()) {
-            let is_it = |place: &Place| {
+            let matches = |place: &Place| {
                 let MessageId { stream: Stream { author, start }, number } = place.id;
                 (number, start) == (name.number, name.start) && author.mark() == name.mark
             };
-            let found = session.sent.iter().find_map(|(id, sent)| Some((*id, sent.iter().position(is_it)?)));
+            let found =
+                session.sent.iter().find_map(|(id, sent)| Some((*id, sent.iter().position(matches)?)));
             let Some((id, position)) = found else { continue };
-            let Some(reading) = self.state.readings.get_mut(&id) else { continue };
+            let Some(read_state) = self.state.read_states.get_mut(&id) else { continue };
             if let Some(sent) = session.sent.get_mut(&id) {
-                sent.drain(..=position).for_each(|place| reading.saw(place));
+                sent.drain(..=position).for_each(|place| read_state.saw(place));
             }
             self.state.touched.insert(id);
         }

@@ -22,12 +22,12 @@ impl Chat<'_> {
         let (name, nick) = short.split_once('@')?;
         let person = self.find_person(nick)?;
         let conversation = self.node.group(self.node.find_direct(person)?)?;
-        let is_it = |word: &&str| {
+        let matches = |word: &&str| {
             word.parse::<Invitation>()
                 .is_ok_and(|invitation| invitation.group().name().eq_ignore_ascii_case(name))
         };
         let messages = conversation.messages(Unbounded, Unbounded).rev();
         let mut theirs = messages.filter(|(message, _)| message.id.stream.author == person);
-        theirs.find_map(|(_, content)| content.text.split(' ').find(is_it).map(str::to_owned))
+        theirs.find_map(|(_, content)| content.text.split(' ').find(matches).map(str::to_owned))
     }
 }

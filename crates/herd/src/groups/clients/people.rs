@@ -5,9 +5,9 @@ use std::sync::Arc;
 use ovid_irc::{Event, Events, Person};
 
 use super::{Chat, FOUNDER};
-use crate::groups::charter::{Role, Ruling};
 use crate::groups::message::GroupId;
 use crate::groups::person::PersonId;
+use crate::groups::policy::{PolicyChange, Role};
 
 /// An online user, as last reported to the clients.
 #[derive(Debug, PartialEq, Eq)]
@@ -130,17 +130,25 @@ impl Chat<'_> {
         }
     }
 
-    /// The author and time of the latest setting that matches `is_it`.
-    pub(super) fn setter(&self, group: GroupId, is_it: impl Fn(&Ruling) -> bool) -> Option<(PersonId, u64)> {
-        let settings = self.node.group(group)?.follower().charter().settings();
+    /// The author and time of the latest setting that matches `matches`.
+    pub(super) fn setter(
+        &self,
+        group: GroupId,
+        matches: impl Fn(&PolicyChange) -> bool,
+    ) -> Option<(PersonId, u64)> {
+        let settings = self.node.group(group)?.follower().policy().settings();
         let setting =
-            settings.filter(|setting| is_it(&setting.ruling)).max_by_key(|setting| setting.time_ms)?;
+            settings.filter(|setting| matches(&setting.ruling)).max_by_key(|setting| setting.time_ms)?;
         Some((setting.author, setting.time_ms))
     }
 
     /// Like [`setter`](Self::setter), but returns a displayable user and falls back to the service bot.
-    pub(super) fn setter_or_service(&self, group: GroupId, is_it: impl Fn(&Ruling) -> bool) -> Arc<Person> {
-        self.setter(group, is_it).map_or_else(|| self.service(), |(author, _)| self.person(author))
+    pub(super) fn setter_or_service(
+        &self,
+        group: GroupId,
+        matches: impl Fn(&PolicyChange) -> bool,
+    ) -> Arc<Person> {
+        self.setter(group, matches).map_or_else(|| self.service(), |(author, _)| self.person(author))
     }
 }
 

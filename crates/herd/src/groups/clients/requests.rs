@@ -4,21 +4,21 @@ use ovid_agent::Conn;
 use ovid_irc::wire::{beginning, matches_mask};
 use ovid_irc::{Entry, Event, Events, Kind, ModeChange, Progress, Request, WEB_CLIENTS_FROM};
 
-use super::answers::refuse;
 use super::people::{SERVICE, mask_of};
+use super::replies::refuse;
 use super::{Chat, Session, Writer};
-use crate::groups::charter::{FOR_GOOD, Ruling};
 use crate::groups::group::INVITATION_PREFIX;
 use crate::groups::message::{GroupId, Kind as HerdKind};
 use crate::groups::names;
 use crate::groups::node::CommandError;
 use crate::groups::person::PersonId;
+use crate::groups::policy::{FOR_GOOD, PolicyChange};
 use crate::groups::presence::AWAY_BYTES_MAX;
 
 const NO_ACCOUNTS: &str = "This node belongs to one person, and has no accounts";
 
 impl Chat<'_> {
-    pub(super) fn carry_out(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
+    pub(super) fn execute(&mut self, client: Conn, request: Request, events: &mut Events) -> Progress {
         let result = match request {
             Request::Enter(entry) => {
                 self.enter(client, &entry, events);
@@ -29,7 +29,7 @@ impl Chat<'_> {
             Request::Invite { nick, channel } => return self.invite(client, &nick, &channel, events),
             Request::Join { channel, key } => self.join(client, &channel, key.as_deref(), events),
             Request::Part { channel, .. } => self.part(client, &channel, events),
-            Request::Topic { channel, text } => self.rule(&channel, Ruling::Topic(text)),
+            Request::Topic { channel, text } => self.change_policy(&channel, PolicyChange::Topic(text)),
             Request::Modes { channel, changes } => {
                 for change in changes {
                     self.change_mode(&channel, &change, events);
@@ -37,7 +37,7 @@ impl Chat<'_> {
                 Ok(())
             }
             Request::Kick { channel, nick, .. } => match self.find_person(&nick) {
-                Some(person) => self.rule(&channel, Ruling::Removed { person, yes: true }),
+                Some(person) => self.change_policy(&channel, PolicyChange::Removed { person, yes: true }),
                 None => Err((nick, CommandError::NobodyKnown)),
             },
             request => {
@@ -106,17 +106,17 @@ impl Chat<'_> {
                 format!("You are {} on this node. /nick changes it in all your clients", self.state.own.0);
             events.reply(Event::Remark(text));
         }
-        let mut session = Session { is_in: true, ..Session::default() };
+        let mut session = Session { is_registered: true, ..Session::default() };
         let me = self.me();
         let groups: Vec<GroupId> = self.node.groups().map(|(id, _)| id).collect();
         for id in &groups {
-            if self.node.group(*id).is_some_and(|group| group.follower().charter().is_removed(me)) {
+            if self.node.group(*id).is_some_and(|group| group.follower().policy().is_removed(me)) {
                 session.hidden.insert(*id);
             }
         }
         if client >= WEB_CLIENTS_FROM {
-            for (id, reading) in &self.state.readings {
-                session.listed.extend(reading.unseen().map(|place| (place, *id)));
+            for (id, read_state) in &self.state.read_states {
+                session.listed.extend(read_state.unseen().map(|place| (place, *id)));
             }
         }
         self.state.sessions.insert(client, session);
@@ -168,7 +168,7 @@ impl Chat<'_> {
         let invitation = key.or_else(|| self.find_invitation(name));
         let id = self.node.follow(self.now, invitation.as_deref().unwrap_or(name));
         let id = id.map_err(|error| (channel.to_owned(), error))?;
-        if self.node.group(id).is_some_and(|group| group.follower().charter().is_removed(self.me())) {
+        if self.node.group(id).is_some_and(|group| group.follower().policy().is_removed(self.me())) {
             events.numeric(
                 474,
                 &[channel],
@@ -200,7 +200,8 @@ impl Chat<'_> {
         if is_new && let Some(name) = self.channel_name(id) {
             let stamp = ovid_irc::Stamp { id: None, time_ms: self.unix_ms() };
             let text = format!(
-                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: /msg herd leave {name}"
+                "{name} is private, so it is only hidden: /join {name} shows it. To leave it for good: \
+                 /msg herd leave {name}"
             );
             let why = Some("hidden".into());
             events.reply(Event::Parted { who: self.own(), channel: name, why, stamp });
@@ -210,10 +211,10 @@ impl Chat<'_> {
     }
 
     /// Changes the policy of a channel's group.
-    fn rule(&mut self, channel: &str, ruling: Ruling) -> Result<(), (String, CommandError)> {
+    fn change_policy(&mut self, channel: &str, change: PolicyChange) -> Result<(), (String, CommandError)> {
         let refused = |error| (channel.to_owned(), error);
         let id = self.find_channel(channel).ok_or_else(|| refused(CommandError::NotFollowed))?;
-        self.node.rule(self.now, id, ruling).map_err(refused)
+        self.node.change_policy(self.now, id, change).map_err(refused)
     }
 
     fn change_mode(&mut self, channel: &str, change: &ModeChange, events: &mut Events) {
@@ -229,13 +230,19 @@ impl Chat<'_> {
         let Some(person) = person else {
             return events.numeric(401, &[value], "This must match exactly one known user of this group");
         };
-        let ruling = match letter {
-            'o' => Ruling::Moderator { person, yes: *set },
-            'b' => Ruling::Removed { person, yes: *set },
-            'q' => Ruling::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
-            _ => return events.numeric(482, &[channel], "The founder and the modes of a group cannot be changed"),
+        let change = match letter {
+            'o' => PolicyChange::Moderator { person, yes: *set },
+            'b' => PolicyChange::Removed { person, yes: *set },
+            'q' => PolicyChange::Muted { person, until_ms: if *set { FOR_GOOD } else { 0 } },
+            _ => {
+                return events.numeric(
+                    482,
+                    &[channel],
+                    "The founder and the modes of a group cannot be changed",
+                );
+            }
         };
-        if let Err((about, error)) = self.rule(channel, ruling) {
+        if let Err((about, error)) = self.change_policy(channel, change) {
             refuse(&about, &error, events);
         }
     }
@@ -260,15 +267,15 @@ impl Chat<'_> {
     /// The removed or muted users, each with the author and time of the setting.
     fn restricted(&self, id: GroupId, letter: char) -> Vec<(PersonId, PersonId, u64)> {
         let (Some(group), now_ms) = (self.node.group(id), self.unix_ms()) else { return Vec::new() };
-        let charter = group.follower().charter();
+        let policy = group.follower().policy();
         let mut found = Vec::new();
-        for setting in charter.settings() {
+        for setting in policy.settings() {
             let person = match setting.ruling {
-                Ruling::Removed { person, yes: true } if letter == 'b' && charter.is_removed(person) => {
+                PolicyChange::Removed { person, yes: true } if letter == 'b' && policy.is_removed(person) => {
                     person
                 }
-                Ruling::Muted { person, until_ms }
-                    if letter == 'q' && until_ms > now_ms && !charter.may_write(person, now_ms) =>
+                PolicyChange::Muted { person, until_ms }
+                    if letter == 'q' && until_ms > now_ms && !policy.may_write(person, now_ms) =>
                 {
                     person
                 }
@@ -323,7 +330,7 @@ impl Chat<'_> {
         let person = person.ok_or(CommandError::NobodyKnown)?;
         let id = self.node.follow_person(self.now, person)?;
         let known = self.person(person);
-        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages are delivered later") };
+        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages wait") };
         if let Some(why) = why {
             events.numeric(301, &[&known.nick], why);
         }

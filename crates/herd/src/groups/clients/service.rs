@@ -9,10 +9,10 @@ use ovid_irc::{
 
 use super::Chat;
 use super::people::SERVICE;
-use crate::groups::charter::Ruling;
 use crate::groups::group::{Access, INVITATION_PREFIX};
 use crate::groups::message::{GroupId, TEXT_BYTES_MAX};
 use crate::groups::person::PersonId;
+use crate::groups::policy::PolicyChange;
 
 impl Chat<'_> {
     /// The channel name of a group, or `None` for a direct conversation.
@@ -28,14 +28,14 @@ impl Chat<'_> {
 
     fn info(&self, client: Conn, id: GroupId) -> Option<Channel> {
         let (name, group) = (self.channel_name(id)?, self.node.group(id)?);
-        let charter = group.follower().charter();
-        let topic = (!charter.topic().is_empty()).then(|| {
-            let setter = self.setter(id, |ruling| matches!(ruling, Ruling::Topic(_)));
+        let policy = group.follower().policy();
+        let topic = (!policy.topic().is_empty()).then(|| {
+            let setter = self.setter(id, |change| matches!(change, PolicyChange::Topic(_)));
             let (by, at_ms) = setter.map_or_else(
                 || (self.service().nick.clone(), 0),
                 |(author, at_ms)| (self.person(author).nick.clone(), at_ms),
             );
-            Topic { text: charter.topic().into(), by, at_ms }
+            Topic { text: policy.topic().into(), by, at_ms }
         });
         let is_secret = group.follower().group().is_sealed();
         let modes = match group.follower().group().access() {
@@ -137,7 +137,7 @@ impl Service for Chat<'_> {
     }
 
     fn unread(&self, _: Conn, target: &str) -> Option<u64> {
-        Some(self.state.readings.get(&self.find_target(target)?)?.unseen().count() as u64)
+        Some(self.state.read_states.get(&self.find_target(target)?)?.unseen().count() as u64)
     }
 
     fn user_modes(&self, _: Conn) -> String {
@@ -145,13 +145,13 @@ impl Service for Chat<'_> {
     }
 
     fn read_upto(&self, _: Conn, target: &str) -> Option<u64> {
-        let reading = self.state.readings.get(&self.find_target(target)?)?;
-        let first_unseen = reading.unseen().next().map(|place| place.time_ms.saturating_sub(1));
-        first_unseen.or_else(|| reading.last_seen().map(|place| place.time_ms))
+        let read_state = self.state.read_states.get(&self.find_target(target)?)?;
+        let first_unseen = read_state.unseen().next().map(|place| place.time_ms.saturating_sub(1));
+        first_unseen.or_else(|| read_state.last_seen().map(|place| place.time_ms))
     }
 
     fn request(&mut self, _: Moment, client: Conn, request: Request, events: &mut Events) -> Progress {
-        self.carry_out(client, request, events)
+        self.execute(client, request, events)
     }
 
     fn left(&mut self, _: Moment, client: Conn, _: &str, _: &mut Events) {

@@ -42,7 +42,7 @@ impl Lab {
         let attrs = json!({
             "at": at(peer, 7870), "join": [at(Peer(0), 7870)], "puzzle_bits": 0, "irc": at(peer, IRC), "password": "x",
             "http": at(peer, 8080),
-            "identity": crate::groups::person::letters_of(&[u8::try_from(peer.0).expect("few") + 1; 32]),
+            "identity": crate::groups::person::to_base32(&[u8::try_from(peer.0).expect("few") + 1; 32]),
         });
         let attrs: Attrs = serde_json::from_value(attrs).expect("an object");
         let (id, seed) = (format!("node{peer}"), self.world.seed_for(peer));
@@ -161,7 +161,7 @@ impl Lab {
 }
 
 #[test]
-fn people_talk_in_a_group_and_alone() {
+fn users_send_group_and_direct_messages() {
     let mut lab = Lab::new(2);
     let (ann, bob) = (lab.client(0, "ann"), lab.client(1, "bob"));
     let lines = lab.ask(ann, "JOIN #Mercury\nPING done");
@@ -189,7 +189,7 @@ fn people_talk_in_a_group_and_alone() {
 }
 
 #[test]
-fn who_was_away_gets_what_they_have_missed_once() {
+fn a_returning_user_gets_each_missed_message_once() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     lab.say(bob, "PRIVMSG #mercury :back soon");
     lab.close(bob);
@@ -244,7 +244,7 @@ fn a_long_backlog_arrives_whole_and_in_order() {
 }
 
 #[test]
-fn a_newcomer_gets_the_end_of_what_was_said() {
+fn a_newcomer_gets_the_end_of_the_history() {
     let (mut lab, ann, _) = Lab::in_mercury();
     let lines: Vec<String> = (0..70).map(|number| format!("PRIVMSG #mercury :{number}")).collect();
     lab.say(ann, &lines.join("\n"));
@@ -257,7 +257,7 @@ fn a_newcomer_gets_the_end_of_what_was_said() {
 }
 
 #[test]
-fn an_answer_to_old_history_stands_behind_it() {
+fn a_reply_to_the_backlog_is_shown_after_it() {
     let (mut lab, ann, _) = Lab::in_mercury();
     lab.say(ann, "PRIVMSG #mercury :are you there?");
     let carol = lab.client(2, "carol");
@@ -272,7 +272,7 @@ fn an_answer_to_old_history_stands_behind_it() {
 }
 
 #[test]
-fn nicknames_belong_to_who_had_them_first() {
+fn a_nickname_belongs_to_its_first_user() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     assert!(lab.ask(bob, "NICK Ann")[0].contains(" 433 bob Ann :"));
     assert!(lab.ask(bob, "NICK herd")[0].contains(" 433 "));
@@ -354,7 +354,7 @@ fn the_founder_of_a_group_moderates_it() {
 }
 
 #[test]
-fn old_messages_that_come_late_do_not_bring_others_again() {
+fn a_late_backlog_does_not_resend_other_messages() {
     let mut lab = Lab::new(3);
     lab.command(2, "follow mercury");
     lab.command(2, "say mercury old");
@@ -398,7 +398,7 @@ fn an_invitation_lets_somebody_into_a_private_group() {
 }
 
 #[test]
-fn nothing_that_others_write_becomes_a_command() {
+fn message_text_cannot_inject_commands() {
     let (mut lab, _, bob) = Lab::in_mercury();
     let answer = lab.command(0, "say mercury one\r\nQUIT :two\n\u{1}DCC SEND three\u{1}");
     assert!(answer.contains("done"), "{answer}");
@@ -410,14 +410,14 @@ fn nothing_that_others_write_becomes_a_command() {
 }
 
 #[test]
-fn a_port_for_others_needs_a_password() {
+fn a_client_port_outside_loopback_needs_a_password() {
     let attrs: Attrs = serde_json::from_value(json!({ "irc": "192.0.2.1:6667" })).expect("an object");
     let mistake = Herd::configure(&mut Setup::new("herd", &attrs, &[], 1)).expect_err("a mistake");
     assert!(format!("{mistake:?}").contains("password"), "{mistake:?}");
 }
 
 #[test]
-fn old_messages_that_come_late_do_not_send_a_page_what_it_has_read_by_itself() {
+fn a_late_backlog_does_not_resend_messages_that_a_web_client_fetched() {
     let mut lab = Lab::new(3);
     lab.command(2, "follow mercury");
     lab.command(2, "say mercury belated");

@@ -10,9 +10,8 @@ use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Reader};
 use ovid_agent::time::Time;
 
-use super::unread::{PATIENCE, Unread};
+use super::unread::{KEY_TIMEOUT, Unread};
 use super::{Follower, FollowerEvent, Me};
-use crate::groups::charter::Charter;
 use crate::groups::clock::Moment;
 use crate::groups::group::GroupRef;
 use crate::groups::history::History;
@@ -20,6 +19,7 @@ use crate::groups::keys::{Envelope, KeyId, Keyring, Opened, SealError};
 use crate::groups::message::{Content, Message};
 use crate::groups::packet::Packet;
 use crate::groups::person::{Identity, PersonId};
+use crate::groups::policy::GroupPolicy;
 use crate::groups::secrets::Secrets;
 
 #[derive(Debug)]
@@ -37,13 +37,13 @@ pub(super) struct Encryption {
     asked: BTreeSet<SocketAddr>,
     /// When keys are requested next, and the backoff after the current round.
     request_at: Option<Time>,
-    request_pause: Duration,
+    request_backoff: Duration,
     clean_at: Time,
 }
 
 /// The bounds of the backoff between key requests. It is possible that no follower has the key.
-const REQUEST_PAUSE_MIN: Duration = Duration::from_secs(3);
-const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(600);
+const REQUEST_BACKOFF_MIN: Duration = Duration::from_secs(3);
+const REQUEST_BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// How often unused keys are dropped.
 const CLEAN_PERIOD: Duration = Duration::from_secs(3600);
 
@@ -58,7 +58,7 @@ impl Encryption {
             requested_at: None,
             asked: BTreeSet::new(),
             request_at: None,
-            request_pause: REQUEST_PAUSE_MIN,
+            request_backoff: REQUEST_BACKOFF_MIN,
             clean_at: Time::ZERO,
         }
     }
@@ -69,7 +69,7 @@ impl Encryption {
         }
     }
 
-    pub(super) fn cover(&mut self, packet: Vec<u8>) -> Bytes {
+    pub(super) fn seal_packet(&mut self, packet: Vec<u8>) -> Bytes {
         match &self.envelope {
             Some(envelope) => envelope.seal(&packet, self.secrets.fresh()),
             None => packet.into(),
@@ -88,36 +88,36 @@ impl Encryption {
     pub(super) fn seal(
         &mut self,
         me: &Identity,
-        charter: &Charter,
+        policy: &GroupPolicy,
         content: &Content,
     ) -> Result<Vec<Bytes>, SealError> {
         let Self { keys, secrets, .. } = self;
-        let sealed = keys.seal(me, charter, content, &mut || secrets.fresh())?;
+        let sealed = keys.seal(me, policy, content, &mut || secrets.fresh())?;
         Ok(sealed.keys.into_iter().chain([sealed.body]).collect())
     }
 
-    pub(super) fn answer(&mut self, charter: &Charter, request: &[u8]) -> Vec<Bytes> {
+    pub(super) fn answer(&mut self, policy: &GroupPolicy, request: &[u8]) -> Vec<Bytes> {
         let Self { keys, secrets, .. } = self;
-        keys.answer(charter, request, &mut || secrets.fresh())
+        keys.answer(policy, request, &mut || secrets.fresh())
     }
 
     /// Drops the keys that no message needs.
-    pub(super) fn clean(&mut self, now: Time, charter: &Charter, history: &History) {
+    pub(super) fn clean(&mut self, now: Time, policy: &GroupPolicy, history: &History) {
         if self.envelope.is_some() && self.clean_at <= now {
             self.clean_at = now + CLEAN_PERIOD;
-            self.keys.keep_used(charter, history.bodies());
+            self.keys.keep_used(policy, history.bodies());
         }
     }
 
     /// After a restart, finds the messages that could not be shown earlier. The user's own messages were
     /// always shown immediately.
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
-        let waits_until = at.now + PATIENCE;
+        let waits_until = at.now + KEY_TIMEOUT;
         for message in history.range(Unbounded, Unbounded) {
             // An older message may already have been shown after a timeout. Recent messages restart their
             // wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
-            let is_behind = self.unread.is_behind(message, age < PATIENCE);
+            let is_behind = self.unread.is_behind(message, age < KEY_TIMEOUT);
             match self.keys.read(message.id.stream.author, &message.body) {
                 Opened::Missing(key) => self.unread.lock(Arc::clone(message), key, waits_until),
                 Opened::Content(content) if is_behind => {
@@ -136,18 +136,18 @@ impl Encryption {
 
     /// Records that a message needs a missing key.
     fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
-        self.unread.lock(Arc::clone(message), key, now + PATIENCE);
+        self.unread.lock(Arc::clone(message), key, now + KEY_TIMEOUT);
         // Request a new key soon. It must not inherit the backoff of keys that this user will never receive.
         if self.request_at.is_none() || !self.requested.contains(&key) {
-            self.hurry(now);
+            self.reset_backoff(now);
         }
     }
 
     /// Resets the backoff for the missing keys, for example because a new neighbour has appeared.
-    pub(super) fn hurry(&mut self, now: Time) {
+    pub(super) fn reset_backoff(&mut self, now: Time) {
         if !self.unread.is_unlocked() {
-            let earliest = self.requested_at.map_or(now, |last| now.max(last + REQUEST_PAUSE_MIN));
-            self.request_pause = REQUEST_PAUSE_MIN;
+            let earliest = self.requested_at.map_or(now, |last| now.max(last + REQUEST_BACKOFF_MIN));
+            self.request_backoff = REQUEST_BACKOFF_MIN;
             self.request_at = Some(self.request_at.map_or(earliest, |due| due.min(earliest)));
         }
     }
@@ -184,11 +184,11 @@ impl Follower {
                     None
                 }
                 Opened::Content(content) if is_behind && !self.is_fresh(me, message.id) => {
-                    self.encryption.unread.hold(at.now + PATIENCE, &message, Some(content))
+                    self.encryption.unread.hold(at.now + KEY_TIMEOUT, &message, Some(content))
                 }
                 opened => {
                     if is_behind {
-                        self.encryption.unread.hold(at.now + PATIENCE, &message, None);
+                        self.encryption.unread.hold(at.now + KEY_TIMEOUT, &message, None);
                     }
                     opened.content()
                 }
@@ -212,7 +212,7 @@ impl Follower {
     /// Retries the messages that were waiting for a key.
     fn keys_learned(&mut self, now: Time, me: &Me) {
         self.events.push_back(FollowerEvent::Keys);
-        self.encryption.request_pause = REQUEST_PAUSE_MIN;
+        self.encryption.request_backoff = REQUEST_BACKOFF_MIN;
         let Encryption { keys, unread, request_at, .. } = &mut self.encryption;
         for (message, waits_until) in unread.take_locked() {
             match keys.open(&me.identity, message.id.stream.author, &message.body) {
@@ -256,11 +256,11 @@ impl Follower {
         (*requested, *requested_at) = (wanted, Some(at.now));
         let neighbour = self.repair.any_neighbour_except(asked);
         asked.extend(neighbour);
-        let mut pause = REQUEST_PAUSE_MIN;
+        let mut pause = REQUEST_BACKOFF_MIN;
         if self.repair.any_neighbour_except(asked).is_none() {
             asked.clear();
-            pause = self.encryption.request_pause;
-            self.encryption.request_pause = (pause * 2).min(REQUEST_PAUSE_MAX);
+            pause = self.encryption.request_backoff;
+            self.encryption.request_backoff = (pause * 2).min(REQUEST_BACKOFF_MAX);
         }
         self.encryption.request_at = Some(at.now + pause);
         if let (Some(request), Some(neighbour)) = (request, neighbour) {
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_its_author_has_seen_is_not_shown_again_after_a_restart() {
+    fn an_own_reply_is_not_shown_again_after_a_restart() {
         let at = Moment { now: Time::ZERO, unix_ms: 1_000, own_ms: 1_000 };
         let (mut elsewhere, me) = follower();
         let [key, question] = &say(&mut elsewhere, at, &me, "is it?")[..] else { panic!("a key and a text") };
@@ -340,13 +340,15 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_waits_its_full_time_however_long_the_key_has_been_missing() {
+    fn a_reply_gets_the_full_timeout_however_long_the_key_has_been_missing() {
         let at = |seconds: u64| {
             let unix_ms = 1_000 + seconds * 1_000;
             Moment { now: Time::since_start(Duration::from_secs(seconds)), unix_ms, own_ms: unix_ms }
         };
-        let (mut asker, ann) = follower();
-        let [key, question] = &say(&mut asker, at(0), &ann, "is it?")[..] else { panic!("a key and a text") };
+        let (mut requester, ann) = follower();
+        let [key, question] = &say(&mut requester, at(0), &ann, "is it?")[..] else {
+            panic!("a key and a text")
+        };
         let (mut answerer, mut me) = follower();
         me.start = 2;
         answerer.encryption.secrets.fresh();
@@ -378,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn all_neighbours_are_asked_for_a_key_before_a_long_pause() {
+    fn all_neighbours_are_asked_for_a_key_before_backing_off() {
         let (mut follower, me) = follower();
         let neighbours: BTreeSet<SocketAddr> = (1..=5).map(|host| ([10, 0, 0, host], 1).into()).collect();
         for neighbour in &neighbours {
@@ -397,11 +399,11 @@ mod tests {
             }
             assert_eq!(asked, neighbours);
         }
-        assert!(now < Time::since_start(REQUEST_PAUSE_MIN * 20));
+        assert!(now < Time::since_start(REQUEST_BACKOFF_MIN * 20));
     }
 
     #[test]
-    fn a_key_that_nobody_gives_does_not_delay_another_one() {
+    fn an_unavailable_key_does_not_delay_requests_for_others() {
         let (mut follower, me) = follower();
         let mut now = lacks(&mut follower, &me, Time::ZERO, 1);
         for _ in 0..9 {
@@ -409,7 +411,7 @@ mod tests {
             now = follower.encryption.deadline().expect("it is still missing");
         }
         let last = follower.encryption.requested_at.expect("it was requested");
-        assert!(now > last + REQUEST_PAUSE_MAX / 2);
-        assert_eq!(lacks(&mut follower, &me, last + REQUEST_PAUSE_MIN, 2), last + REQUEST_PAUSE_MIN);
+        assert!(now > last + REQUEST_BACKOFF_MAX / 2);
+        assert_eq!(lacks(&mut follower, &me, last + REQUEST_BACKOFF_MIN, 2), last + REQUEST_BACKOFF_MIN);
     }
 }

@@ -19,17 +19,17 @@ pub(super) struct Repair {
     neighbours: BTreeSet<SocketAddr>,
     /// The neighbours to compare with next, each with a flag for whether it is new.
     next: VecDeque<(SocketAddr, bool)>,
-    asked: Option<Asked>,
+    asked: Option<Round>,
     /// The number of unanswered `Want` packets per neighbour. Unsolicited messages are ignored.
     senders: BTreeMap<SocketAddr, u32>,
     next_at: Time,
     /// The current interval between rounds. It grows while no messages are missing.
-    quiet: Duration,
+    interval: Duration,
 }
 
 /// The round in progress: the neighbour and the deadline for its response.
 #[derive(Debug)]
-struct Asked {
+struct Round {
     neighbour: SocketAddr,
     until: Time,
     /// The local history's fingerprint at the start of the round.
@@ -41,7 +41,7 @@ struct Asked {
 /// The interval between rounds: initially, and after a long time without differences.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
-const PATIENCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limits of one repair packet. Verifying a signature takes about 0.1 ms and blocks the node.
 const MESSAGES_MAX: usize = 200;
 const BYTES_MAX: usize = 256 * 1024;
@@ -55,7 +55,7 @@ impl Repair {
             asked: None,
             senders: BTreeMap::new(),
             next_at: now,
-            quiet: PERIOD_MIN,
+            interval: PERIOD_MIN,
         }
     }
 
@@ -118,16 +118,16 @@ impl Repair {
     }
 
     /// Resets the interval. A message has arrived, so others may have been lost.
-    pub(super) fn hurry(&mut self, now: Time) {
-        self.quiet = PERIOD_MIN;
+    pub(super) fn reset_backoff(&mut self, now: Time) {
+        self.interval = PERIOD_MIN;
         self.next_at = self.next_at.min(now + self.rng.duration(PERIOD_MIN * 3 / 4, PERIOD_MIN * 5 / 4));
     }
 
     /// Ends the round and schedules the next one.
     fn done(&mut self, now: Time) {
-        self.quiet = (self.quiet * 2).min(PERIOD_MAX);
+        self.interval = (self.interval * 2).min(PERIOD_MAX);
         self.asked = None;
-        self.next_at = now + self.rng.duration(self.quiet * 3 / 4, self.quiet * 5 / 4);
+        self.next_at = now + self.rng.duration(self.interval * 3 / 4, self.interval * 5 / 4);
     }
 
     /// Schedules rounds with all other neighbours, since they may lack the messages that were just repaired.
@@ -139,7 +139,7 @@ impl Repair {
     }
 
     /// The round in progress, if it is with this neighbour.
-    fn asked(&mut self, neighbour: SocketAddr) -> Option<&mut Asked> {
+    fn asked(&mut self, neighbour: SocketAddr) -> Option<&mut Round> {
         self.asked.as_mut().filter(|asked| asked.neighbour == neighbour)
     }
 }
@@ -148,12 +148,12 @@ impl Follower {
     /// Starts a round if one is due.
     pub(super) fn compare(&mut self, at: Moment) {
         let Some((neighbour, is_new)) = self.repair.choose(at.now) else { return };
-        let until = at.now + PATIENCE;
+        let until = at.now + RESPONSE_TIMEOUT;
         let messages = self.history.fingerprint();
-        self.repair.asked = Some(Asked { neighbour, until, messages, inventory: None });
+        self.repair.asked = Some(Round { neighbour, until, messages, inventory: None });
         self.send(
             neighbour,
-            &Packet::Compare { messages, settings: self.charter.fingerprint(), unix_ms: at.own_ms, is_new },
+            &Packet::Compare { messages, settings: self.policy.fingerprint(), unix_ms: at.own_ms, is_new },
         );
     }
 
@@ -165,7 +165,7 @@ impl Follower {
                     let people = self.people.for_newcomer(at.unix_ms);
                     self.send(from, &Packet::People(people));
                 }
-                if settings != self.charter.fingerprint() {
+                if settings != self.policy.fingerprint() {
                     self.send_settings(from, true);
                 }
                 if messages == self.history.fingerprint() {
@@ -213,7 +213,7 @@ impl Follower {
         // too.
         if let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_none()) {
             asked.inventory = Some(inventory);
-            asked.until = at.now + PATIENCE;
+            asked.until = at.now + RESPONSE_TIMEOUT;
             self.want(from);
         }
     }
@@ -239,7 +239,7 @@ impl Follower {
             }
             return self.repair.done(at.now);
         }
-        asked.until = at.now + PATIENCE;
+        asked.until = at.now + RESPONSE_TIMEOUT;
         self.want(from);
     }
 }

@@ -142,7 +142,7 @@ impl Network {
 }
 
 #[test]
-fn who_comes_late_gets_what_was_said_and_sees_who_is_there() {
+fn a_late_joiner_gets_the_history_and_the_online_users() {
     let mut net = Network::new(3, 0, 1);
     net.link(0, 1);
     for number in 0..450 {
@@ -160,7 +160,7 @@ fn who_comes_late_gets_what_was_said_and_sees_who_is_there() {
 }
 
 #[test]
-fn the_answer_to_an_earlier_question_shows_nothing_that_waits() {
+fn a_stale_anti_entropy_reply_releases_no_waiting_message() {
     let mut net = Network::new(3, 0, 1);
     net.say(2, "one");
     net.say(2, "two");
@@ -176,7 +176,7 @@ fn the_answer_to_an_earlier_question_shows_nothing_that_waits() {
 }
 
 #[test]
-fn somebody_who_leaves_is_gone_at_once() {
+fn a_user_who_leaves_is_offline_immediately() {
     let mut net = Network::new(2, 0, 1);
     net.link(0, 1);
     net.run(Duration::from_secs(1));
@@ -192,7 +192,7 @@ proptest! {
 
     /// Half of all broadcasts are lost, and the network is partitioned for a while.
     #[test]
-    fn everybody_gets_everything_once(seed: u64, writers in prop::collection::vec(0..5_usize, 1..40)) {
+    fn every_follower_shows_every_message_once(seed: u64, writers in prop::collection::vec(0..5_usize, 1..40)) {
         let mut net = Network::new(5, 50, seed);
         for place in 1..5 {
             net.link(place - 1, place);

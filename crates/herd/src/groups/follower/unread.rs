@@ -41,7 +41,7 @@ struct Behind {
 }
 
 /// How long a message waits for a predecessor's key.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of waiting messages. Any others appear only in the history once their keys have
 /// arrived.
 const UNREAD_MAX: usize = 10_000;
@@ -54,10 +54,11 @@ impl Unread {
         }
     }
 
-    /// Whether a message must wait for a predecessor. It waits for a missing key only if `is_patient` is set.
-    pub(super) fn is_behind(&self, message: &Message, is_patient: bool) -> bool {
+    /// Whether a message must wait for a predecessor. It waits for a missing key only if `waits_for_keys` is
+    /// set.
+    pub(super) fn is_behind(&self, message: &Message, waits_for_keys: bool) -> bool {
         let holds_up =
-            |place| self.behind.contains_key(place) || (is_patient && self.locked.contains_key(place));
+            |place| self.behind.contains_key(place) || (waits_for_keys && self.locked.contains_key(place));
         message.after.iter().any(holds_up)
     }
 
@@ -165,16 +166,16 @@ mod tests {
         let key = message(2, &[&question]);
         let answer = message(3, &[&key]);
         let more = message(4, &[&answer]);
-        unread.lock(Arc::clone(&question), KEY, Time::ZERO + PATIENCE);
+        unread.lock(Arc::clone(&question), KEY, Time::ZERO + KEY_TIMEOUT);
         for (message, content) in [(&key, None), (&answer, Some(text("yes"))), (&more, Some(text("no")))] {
             assert!(unread.is_behind(message, true));
-            assert_eq!(unread.hold(Time::ZERO + PATIENCE, message, content), None);
+            assert_eq!(unread.hold(Time::ZERO + KEY_TIMEOUT, message, content), None);
         }
         (unread, [question, key, answer, more])
     }
 
     #[test]
-    fn answers_wait_for_the_key_of_the_question() {
+    fn replies_wait_for_the_key_of_their_parent() {
         let (mut unread, [question, key, answer, more]) = conversation();
         assert_eq!((ready(&mut unread, Time::ZERO), unread.missing_keys()), (vec![], [KEY].into()));
         assert!(
@@ -188,9 +189,9 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_does_not_come_is_not_waited_for_any_longer() {
+    fn the_wait_for_a_key_times_out() {
         let (mut unread, [.., more]) = conversation();
-        let end = Time::ZERO + PATIENCE;
+        let end = Time::ZERO + KEY_TIMEOUT;
         assert_eq!(unread.due_at(), Some(end));
         assert_eq!(ready(&mut unread, end), [3, 4]);
         assert_eq!((unread.due_at(), unread.missing_keys()), (None, [KEY].into()));
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_are_dropped_hold_up_nothing() {
+    fn evicted_messages_block_nothing() {
         let (mut unread, [question, .., more]) = conversation();
         unread.retain(|place| place != question.place() && place != more.place());
         assert_eq!((ready(&mut unread, Time::ZERO), unread.is_unlocked()), (vec![3], true));

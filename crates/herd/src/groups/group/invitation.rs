@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use super::{Access, GroupRef, GroupSecret};
-use crate::groups::person::{PersonId, letters, letters_of};
+use crate::groups::person::{PersonId, letters, to_base32};
 
 /// Admits its holder to a private group for as long as the group's policy keeps it open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ impl fmt::Display for Invitation {
         Contents { name, founder, salt, seed, nodes }.put(&mut bytes);
         let checksum = checksum(&bytes);
         bytes.extend_from_slice(&checksum);
-        write!(f, "{PREFIX}{}", letters_of(&bytes))
+        write!(f, "{PREFIX}{}", to_base32(&bytes))
     }
 }
 
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_mistyped_invitation_says_so() {
+    fn a_truncated_or_mistyped_invitation_is_detected() {
         let line = invitation().to_string();
         for len in PREFIX.len()..line.len() {
             assert_eq!(line[..len].parse::<Invitation>(), Err(InvitationError::Damaged), "{len} letters");

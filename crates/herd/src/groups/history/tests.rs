@@ -113,7 +113,7 @@ proptest! {
 }
 
 #[test]
-fn an_answer_waits_for_what_it_answers_unless_that_is_gone() {
+fn a_reply_waits_for_its_parent_until_the_timeout() {
     let [mut ann, mut ben] = [1, 2].map(|number| Writer::new(number, Limits::default()));
     let question = ann.write(NOON);
     ben.take(NOON, &question);
@@ -124,7 +124,7 @@ fn an_answer_waits_for_what_it_answers_unless_that_is_gone() {
         reader.take(NOON, &answer);
         assert_eq!((reader.shown(), reader.history.waiting()), (vec![], 1));
         if is_gone {
-            reader.history.timeout(Time::ZERO + PATIENCE, NOON);
+            reader.history.timeout(Time::ZERO + PREDECESSOR_TIMEOUT, NOON);
             assert_eq!(reader.shown(), std::slice::from_ref(&answer));
             assert_eq!(reader.history.deadline(), None);
         } else {
@@ -135,7 +135,7 @@ fn an_answer_waits_for_what_it_answers_unless_that_is_gone() {
 }
 
 #[test]
-fn nobody_fills_the_history_alone() {
+fn one_author_cannot_fill_the_history() {
     let [mut ann, mut flood] = [1, 2].map(|number| Writer::new(number, FEW));
     let quiet = ann.write(NOON);
     for step in 0..100 {
@@ -161,7 +161,7 @@ fn old_forged_and_future_messages_are_refused() {
 }
 
 #[test]
-fn what_was_stored_is_not_shown_again() {
+fn restored_messages_are_not_shown_again() {
     let mut ann = Writer::new(1, Limits::default());
     let messages = vec![ann.write(NOON), ann.write(NOON + 1)];
     let mut again = Writer::new(1, Limits::default());

@@ -6,26 +6,26 @@ use ovid_agent::codec::{Encoded as _, Reader, Rest, encoded};
 use super::key::GroupKey;
 use super::seal::Secret;
 use super::{Envelope, KEYS_MAX, KeyId, Keyring};
-use crate::groups::charter::{Charter, Mark, Role};
 use crate::groups::message::GroupId;
 use crate::groups::person::{BoxKey, Identity, PersonId, Signature};
+use crate::groups::policy::{GroupPolicy, Mark, Role};
 
 /// Requests the keys in `wanted`, or all keys if the list is empty.
 struct Request {
-    asker: PersonId,
+    requester: PersonId,
     wanted: Vec<KeyId>,
     signature: Signature,
 }
 
 /// A batch of keys, encrypted for the requester.
-struct Answer {
+struct Response {
     /// The ephemeral public key for this response.
-    once: BoxKey,
+    ephemeral: BoxKey,
     sealed: Bytes,
 }
 
-encoded! { struct Request { asker, wanted, signature } }
-encoded! { struct Answer { once, sealed as Rest } }
+encoded! { struct Request { requester, wanted, signature } }
+encoded! { struct Response { ephemeral, sealed as Rest } }
 
 /// The maximum number of key ids in a request.
 const WANTED_MAX: usize = 100;
@@ -38,7 +38,7 @@ impl Keyring {
     pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
-        let request = Request { asker: me.id(), wanted, signature };
+        let request = Request { requester: me.id(), wanted, signature };
         Some(Envelope::of(&self.group)?.seal(&request.encoded(), fresh))
     }
 
@@ -46,28 +46,28 @@ impl Keyring {
     /// of the keys.
     pub fn answer(
         &self,
-        charter: &Charter,
+        policy: &GroupPolicy,
         request: &[u8],
         fresh: &mut dyn FnMut() -> [u8; 32],
     ) -> Vec<Bytes> {
         let request = Envelope::of(&self.group).and_then(|envelope| envelope.open(request));
         let request = request.and_then(|bytes| Reader::copying(&bytes).read_all::<Request>().ok());
-        let Some(Request { asker, wanted, signature }) = request else { return Vec::new() };
-        let member = charter.members().get(&asker).filter(|_| charter.role(asker) != Role::Outsider);
+        let Some(Request { requester, wanted, signature }) = request else { return Vec::new() };
+        let member = policy.members().get(&requester).filter(|_| policy.role(requester) != Role::Outsider);
         let Some(member) = member else { return Vec::new() };
-        if wanted.len() > WANTED_MAX || !asker.has_signed(&signed(self.group.id(), &wanted), &signature) {
+        if wanted.len() > WANTED_MAX || !requester.has_signed(&signed(self.group.id(), &wanted), &signature) {
             return Vec::new();
         }
         // The local policy may lack a removal that the key's creator knew about.
-        let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(asker));
+        let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(requester));
         let is_wanted = |key: &&GroupKey| wanted.is_empty() || wanted.contains(&key.id);
         let keys: Vec<_> = self.keys.iter().filter(may_have).filter(is_wanted).cloned().collect();
-        let once = Identity::of_seed(fresh());
-        let Some(secret) = answer_key(&once, member.box_key) else { return Vec::new() };
+        let ephemeral = Identity::of_seed(fresh());
+        let Some(secret) = answer_key(&ephemeral, member.box_key) else { return Vec::new() };
         keys.chunks(ANSWER_KEYS_MAX)
             .map(|keys| {
                 let sealed = secret.seal(b"", &keys.to_vec().encoded(), fresh()).into();
-                Answer { once: once.box_key(), sealed }.encoded().into()
+                Response { ephemeral: ephemeral.box_key(), sealed }.encoded().into()
             })
             .collect()
     }
@@ -75,8 +75,10 @@ impl Keyring {
     /// Adds the keys from a response and returns the new ones. The sender does not matter, because each key
     /// is signed by its creator. A full keyring skips the keys, so that responses cannot evict existing ones.
     pub fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
-        let Ok(Answer { once, sealed }) = Reader::copying(answer).read_all() else { return Vec::new() };
-        let keys = answer_key(me, once).and_then(|secret| secret.open(b"", &sealed));
+        let Ok(Response { ephemeral, sealed }) = Reader::copying(answer).read_all() else {
+            return Vec::new();
+        };
+        let keys = answer_key(me, ephemeral).and_then(|secret| secret.open(b"", &sealed));
         let keys = keys.and_then(|bytes| Reader::copying(&bytes).read_all::<Vec<GroupKey>>().ok());
         let mut learned = Vec::new();
         for key in keys.unwrap_or_default() {

@@ -5,9 +5,9 @@ use std::fmt;
 use ovid_agent::codec::{Encoded as _, encoded};
 
 use super::seal::Secret;
-use crate::groups::charter::{Epoch, Mark, Member};
 use crate::groups::message::GroupId;
-use crate::groups::person::{BoxKey, Identity, PersonId, Signature, letters_of};
+use crate::groups::person::{BoxKey, Identity, PersonId, Signature, to_base32};
+use crate::groups::policy::{Epoch, Mark, Member};
 
 /// Identifies a key. It is a hash of the key, its creator and its epoch, so no other key can be passed off
 /// under this id.
@@ -19,7 +19,7 @@ pub struct KeyId(pub [u8; 16]);
 pub(super) struct GroupKey {
     pub id: KeyId,
     pub secret: [u8; 32],
-    pub maker: PersonId,
+    pub creator: PersonId,
     pub epoch: Epoch,
     /// The creator's signature, which makes the key verifiable no matter who relays it.
     pub signature: Signature,
@@ -32,13 +32,13 @@ pub(super) struct NewKey {
     pub epoch: Epoch,
     pub signature: Signature,
     /// The ephemeral public key, used only for these copies.
-    pub once: BoxKey,
+    pub ephemeral: BoxKey,
     pub copies: Vec<(Mark, [u8; COPY_BYTES])>,
 }
 
 encoded! { struct KeyId(id) }
-encoded! { struct GroupKey { id, secret, maker, epoch, signature } }
-encoded! { struct NewKey { id, epoch, signature, once, copies } }
+encoded! { struct GroupKey { id, secret, creator, epoch, signature } }
+encoded! { struct NewKey { id, epoch, signature, ephemeral, copies } }
 
 /// The size of an encrypted group key.
 pub(super) const COPY_BYTES: usize = 32 + 16;
@@ -46,15 +46,15 @@ pub(super) const COPY_BYTES: usize = 32 + 16;
 pub(super) const COPIES_MAX: usize = 250;
 
 impl GroupKey {
-    pub(super) fn new(group: GroupId, maker: &Identity, epoch: Epoch, secret: [u8; 32]) -> Self {
-        let id = KeyId::of(&secret, maker.id(), &epoch);
-        Self { id, secret, maker: maker.id(), epoch, signature: maker.sign(&signed(group, id)) }
+    pub(super) fn new(group: GroupId, creator: &Identity, epoch: Epoch, secret: [u8; 32]) -> Self {
+        let id = KeyId::of(&secret, creator.id(), &epoch);
+        Self { id, secret, creator: creator.id(), epoch, signature: creator.sign(&signed(group, id)) }
     }
 
     /// Checks that the id matches the key, and that the creator signed the id for this group.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
-        self.id == KeyId::of(&self.secret, self.maker, &self.epoch)
-            && self.maker.has_signed(&signed(group, self.id), &self.signature)
+        self.id == KeyId::of(&self.secret, self.creator, &self.epoch)
+            && self.creator.has_signed(&signed(group, self.id), &self.signature)
     }
 
     /// Encrypts the key for each member, split into as many messages as necessary. The ephemeral key is
@@ -64,10 +64,10 @@ impl GroupKey {
         members: impl Iterator<Item = (&'m PersonId, &'m Member)>,
         fresh: [u8; 32],
     ) -> Vec<NewKey> {
-        let once = Identity::of_seed(Secret(fresh).derive(b"once", &[&self.secret]).0);
+        let ephemeral = Identity::of_seed(Secret(fresh).derive(b"once", &[&self.secret]).0);
         let copies: Vec<_> = members
             .filter_map(|(person, member)| {
-                let sealed = copy_key(&once, member.box_key, once.box_key(), member.box_key)?;
+                let sealed = copy_key(&ephemeral, member.box_key, ephemeral.box_key(), member.box_key)?;
                 let copy = sealed.seal_once(b"", &self.secret).try_into().expect("the length of a copy");
                 Some((Mark::of(*person), copy))
             })
@@ -76,7 +76,7 @@ impl GroupKey {
             id: self.id,
             epoch: self.epoch.clone(),
             signature: self.signature,
-            once: once.box_key(),
+            ephemeral: ephemeral.box_key(),
             copies: copies.to_vec(),
         };
         copies.chunks(COPIES_MAX).map(part).collect()
@@ -85,18 +85,18 @@ impl GroupKey {
 
 impl NewKey {
     /// Decrypts the key, if there is a copy for `me`.
-    pub(super) fn open(self, group: GroupId, me: &Identity, maker: PersonId) -> Option<GroupKey> {
+    pub(super) fn open(self, group: GroupId, me: &Identity, creator: PersonId) -> Option<GroupKey> {
         let mut mine = self.copies.iter().filter(|(mark, _)| *mark == Mark::of(me.id()));
-        let sealed = copy_key(me, self.once, self.once, me.box_key())?;
+        let sealed = copy_key(me, self.ephemeral, self.ephemeral, me.box_key())?;
         let secret = mine.find_map(|(_, copy)| sealed.open_once(b"", copy))?.try_into().ok()?;
-        let key = GroupKey { id: self.id, secret, maker, epoch: self.epoch, signature: self.signature };
+        let key = GroupKey { id: self.id, secret, creator, epoch: self.epoch, signature: self.signature };
         key.is_genuine(group).then_some(key)
     }
 }
 
 impl KeyId {
-    fn of(secret: &[u8; 32], maker: PersonId, epoch: &Epoch) -> Self {
-        let hash = Secret(*secret).derive(b"id", &[&maker.0, &epoch.encoded()]);
+    fn of(secret: &[u8; 32], creator: PersonId, epoch: &Epoch) -> Self {
+        let hash = Secret(*secret).derive(b"id", &[&creator.0, &epoch.encoded()]);
         Self(*hash.0.first_chunk().expect("a hash has 32 bytes"))
     }
 }
@@ -106,19 +106,19 @@ fn signed(group: GroupId, key: KeyId) -> Vec<u8> {
 }
 
 /// The key that encrypts one copy: the shared secret of `me` and `other`, bound to both public keys.
-fn copy_key(me: &Identity, other: BoxKey, once: BoxKey, member: BoxKey) -> Option<Secret> {
+fn copy_key(me: &Identity, other: BoxKey, ephemeral: BoxKey, member: BoxKey) -> Option<Secret> {
     let common = Secret(me.common_secret(other)?);
-    Some(common.derive(b"copy", &[&once.0, &member.0]))
+    Some(common.derive(b"copy", &[&ephemeral.0, &member.0]))
 }
 
 impl fmt::Debug for KeyId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&letters_of(&self.0[..5]))
+        f.write_str(&to_base32(&self.0[..5]))
     }
 }
 
 impl fmt::Debug for GroupKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} by {:?}", self.id, self.maker)
+        write!(f, "{:?} by {:?}", self.id, self.creator)
     }
 }

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sealed_is_opened_with_the_same_secret_and_context_only() {
+    fn decryption_needs_the_same_secret_and_context() {
         let secret = Secret([1; 32]);
         let sealed = secret.seal(b"ann", b"hello", [7; 32]);
         assert_eq!(sealed.len(), b"hello".len() + OVERHEAD);

@@ -2,9 +2,9 @@ use proptest::prelude::*;
 
 use super::key::COPIES_MAX;
 use super::*;
-use crate::groups::charter::Ruling;
 use crate::groups::group::{GroupSecret, Invitation};
 use crate::groups::message::{Kind, TEXT_BYTES_MAX};
+use crate::groups::policy::PolicyChange;
 
 const NOW: u64 = 1_000_000_000;
 
@@ -12,7 +12,7 @@ const NOW: u64 = 1_000_000_000;
 #[derive(Clone)]
 struct Node {
     me: Identity,
-    charter: Charter,
+    policy: GroupPolicy,
     ring: Keyring,
     /// A counter that stands in for random bytes.
     drawn: u64,
@@ -24,8 +24,8 @@ type History = Vec<(PersonId, Bytes)>;
 impl Node {
     fn new(number: u8, group: &GroupRef) -> Self {
         let me = Identity::of_seed([number; 32]);
-        let (charter, ring) = (Charter::new(group.clone()), Keyring::new(group.clone()));
-        Self { me, charter, ring, drawn: u64::from(number) << 32 }
+        let (policy, ring) = (GroupPolicy::new(group.clone()), Keyring::new(group.clone()));
+        Self { me, policy, ring, drawn: u64::from(number) << 32 }
     }
 
     fn fresh(drawn: &mut u64) -> [u8; 32] {
@@ -37,7 +37,7 @@ impl Node {
     fn write(&mut self, text: &str, history: &mut History) -> usize {
         let content = Content { kind: Kind::Text, nick: "ann".to_owned(), text: text.to_owned() };
         let drawn = &mut self.drawn;
-        let sealed = self.ring.seal(&self.me, &self.charter, &content, &mut || Self::fresh(drawn));
+        let sealed = self.ring.seal(&self.me, &self.policy, &content, &mut || Self::fresh(drawn));
         let Sealed { keys, body } = sealed.expect("a member");
         let count = keys.len();
         history.extend(keys.into_iter().chain([body]).map(|body| (self.me.id(), body)));
@@ -59,21 +59,21 @@ impl Node {
         let request =
             self.ring.request(&self.me, &[], Self::fresh(&mut self.drawn)).expect("a private group");
         let drawn = &mut other.drawn;
-        let answers = other.ring.answer(&other.charter, &request, &mut || Self::fresh(drawn));
+        let answers = other.ring.answer(&other.policy, &request, &mut || Self::fresh(drawn));
         answers.iter().map(|answer| self.ring.take_answer(&self.me, answer).len()).sum()
     }
 
-    fn rule(&mut self, ruling: Ruling) {
-        let settings = self.charter.set(&self.me, NOW, ruling).expect("allowed");
-        self.charter.merge(settings, NOW);
+    fn change_policy(&mut self, change: PolicyChange) {
+        let settings = self.policy.set(&self.me, NOW, change).expect("allowed");
+        self.policy.merge(settings, NOW);
     }
 
     fn remove(&mut self, other: &Self) {
-        self.rule(Ruling::Removed { person: other.me.id(), yes: true });
+        self.change_policy(PolicyChange::Removed { person: other.me.id(), yes: true });
     }
 
     fn hear_from(&mut self, other: &Self) {
-        self.charter.merge(other.charter.settings().cloned().collect::<Vec<_>>(), NOW);
+        self.policy.merge(other.policy.settings().cloned().collect::<Vec<_>>(), NOW);
     }
 }
 
@@ -86,8 +86,8 @@ fn group() -> GroupRef {
 fn nodes<const COUNT: usize>() -> [Node; COUNT] {
     let mut nodes: [Node; COUNT] =
         std::array::from_fn(|index| Node::new(u8::try_from(index + 1).expect("few"), &group()));
-    let entry = nodes[0].charter.introduce(&nodes[0].me, NOW, "ann", None).expect("the founder");
-    nodes[0].charter.accept(entry, NOW).expect("genuine");
+    let entry = nodes[0].policy.introduce(&nodes[0].me, NOW, "ann", None).expect("the founder");
+    nodes[0].policy.accept(entry, NOW).expect("genuine");
     let invitation = invite(&mut nodes[0], 50);
     let (ann, others) = nodes.split_first_mut().expect("ann");
     for node in &mut *others {
@@ -101,14 +101,14 @@ fn nodes<const COUNT: usize>() -> [Node; COUNT] {
 
 fn invite(node: &mut Node, seed: u8) -> Invitation {
     let seed = GroupSecret([seed; 32]);
-    node.rule(Ruling::Invitation { key: Identity::of_seed(seed.0).id(), is_open: true });
+    node.change_policy(PolicyChange::Invitation { key: Identity::of_seed(seed.0).id(), is_open: true });
     Invitation::new(&group(), seed, Vec::new()).expect("a private group")
 }
 
 fn join(newcomer: &mut Node, other: &mut Node, invitation: &Invitation) {
     newcomer.hear_from(other);
-    let entry = newcomer.charter.introduce(&newcomer.me, NOW, "new", Some(invitation)).expect("open");
-    newcomer.charter.accept(entry, NOW).expect("genuine");
+    let entry = newcomer.policy.introduce(&newcomer.me, NOW, "new", Some(invitation)).expect("open");
+    newcomer.policy.accept(entry, NOW).expect("genuine");
     other.hear_from(newcomer);
 }
 
@@ -126,12 +126,12 @@ fn members_read_what_members_write_and_nobody_else_does() {
     assert_eq!(eve.read(&history), [""; 0]);
     assert_eq!(eve.ask(&mut ann), 0);
     let content = Content { kind: Kind::Text, nick: "eve".to_owned(), text: "let me in".to_owned() };
-    let refused = eve.ring.seal(&eve.me, &eve.charter, &content, &mut || [0; 32]);
+    let refused = eve.ring.seal(&eve.me, &eve.policy, &content, &mut || [0; 32]);
     assert_eq!(refused, Err(SealError::Outsider));
 }
 
 #[test]
-fn a_removed_member_cannot_read_on() {
+fn a_removed_member_cannot_read_new_messages() {
     let ([mut ann, mut ben, mut eve], mut history) = (nodes(), History::new());
     ann.write("eve is here", &mut history);
     assert_eq!(eve.read(&history), ["eve is here"]);
@@ -148,18 +148,18 @@ fn a_removed_member_cannot_read_on() {
     assert_eq!(eve.ask(&mut ben), 0);
     let mut dan = nodes::<4>()[3].clone();
     dan.ring = ben.ring.clone();
-    assert!(dan.charter.members().contains_key(&eve.me.id()));
+    assert!(dan.policy.members().contains_key(&eve.me.id()));
     assert_eq!(eve.ask(&mut dan), 0);
 }
 
 #[test]
-fn a_key_by_somebody_who_was_removed_is_not_used() {
+fn a_key_created_by_a_removed_user_is_not_used() {
     let ([mut ann, mut ben, mut eve], mut history) = (nodes(), History::new());
     ann.remove(&eve);
     ben.hear_from(&ann);
     // Eve's modified client creates a key for the current epoch, with copies for all members.
-    let key = GroupKey::new(group().id(), &eve.me, ann.charter.epoch().clone(), [66; 32]);
-    let bodies = eve.ring.bodies_of(&key, &ann.charter, &mut || [67; 32]);
+    let key = GroupKey::new(group().id(), &eve.me, ann.policy.epoch().clone(), [66; 32]);
+    let bodies = eve.ring.bodies_of(&key, &ann.policy, &mut || [67; 32]);
     eve.ring.keep(key);
     history.extend(bodies.into_iter().map(|body| (eve.me.id(), body)));
     ben.read(&history);
@@ -170,7 +170,7 @@ fn a_key_by_somebody_who_was_removed_is_not_used() {
 #[test]
 fn two_moderators_remove_two_people_at_the_same_time() {
     let ([mut ann, mut ben, mut eve, mut dan], mut history) = (nodes(), History::new());
-    ann.rule(Ruling::Moderator { person: ben.me.id(), yes: true });
+    ann.change_policy(PolicyChange::Moderator { person: ben.me.id(), yes: true });
     ben.hear_from(&ann);
     ann.remove(&eve);
     ben.remove(&dan);
@@ -213,13 +213,13 @@ fn a_newcomer_reads_the_history() {
 }
 
 #[test]
-fn who_comes_back_does_not_read_what_was_written_in_their_absence() {
+fn a_readmitted_user_cannot_read_messages_from_their_absence() {
     let ([mut ann, mut ben], mut history) = (nodes(), History::new());
     ann.write("with ben", &mut history);
     ann.remove(&ben);
     ann.write("without ben", &mut history);
     let (box_key, nick) = (ben.me.box_key(), "ben".to_owned());
-    ann.rule(Ruling::Member { person: ben.me.id(), box_key, nick, ticket: None });
+    ann.change_policy(PolicyChange::Member { person: ben.me.id(), box_key, nick, ticket: None });
     ann.write("with ben again", &mut history);
     ben.hear_from(&ann);
     ben.ask(&mut ann);
@@ -241,8 +241,8 @@ fn forged_bodies_and_answers_change_nothing() {
     assert_eq!(ring.open(&ben.me, eve.me.id(), text), Opened::Damaged, "eve repeats ann's text as hers");
 
     // A key that falsely names Ann as its creator.
-    let mut forged = GroupKey::new(group().id(), &eve.me, ann.charter.epoch().clone(), [66; 32]);
-    forged.maker = ann.me.id();
+    let mut forged = GroupKey::new(group().id(), &eve.me, ann.policy.epoch().clone(), [66; 32]);
+    forged.creator = ann.me.id();
     let mut liar = eve.clone();
     liar.ring.keep(forged);
     assert_eq!(ben.ask(&mut liar), 0);
@@ -251,20 +251,20 @@ fn forged_bodies_and_answers_change_nothing() {
     let mut bytes = Envelope::of(&group()).expect("private").open(&request).expect("sealed").to_vec();
     bytes[..32].copy_from_slice(&ben.me.id().0);
     let request = Envelope::of(&group()).expect("private").seal(&bytes, [2; 32]);
-    assert!(ann.ring.answer(&ann.charter, &request, &mut || [3; 32]).is_empty());
+    assert!(ann.ring.answer(&ann.policy, &request, &mut || [3; 32]).is_empty());
 }
 
 #[test]
 fn a_large_group_gets_its_key_in_several_messages() {
     let [mut ann] = nodes();
-    let namings = (0..COPIES_MAX).flat_map(|number| {
+    let explicit_memberships = (0..COPIES_MAX).flat_map(|number| {
         let member = Identity::of_seed([number.to_be_bytes(); 4].concat().try_into().expect("32 bytes"));
         let (person, box_key, nick) = (member.id(), member.box_key(), String::new());
-        let ruling = Ruling::Member { person, box_key, nick, ticket: None };
-        ann.charter.set(&ann.me, NOW, ruling).expect("room")
+        let change = PolicyChange::Member { person, box_key, nick, ticket: None };
+        ann.policy.set(&ann.me, NOW, change).expect("room")
     });
-    let namings: Vec<_> = namings.collect();
-    ann.charter.merge(namings, NOW);
+    let explicit_memberships: Vec<_> = explicit_memberships.collect();
+    ann.policy.merge(explicit_memberships, NOW);
     let (mut history, text) = (History::new(), "a".repeat(TEXT_BYTES_MAX));
     assert_eq!(ann.write(&text, &mut history), 2);
     assert!(history.iter().all(|(_, body)| body.len() <= BODY_BYTES_MAX));
@@ -280,13 +280,13 @@ fn keys_are_kept_as_long_as_the_history_needs_them() {
     ann.write("three", &mut history);
     let restored: Keyring = Reader::copying(&ann.ring.encoded()).read_all().expect("valid");
     assert_eq!(restored, ann.ring);
-    ann.ring.keep_used(&ann.charter, history[2..4].iter().map(|(_, body)| body));
+    ann.ring.keep_used(&ann.policy, history[2..4].iter().map(|(_, body)| body));
     assert_eq!(ann.ring.keys.len(), 2);
     assert_eq!(ann.read(&history[2..].to_vec()), ["two", "three"]);
 }
 
 #[test]
-fn two_people_need_no_charter() {
+fn a_direct_conversation_needs_no_policy() {
     let [ann, ben] = [1, 2].map(|byte| Identity::of_seed([byte; 32]));
     let group = GroupRef::direct(&ann, ben.id(), ben.box_key()).expect("a key");
     let [mut ann, mut ben, mut eve] = [1, 2, 3].map(|number| Node::new(number, &group));
@@ -298,7 +298,7 @@ fn two_people_need_no_charter() {
         (vec!["hello".into(), "hello ann".into()], ann.read(&history))
     );
     let content = Content { kind: Kind::Text, nick: "eve".to_owned(), text: "me, too".to_owned() };
-    assert_eq!(eve.ring.seal(&eve.me, &eve.charter, &content, &mut || [0; 32]), Err(SealError::Outsider));
+    assert_eq!(eve.ring.seal(&eve.me, &eve.policy, &content, &mut || [0; 32]), Err(SealError::Outsider));
 }
 
 #[test]
@@ -326,11 +326,11 @@ proptest! {
             } else if kind < 4 {
                 nodes[at].hear_from(&ann);
                 nodes[at].read(&history);
-            } else if nodes[at].charter.role(nodes[at].me.id()) != Role::Outsider {
+            } else if nodes[at].policy.role(nodes[at].me.id()) != Role::Outsider {
                 let text = number.to_string();
                 nodes[at].write(&text, &mut history);
                 for reader in 0..5 {
-                    if nodes[at].charter.role(nodes[reader].me.id()) != Role::Outsider {
+                    if nodes[at].policy.role(nodes[reader].me.id()) != Role::Outsider {
                         readable[reader].push(text.clone());
                     }
                 }
@@ -350,7 +350,7 @@ proptest! {
         let sealed = Envelope::of(&group()).expect("private").seal(&bytes, [1; 32]);
         let body: Bytes = [vec![1], sealed.to_vec()].concat().into();
         ann.ring.open(&ann.me, author, &body);
-        prop_assert!(ann.ring.answer(&ann.charter, &sealed, &mut || [0; 32]).is_empty());
+        prop_assert!(ann.ring.answer(&ann.policy, &sealed, &mut || [0; 32]).is_empty());
         prop_assert!(ann.ring.take_answer(&ann.me, &bytes).is_empty());
     }
 }

@@ -8,11 +8,11 @@ use ovid_agent::time::Time;
 use ovid_overlay::MemberId;
 
 use super::{CommandError, Node};
-use crate::groups::charter::Role;
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef};
 use crate::groups::message::{Content, GroupId, Message, Place};
 use crate::groups::person::PersonId;
+use crate::groups::policy::Role;
 
 /// A group that this node follows.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub struct Group {
     pub(super) due_at: Time,
     /// When to search for other followers next, and the current backoff.
     pub(super) find_at: Time,
-    pub(super) find_pause: Duration,
+    pub(super) search_backoff: Duration,
     /// The time of the latest activity, in Unix milliseconds.
     pub(super) active_ms: u64,
 }
@@ -49,7 +49,7 @@ impl Group {
     }
 
     pub fn role(&self, person: PersonId) -> Role {
-        self.follower.charter().role(person)
+        self.follower.policy().role(person)
     }
 
     /// The readable messages between two positions, in order.

@@ -8,9 +8,9 @@ use ovid_agent::time::Time;
 use ovid_agent::{NetworkEvent, NetworkRequest};
 use ovid_overlay::{MemberEvent, Reason};
 
-use super::finding::PAUSE_FIRST;
-use super::following::{keys_name, message_name};
-use super::{LAN, Node, NodeEvent, TABLE};
+use super::discovery::SEARCH_BACKOFF_FIRST;
+use super::subscriptions::{keys_name, message_name};
+use super::{DHT_PORT, LAN, Node, NodeEvent};
 use crate::dht::{Dht, DhtInput};
 use crate::groups::follower::{FollowerEvent, Transmission};
 use crate::groups::lan::{GROUP, Lan};
@@ -29,7 +29,7 @@ impl Node {
         }
         let unix_ms = self.at(now).unix_ms;
         self.names.note(self.me.identity.id(), &self.me.nick, unix_ms);
-        self.start_finding(now, former.get("table-key"));
+        self.start_discovery(now, former.get("table-key"));
         self.restore(now, &former);
         self.for_clients = former;
         self.for_clients.retain(|name, _| name.starts_with("seen/"));
@@ -39,15 +39,15 @@ impl Node {
     /// Handles a network event, or returns it if it does not concern this node.
     pub fn on_event<'e>(&mut self, now: Time, event: NetworkEvent<'e>) -> Option<NetworkEvent<'e>> {
         match event {
-            NetworkEvent::Datagram { port: TABLE, from, bytes } => self.table_datagram(now, from, bytes),
+            NetworkEvent::Datagram { port: DHT_PORT, from, bytes } => self.dht_datagram(now, from, bytes),
             NetworkEvent::Datagram { port: LAN, from, bytes } => self.lan_datagram(now, from, bytes),
-            NetworkEvent::NotListening { port: port @ (TABLE | LAN), why } => {
+            NetworkEvent::NotListening { port: port @ (DHT_PORT | LAN), why } => {
                 log::error!(
                     "herd: cannot listen port={} why=\"{why}\"",
-                    if port == TABLE { "table" } else { "lan" }
+                    if port == DHT_PORT { "table" } else { "lan" }
                 );
             }
-            NetworkEvent::Listening { port: TABLE | LAN, .. } => {}
+            NetworkEvent::Listening { port: DHT_PORT | LAN, .. } => {}
             event => {
                 if let Some(event) = self.members.on_event(now, event) {
                     return Some(event);
@@ -71,7 +71,7 @@ impl Node {
         }
         if self.call_at <= now {
             self.call_at = now + CALL_PERIOD;
-            self.ask_table_for_time(now);
+            self.sample_dht_time(now);
             self.call_others(now);
         }
         while let Some((_, id)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
@@ -115,7 +115,7 @@ impl Node {
 
     /// Dispatches the events of the DHT and of the overlays.
     pub(super) fn settle(&mut self, now: Time) {
-        self.settle_table(now);
+        self.settle_dht(now);
         while let Some((member, event)) = self.members.next_event() {
             let Some(id) = self.by_member.get(&member).copied() else { continue };
             let at = self.at(now);
@@ -127,8 +127,8 @@ impl Node {
                     // A demoted node finds a new neighbour without the DHT. A search would displace another
                     // node, which would search in turn, and so on forever.
                     if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
-                        group.find_at = group.find_at.min(now + PAUSE_FIRST);
-                        group.find_pause = PAUSE_FIRST;
+                        group.find_at = group.find_at.min(now + SEARCH_BACKOFF_FIRST);
+                        group.search_backoff = SEARCH_BACKOFF_FIRST;
                     }
                 }
                 MemberEvent::Message { from, bytes } => group.follower.received(at, &self.me, from, &bytes),
@@ -206,7 +206,7 @@ impl Node {
             }
             FollowerEvent::Calls(person, calls) => self.called(now, id, person, &calls),
             FollowerEvent::Clock(from, unix_ms) => {
-                self.ask_table_for_time(now);
+                self.sample_dht_time(now);
                 self.compare_clocks(now, from, unix_ms);
             }
         }
@@ -214,7 +214,7 @@ impl Node {
 
     /// Adds the DHT's time as a sample, since it reflects more clocks. With only its neighbours' clocks, each
     /// node might choose a different time.
-    fn ask_table_for_time(&mut self, now: Time) {
+    fn sample_dht_time(&mut self, now: Time) {
         if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
             self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
         }

@@ -37,7 +37,7 @@ impl Followers {
 
 /// The followers that this manager publishes.
 #[derive(Debug, Default)]
-pub(super) struct Named {
+pub(super) struct Registry {
     groups: BTreeMap<String, Group>,
     /// The timestamp of the latest new group or address. Timestamps are unique, so that they define an order.
     last_ms: u64,
@@ -66,7 +66,7 @@ const EXPIRE_INTERVAL: Duration = Duration::from_secs(5);
 const GROUPS_MAX: usize = 4_096;
 const ADDRESS_BYTES_MAX: usize = 100;
 
-impl Named {
+impl Registry {
     /// Registers a follower of a group. Returns the key and slot of the updated value, or `None` if the
     /// follower was already known.
     pub(super) fn add(

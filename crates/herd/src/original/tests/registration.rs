@@ -61,7 +61,7 @@ const PING: &str = r#"{"command": "ping", "data": {"groups": ["phalliday"], "ip"
 const INIT: &str = r#"{"command": "init", "data": {"groups": ["phalliday"]}}"#;
 
 #[test]
-fn a_node_names_itself_and_asks_for_others_every_5_s() {
+fn a_node_registers_and_fetches_followers_every_5_s() {
     let mut host = Host::new();
     host.wait();
     assert_eq!(host.now, Time::ZERO + PERIOD);

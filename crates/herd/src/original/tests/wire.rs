@@ -49,7 +49,7 @@ fn reads() -> impl Strategy<Value = Vec<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn no_bytes_from_clients_are_a_panic(reads in reads()) {
+    fn arbitrary_client_bytes_cause_no_panic(reads in reads()) {
         let at = ([127, 0, 0, 1], 1).into();
         let key = NodeKey::find_with(Scheme::StandIn, 0, [1; 32]);
         let mut table = Dht::new(DhtSettings::new(Vec::new(), Calendar::new(0)), key, Rng::new(1), Time::ZERO);

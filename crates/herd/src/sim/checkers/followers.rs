@@ -63,12 +63,13 @@ impl Kept {
             for (peer, group) in &followers {
                 let (node, label) = (world.agent(*peer).expect("it has groups").herd().node(), group.label());
                 let unix_ms = node.at(world.now()).unix_ms;
-                let may_write = |author: PersonId| group.follower().charter().may_write(author, unix_ms);
+                let may_write = |author: PersonId| group.follower().policy().may_write(author, unix_ms);
                 let has: BTreeSet<MessageId> = shown(group).collect();
                 let mut missing =
                     all.iter().filter(|(id, _)| may_write(id.stream.author) && !has.contains(id));
                 if let Some((missing, by)) = missing.next() {
-                    let what = format!("node {peer} does not show {missing} of {label:?}, but node {by} does");
+                    let what =
+                        format!("node {peer} does not show {missing} of {label:?}, but node {by} does");
                     return Err((*peer, id, what));
                 }
                 let answered = self.answered.get(&(*peer, id));
@@ -197,10 +198,10 @@ impl<A: HasHerd> Checker<A> for Agree {
                 Some((me.identity.id(), me.nick.clone()))
             });
             let people: BTreeMap<PersonId, String> = people.collect();
-            let settings = followers[0].1.follower().charter().fingerprint();
+            let settings = followers[0].1.follower().policy().fingerprint();
             for (peer, group) in followers {
                 let (follower, label) = (group.follower(), group.label());
-                if follower.charter().fingerprint() != settings {
+                if follower.policy().fingerprint() != settings {
                     let first = followers[0].0;
                     return Err(format!("nodes {first} and {peer} have different settings of {label:?}"));
                 }

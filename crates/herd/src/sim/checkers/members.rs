@@ -7,11 +7,11 @@ use ovid_agent::Peer;
 use ovid_sim::{Checker, World};
 
 use super::followers::followers;
-use crate::groups::charter::{Change, Role};
 use crate::groups::group::Access;
 use crate::groups::message::{GroupId, MessageId};
 use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
+use crate::groups::policy::{Change, Role};
 use crate::sim::HasHerd;
 use crate::sim::journal::{Entry, Journal, Reader, Secret};
 
@@ -90,15 +90,15 @@ impl<A: HasHerd> Checker<A> for Members {
                 read.push(texts);
             }
             for ((peer, group), read) in followers.iter().zip(read) {
-                let (person, charter) = (self.ids[peer.index()], group.follower().charter());
-                if charter.role(person) == Role::Outsider {
+                let (person, policy) = (self.ids[peer.index()], group.follower().policy());
+                if policy.role(person) == Role::Outsider {
                     continue;
                 }
                 let unix_ms =
                     world.agent(*peer).map_or(0, |agent| agent.herd().node().at(world.now()).unix_ms);
                 let is_due = |(id, text): &(&MessageId, &String)| {
                     let removed = self.secrets.get(*text).and_then(|secret| secret.removed.as_ref());
-                    charter.may_write(id.stream.author, unix_ms)
+                    policy.may_write(id.stream.author, unix_ms)
                         && removed.is_some_and(|removed| !removed.contains(&person))
                 };
                 if let Some((id, text)) = all.iter().filter(is_due).find(|(id, _)| !read.contains_key(id)) {

@@ -1,4 +1,5 @@
-// The chat page. The URL fragment selects the view: `#%23tea` is a channel, `#ann` a direct conversation and `#?words` a search. A suffix `@id` scrolls to that message.
+// The chat page. The URL fragment selects the view: `#%23tea` is a channel, `#ann` a direct conversation and
+// `#?words` a search. A suffix `@id` scrolls to that message.
 
 const addressOf = (name, id = "") => `#${encodeURIComponent(name)}${id && `@${encodeURIComponent(id)}`}`;
 const isWide = matchMedia("(min-width: 1001px)");
@@ -198,7 +199,8 @@ async function openName(name) {
     });
     if (!isDone) return;
   } else {
-    // Normalise the nickname's case. The lookup may fail, because some services know a user only after the first message.
+    // Normalise the nickname's case. The lookup may fail, because some services know a user only after the
+    // first message.
     const person = await ask("GET", `people/${encodeURIComponent(name)}`).catch(() => null);
     if (person) name = person.nick;
   }

@@ -15,7 +15,7 @@ use ovid_sim::queue::Queue;
 
 use crate::dht::id::Id;
 use crate::dht::keys::{NodeKey, PublicKey, Scheme};
-use crate::dht::{Conspiracy, Dht, DhtEvent, DhtInput, DhtSettings, Search, Work};
+use crate::dht::{Adversary, Dht, DhtEvent, DhtInput, DhtSettings, Search, Work};
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub(crate) struct Network {
     rng: Rng,
     hosts: Vec<Host>,
     queue: Queue<Event>,
-    conspiracy: Conspiracy,
+    adversary: Adversary,
     measured: Measured,
     measuring: bool,
 }
@@ -113,7 +113,7 @@ impl Network {
             rng,
             hosts,
             queue: Queue::default(),
-            conspiracy: Conspiracy::default(),
+            adversary: Adversary::default(),
             measured: Measured::default(),
             measuring: false,
         };
@@ -138,7 +138,7 @@ impl Network {
             Event::End { host } => {
                 let former = &self.hosts[host as usize];
                 if former.is_hostile {
-                    self.conspiracy.leaves(&former.dht);
+                    self.adversary.leaves(&former.dht);
                 }
                 self.count(host);
                 self.count_open(host);
@@ -151,7 +151,7 @@ impl Network {
                     return;
                 }
                 if receiver.is_hostile {
-                    receiver.dht.mislead(self.now, from, &bytes, &self.conspiracy);
+                    receiver.dht.mislead(self.now, from, &bytes, &self.adversary);
                 } else {
                     receiver.dht.handle(self.now, DhtInput::Datagram { from, bytes: &bytes });
                 }
@@ -187,7 +187,7 @@ impl Network {
         }
         new.is_hostile = self.rng.chance(self.conditions.hostile);
         if new.is_hostile {
-            self.conspiracy.joins(&new.dht, new.address);
+            self.adversary.joins(&new.dht, new.address);
         }
         self.hosts[host as usize] = new;
         let median = self.conditions.session.as_secs_f64();
@@ -367,7 +367,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_search_that_is_open_when_its_node_ends_counts_as_missed() {
+    fn an_overdue_search_counts_as_missed_when_its_node_leaves() {
         let minute = Duration::from_secs(60);
         let mut network = Network::new(Conditions {
             nodes: 2,

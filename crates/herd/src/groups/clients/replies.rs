@@ -8,11 +8,11 @@ use ovid_irc::{Event, Events, Kind, Progress, Said, Stamp, Tags};
 
 use super::{Chat, Listing};
 use crate::dht::Search;
-use crate::groups::charter::RulingError;
 use crate::groups::console::{Answer, Outcome};
 use crate::groups::follower::WriteError;
 use crate::groups::keys::SealError;
 use crate::groups::node::CommandError;
+use crate::groups::policy::PolicyError;
 
 /// Replies with the numeric for an error. `about` is the channel or nickname concerned.
 pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
@@ -26,11 +26,11 @@ pub(super) fn refuse(about: &str, error: &CommandError, events: &mut Events) {
         CommandError::Write(WriteError::Empty) => 412,
         CommandError::Write(WriteError::Long(_) | WriteError::NotSealed(SealError::Long)) => 417,
         CommandError::Write(WriteError::Forbidden | WriteError::NotSealed(SealError::Outsider)) => 404,
-        CommandError::Invitation(_) | CommandError::Ruling(RulingError::Closed | RulingError::Outsider) => {
+        CommandError::Invitation(_) | CommandError::Ruling(PolicyError::Closed | PolicyError::Outsider) => {
             473
         }
-        CommandError::Ruling(RulingError::Removed) => 474,
-        CommandError::Ruling(RulingError::Crowded) => 471,
+        CommandError::Ruling(PolicyError::Removed) => 474,
+        CommandError::Ruling(PolicyError::Crowded) => 471,
         CommandError::Ruling(_) => 482,
     };
     events.numeric(code, &[about], &error.to_string());

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::packet::{
-    AMPLIFICATION_MAX, ANSWER_BYTES, NODE_BYTES, PACKET_BYTES_MAX, PROOF_BYTES, Packet, Question, Reply,
-    Request, signed_part,
+    AMPLIFICATION_MAX, NODE_BYTES, PACKET_BYTES_MAX, PROOF_BYTES, Packet, RESPONSE_BYTES, Reply, Request,
+    Rpc, signed_part,
 };
 use super::ranges::may_name;
 use super::requests::{Overdue, Pending, Purpose};
@@ -17,32 +17,32 @@ use super::table::Admission;
 use super::{Dht, DhtEvent, Transmission, Work};
 
 impl Dht {
-    pub(super) fn ask(&mut self, now: Time, node: Node, question: Question, purpose: Purpose) {
+    pub(super) fn send_request(&mut self, now: Time, node: Node, rpc: Rpc, purpose: Purpose) {
         let prove = !self.table.has_proved(node);
         let work = purpose.work();
-        let answer_bytes = match purpose {
+        let response_bytes = match purpose {
             // The next record may be large.
             Purpose::More { .. } => PACKET_BYTES_MAX,
-            _ => self.answer_bytes(&question) + if prove { PROOF_BYTES } else { 0 },
+            _ => self.response_bytes(&rpc) + if prove { PROOF_BYTES } else { 0 },
         };
-        let number = self.requests.add(now, node, purpose, prove, &self.key);
-        let to = u64::try_from(node.half.0 >> 64).expect("64 bits");
+        let nonce = self.requests.add(now, node, purpose, prove, &self.key);
+        let to = u64::try_from(node.short_id.0 >> 64).expect("64 bits");
         let request =
-            Request { number, to, from: self.key.id().half(), prove, question, padding: Bytes::new() };
+            Request { nonce, to, from: self.key.id().short_id(), prove, rpc, padding: Bytes::new() };
         let mut bytes = Packet::Request(request).encoded();
         // Pad the request, because the peer limits its response to a multiple of the request's size.
-        let wanted = answer_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
+        let wanted = response_bytes.min(PACKET_BYTES_MAX).div_ceil(AMPLIFICATION_MAX);
         bytes.resize(bytes.len().max(wanted).max(REQUEST_BYTES_MIN), 0);
         self.transmit(node.address, bytes, work);
     }
 
     /// The response size that the request must allow for.
-    fn answer_bytes(&self, question: &Question) -> usize {
-        match question {
-            Question::Ping | Question::Store { .. } => ANSWER_BYTES,
+    fn response_bytes(&self, rpc: &Rpc) -> usize {
+        match rpc {
+            Rpc::Ping | Rpc::Store { .. } => RESPONSE_BYTES,
             // Most keys have at most one short value. A follow-up request fetches any others.
-            Question::Nodes { .. } | Question::Values { .. } => {
-                ANSWER_BYTES + self.settings.copies * NODE_BYTES
+            Rpc::FindNode { .. } | Rpc::FindValue { .. } => {
+                RESPONSE_BYTES + self.settings.copies * NODE_BYTES
             }
         }
     }
@@ -55,43 +55,48 @@ impl Dht {
 
     pub(super) fn received(&mut self, now: Time, from: SocketAddr, datagram: &[u8]) {
         if datagram.len() > PACKET_BYTES_MAX {
-            return self.traffic.refused += 1;
+            self.traffic.refused += 1;
+            return;
         }
         let from = SocketAddr::new(from.ip().to_canonical(), from.port());
-        let (number, reply, proved) = match Packet::decode(datagram) {
-            Ok(Packet::Request(request)) => return self.requested(now, from, request, datagram.len()),
-            Ok(Packet::Answer { number, reply }) => (number, reply, None),
-            Ok(Packet::Proved { number, proof, reply, signature }) => {
-                (number, reply, Some((proof, signature)))
+        let (nonce, reply, proved) = match Packet::decode(datagram) {
+            Ok(Packet::Request(request)) => return self.handle_request(now, from, request, datagram.len()),
+            Ok(Packet::Response { nonce, reply }) => (nonce, reply, None),
+            Ok(Packet::SignedResponse { nonce, proof, reply, signature }) => {
+                (nonce, reply, Some((proof, signature)))
             }
-            Err(_) => return self.traffic.refused += 1,
+            Err(_) => {
+                self.traffic.refused += 1;
+                return;
+            }
         };
         // Only the queried node knows the nonce, and its response must come from the queried address.
-        if self.requests.of(number).is_none_or(|pending| pending.node.address != from) {
-            return self.traffic.refused += 1;
+        if self.requests.of(nonce).is_none_or(|pending| pending.node.address != from) {
+            self.traffic.refused += 1;
+            return;
         }
-        let Some(pending) = self.requests.answered(now, number) else { return };
+        let Some(pending) = self.requests.answered(now, nonce) else { return };
         let Some((proof, signature)) = proved else {
             if pending.prove {
                 self.traffic.refused += 1;
-                return self.no_answer(now, &pending);
+                return self.request_failed(now, &pending);
             }
             return match self.table.id_at(pending.node) {
                 Some(id) => self.answered(now, id, pending, reply),
                 // The node has been dropped from the routing table in the meantime.
-                None => self.no_answer(now, &pending),
+                None => self.request_failed(now, &pending),
             };
         };
         let id = self.checker.id_of(proof.key).filter(|id| *id != self.key.id());
         let is_signed = |_: &Id| self.checker.is_signed(proof.key, signed_part(datagram), &signature);
         let Some(id) = id.filter(is_signed) else {
             self.traffic.refused += 1;
-            return self.no_answer(now, &pending);
+            return self.request_failed(now, &pending);
         };
         let expected = pending.node;
-        if expected.half != Half::default() && expected.half != id.half() {
+        if expected.short_id != ShortId::default() && expected.short_id != id.short_id() {
             // A different node now has this address.
-            self.no_answer(now, &pending);
+            self.request_failed(now, &pending);
             self.admit(now, id, from);
             return;
         }
@@ -100,25 +105,25 @@ impl Dht {
         if self.clock.learn(now, from, proof.unix_s) {
             self.publish_again(now);
         }
-        self.seen_at(from, proof.you_are_at);
+        self.seen_at(from, proof.observed_address);
         self.answered(now, id, pending, reply);
     }
 
     /// Handles an authenticated response from the node `id`.
     fn answered(&mut self, now: Time, id: Id, pending: Pending, reply: Reply) {
-        let node = Node { half: id.half(), address: pending.node.address };
+        let node = Node { short_id: id.short_id(), address: pending.node.address };
         self.admit(now, id, node.address);
         let named: Vec<Node> = match &reply {
             // A malicious node could return many of its accomplices.
             Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
             _ => Vec::new(),
         };
-        let named: Vec<Node> = named.into_iter().filter(|named| self.may_ask(node, *named)).collect();
+        let named: Vec<Node> = named.into_iter().filter(|named| self.may_query(node, *named)).collect();
         for other in &named {
             self.table.named(*other);
         }
         match (pending.purpose, reply) {
-            (Purpose::Greet, _) => self.greeting_ended(now),
+            (Purpose::Bootstrap, _) => self.bootstrap_ping_ended(now),
             (Purpose::Lookup { lookup, path }, Reply::Found { held, records, .. }) => {
                 self.lookup_answered(now, (lookup, path), node, (held, records), &named);
             }
@@ -132,7 +137,7 @@ impl Dht {
             }
             (Purpose::Publish { key, slot }, _) => self.published_at(now, (key, slot), None, None),
             (Purpose::Recheck, Reply::Found { held: 0, .. }) => {
-                self.store.forget_copies_at(node.half);
+                self.store.forget_copies_at(node.short_id);
                 self.replication.neighbours_changed(now);
             }
             (
@@ -147,16 +152,16 @@ impl Dht {
     }
 
     /// Whether this node may query the node `named`, which the node `by` returned in a response.
-    fn may_ask(&self, by: Node, named: Node) -> bool {
-        named.half != self.key.id().half()
-            && named.half != Half::default()
+    fn may_query(&self, by: Node, named: Node) -> bool {
+        named.short_id != self.key.id().short_id()
+            && named.short_id != ShortId::default()
             && may_name(by.address, named.address)
     }
 
     /// Offers a node to the routing table after it has proved its id at this address.
     fn admit(&mut self, now: Time, id: Id, address: SocketAddr) {
         if self.table.answered(now, id, address) == Admission::New {
-            self.store.forget_copies_at(id.half());
+            self.store.forget_copies_at(id.short_id());
             self.replication.neighbours_changed(now);
         }
     }
@@ -168,7 +173,7 @@ impl Dht {
                     Purpose::Lookup { lookup, path } => {
                         self.lookup_slow(now, (lookup, path), pending.node);
                     }
-                    Purpose::Greet => self.greeting_ended(now),
+                    Purpose::Bootstrap => self.bootstrap_ping_ended(now),
                     _ => {}
                 },
                 Overdue::Silent(pending) => {
@@ -177,24 +182,24 @@ impl Dht {
                     if was_known {
                         self.replication.neighbours_changed(now);
                     }
-                    self.no_answer(now, &pending);
+                    self.request_failed(now, &pending);
                 }
             }
         }
     }
 
     /// Handles a request that timed out or got an invalid response.
-    fn no_answer(&mut self, now: Time, pending: &Pending) {
+    fn request_failed(&mut self, now: Time, pending: &Pending) {
         match &pending.purpose {
             Purpose::Lookup { lookup, path } => self.lookup_silent(now, (*lookup, *path), pending.node),
             Purpose::More { lookup, .. } => self.more_silent(now, *lookup),
             Purpose::Publish { key, slot } => self.published_at(now, (*key, *slot), None, None),
             Purpose::Replicate { keys } => {
                 for key in keys {
-                    self.store.forget_copy(*key, pending.node.half);
+                    self.store.forget_copy(*key, pending.node.short_id);
                 }
             }
-            Purpose::Greet => self.greeting_ended(now),
+            Purpose::Bootstrap => self.bootstrap_ping_ended(now),
             Purpose::Check | Purpose::Fill | Purpose::Repair | Purpose::Recheck => {}
         }
     }
@@ -205,7 +210,7 @@ impl Dht {
         if !may_name(by, address) {
             return;
         }
-        if let Some(address) = self.upkeep.own_address.seen(by, address) {
+        if let Some(address) = self.maintenance.own_address.seen(by, address) {
             self.events.push_back(DhtEvent::SeenAt { address });
         }
     }

@@ -12,13 +12,13 @@ use ovid_agent::time::Time;
 use ovid_log::values::under;
 use ovid_overlay::{MemberSettings, Options};
 
-use super::finding::PAUSE_FIRST;
+use super::discovery::SEARCH_BACKOFF_FIRST;
 use super::{CommandError, GROUPS_MAX, Group, GroupRecord, Node, NodeEvent};
-use crate::groups::charter::Setting;
 use crate::groups::follower::Follower;
 use crate::groups::group::{Access, GroupRef, GroupSecret, INVITATION_PREFIX, Invitation};
 use crate::groups::message::{GroupId, Message, MessageId};
-use crate::groups::person::{PersonId, letters_of};
+use crate::groups::person::{PersonId, to_base32};
+use crate::groups::policy::Setting;
 use crate::groups::secrets::Secrets;
 
 impl Node {
@@ -59,7 +59,7 @@ impl Node {
 
     pub(super) fn store_settings(&mut self, id: GroupId) {
         let Some(group) = self.groups.get(&id) else { return };
-        let settings: Vec<Setting> = group.follower.charter().all_settings().cloned().collect();
+        let settings: Vec<Setting> = group.follower.policy().all_settings().cloned().collect();
         self.stored.set(settings_name(id), Some(settings.encoded().into()));
     }
 
@@ -95,9 +95,7 @@ impl Node {
     fn free_label(&self, name: &str) -> String {
         let further = (2..).map(|number| format!("{name}-{number}"));
         let mut labels = std::iter::once(name.to_owned()).chain(further);
-        labels
-            .find(|label| !self.labels.contains_key(label.as_str()))
-            .expect("the suffixes are unbounded")
+        labels.find(|label| !self.labels.contains_key(label.as_str())).expect("the suffixes are unbounded")
     }
 
     fn add(
@@ -111,7 +109,7 @@ impl Node {
         let settings = MemberSettings {
             advertise: Some(self.address()),
             contacts: nodes.iter().copied().map(BoxAddress::new).collect(),
-            overlay: letters_of(&id.0),
+            overlay: to_base32(&id.0),
             options: Options::default(),
             ..MemberSettings::new(self.settings.at)
         };
@@ -137,7 +135,7 @@ impl Node {
             member,
             due_at: now,
             find_at: now,
-            find_pause: PAUSE_FIRST,
+            search_backoff: SEARCH_BACKOFF_FIRST,
             active_ms: 0,
         };
         self.groups.insert(id, group);
@@ -188,7 +186,7 @@ impl Node {
             }
             let settings = former.get(&settings_name(id));
             let settings = settings.and_then(|bytes| Reader::new(bytes).read_all::<Vec<Setting>>().ok());
-            let prefix = format!("message/{}/", letters_of(&id.0));
+            let prefix = format!("message/{}/", to_base32(&id.0));
             let messages = under(former, &prefix).filter_map(|(_, bytes)| Reader::new(bytes).read_all().ok());
             let messages: Vec<Message> = messages.collect();
             if let Some(group) = self.groups.get_mut(&id) {
@@ -210,21 +208,21 @@ impl Node {
 
 /// The storage key of a group.
 fn group_name(group: GroupId) -> String {
-    format!("group/{}", letters_of(&group.0))
+    format!("group/{}", to_base32(&group.0))
 }
 
 /// The storage key of a message.
 pub(super) fn message_name(group: GroupId, id: MessageId) -> String {
-    let stream = letters_of(&id.stream.encoded());
-    format!("message/{}/{stream}/{}", letters_of(&group.0), id.number)
+    let stream = to_base32(&id.stream.encoded());
+    format!("message/{}/{stream}/{}", to_base32(&group.0), id.number)
 }
 
 /// The storage key of a group's settings.
 fn settings_name(group: GroupId) -> String {
-    format!("settings/{}", letters_of(&group.0))
+    format!("settings/{}", to_base32(&group.0))
 }
 
 /// The storage key of a private group's keyring.
 pub(super) fn keys_name(group: GroupId) -> String {
-    format!("keys/{}", letters_of(&group.0))
+    format!("keys/{}", to_base32(&group.0))
 }

@@ -15,7 +15,7 @@ use ovid_agent::time::Time;
 use crate::groups::message::Place;
 
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct ReadState {
     unseen: BTreeSet<Place>,
     /// The latest seen message. Earlier messages have been seen too, unless they are in `unseen`.
     last_seen: Option<Place>,
@@ -28,49 +28,49 @@ pub(super) struct Reading {
 
 /// The persistent form of the read state.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct ReadMarker {
     since_ms: u64,
     last_seen: Option<Place>,
     /// The unseen messages before `last_seen`.
     missed: Vec<Place>,
 }
 
-impl Mark {
+impl ReadMarker {
     /// A marker that treats all messages before `since_ms` as backlog.
     pub(super) fn new(since_ms: u64) -> Self {
         Self { since_ms, last_seen: None, missed: Vec::new() }
     }
 }
 
-encoded! { struct Mark { since_ms, last_seen, missed } }
+encoded! { struct ReadMarker { since_ms, last_seen, missed } }
 
 /// How many messages of the backlog a new follower sees.
-pub(super) const OLD_MAX: usize = 50;
+pub(super) const BACKLOG_SHOWN: usize = 50;
 /// The backlog counts as complete once none of it has arrived for this long.
-const PAUSE: Duration = Duration::from_secs(1);
-const ARRIVAL_MAX: Duration = Duration::from_secs(10);
+const BACKLOG_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of unseen messages that a marker lists. If there are more, some seen messages are shown
 /// again after a restart.
 const MISSED_MAX: usize = 200;
 
-impl Reading {
+impl ReadState {
     /// The read state of a group that the user has just started following.
     pub(super) fn new(since_ms: u64) -> Self {
         Self { unseen: BTreeSet::new(), last_seen: None, since_ms, arrival: None, has_changed: true }
     }
 
     /// Restores the state after a restart. `messages` are the messages of other users.
-    pub(super) fn restore(mark: &Mark, messages: impl Iterator<Item = Place>) -> Self {
+    pub(super) fn restore(mark: &ReadMarker, messages: impl Iterator<Item = Place>) -> Self {
         let is_unseen = |place: &Place| Some(*place) > mark.last_seen || mark.missed.contains(place);
-        let mut reading = Self {
+        let mut read_state = Self {
             unseen: messages.filter(is_unseen).collect(),
             last_seen: mark.last_seen,
             since_ms: mark.since_ms,
             arrival: None,
             has_changed: false,
         };
-        reading.skip_old();
-        reading
+        read_state.skip_backlog();
+        read_state
     }
 
     pub(super) fn unseen(&self) -> impl Iterator<Item = Place> {
@@ -94,8 +94,8 @@ impl Reading {
         self.has_changed |= Some(place) < self.last_seen;
         self.unseen.insert(place);
         if place.time_ms < self.since_ms {
-            let latest = self.arrival.map_or(now + ARRIVAL_MAX, |(_, latest)| latest);
-            self.arrival = Some(((now + PAUSE).min(latest), latest));
+            let latest = self.arrival.map_or(now + BACKLOG_TIMEOUT, |(_, latest)| latest);
+            self.arrival = Some(((now + BACKLOG_IDLE_TIMEOUT).min(latest), latest));
         }
         self.arrival.is_none()
     }
@@ -114,16 +114,16 @@ impl Reading {
     pub(super) fn end_arrival(&mut self) -> bool {
         let was_arriving = self.arrival.take().is_some();
         if was_arriving {
-            self.skip_old();
+            self.skip_backlog();
         }
         was_arriving
     }
 
     /// Marks all but the end of the backlog as seen.
-    fn skip_old(&mut self) {
+    fn skip_backlog(&mut self) {
         let since_ms = self.since_ms;
         let old = self.unseen.iter().take_while(|place| place.time_ms < since_ms).count();
-        for _ in OLD_MAX..old {
+        for _ in BACKLOG_SHOWN..old {
             if let Some(place) = self.unseen.pop_first() {
                 self.saw(place);
             }
@@ -143,15 +143,15 @@ impl Reading {
     }
 
     /// The marker to store, if it has changed.
-    pub(super) fn take_mark(&mut self) -> Option<Mark> {
+    pub(super) fn take_mark(&mut self) -> Option<ReadMarker> {
         std::mem::take(&mut self.has_changed).then(|| self.mark())
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> ReadMarker {
         let before = self.unseen.iter().copied().take_while(|place| Some(*place) < self.last_seen);
         let missed: Vec<Place> = before.take(MISSED_MAX).collect();
         let last_seen = if missed.len() < MISSED_MAX { self.last_seen } else { missed.last().copied() };
-        Mark { since_ms: self.since_ms, last_seen, missed }
+        ReadMarker { since_ms: self.since_ms, last_seen, missed }
     }
 }
 
@@ -168,52 +168,52 @@ mod tests {
         Place { time_ms, id: MessageId { stream, number: time_ms } }
     }
 
-    fn times(reading: &Reading) -> Vec<u64> {
-        reading.unseen().map(|place| place.time_ms).collect()
+    fn times(read_state: &ReadState) -> Vec<u64> {
+        read_state.unseen().map(|place| place.time_ms).collect()
     }
 
     #[test]
     fn a_message_that_comes_late_is_unseen_even_after_a_restart() {
-        let mut reading = Reading::new(0);
+        let mut read_state = ReadState::new(0);
         for time in [1, 2, 5, 6] {
-            assert!(reading.add(NOW, place(time)));
+            assert!(read_state.add(NOW, place(time)));
         }
-        reading.saw(place(1));
-        reading.saw(place(5));
-        reading.add(NOW, place(3));
-        let mark = reading.take_mark().expect("it has changed");
-        assert_eq!(reading.take_mark(), None);
-        let again = Reading::restore(&mark, [1, 2, 3, 5, 6].map(place).into_iter());
-        assert_eq!((times(&reading), times(&again)), (vec![2, 3, 6], vec![2, 3, 6]));
+        read_state.saw(place(1));
+        read_state.saw(place(5));
+        read_state.add(NOW, place(3));
+        let mark = read_state.take_mark().expect("it has changed");
+        assert_eq!(read_state.take_mark(), None);
+        let again = ReadState::restore(&mark, [1, 2, 3, 5, 6].map(place).into_iter());
+        assert_eq!((times(&read_state), times(&again)), (vec![2, 3, 6], vec![2, 3, 6]));
     }
 
     #[test]
-    fn a_newcomer_sees_the_end_of_the_old_history_when_it_is_complete() {
-        let mut reading = Reading::new(1_000);
+    fn a_newcomer_sees_the_end_of_the_backlog_once_it_is_complete() {
+        let mut read_state = ReadState::new(1_000);
         let seconds = |seconds| NOW + Duration::from_secs(seconds);
         for time in 0..200 {
-            assert!(!reading.add(NOW, place(time)));
+            assert!(!read_state.add(NOW, place(time)));
         }
-        assert!(!reading.add(NOW, place(1_001)), "it comes after the old ones");
-        assert!(!reading.has_arrived(NOW) && reading.has_arrived(seconds(1)));
-        assert_eq!((reading.len(), times(&reading)[0]), (OLD_MAX + 1, 150));
-        assert!(reading.add(seconds(2), place(1_002)));
+        assert!(!read_state.add(NOW, place(1_001)), "it comes after the old ones");
+        assert!(!read_state.has_arrived(NOW) && read_state.has_arrived(seconds(1)));
+        assert_eq!((read_state.len(), times(&read_state)[0]), (BACKLOG_SHOWN + 1, 150));
+        assert!(read_state.add(seconds(2), place(1_002)));
         for second in 3..14 {
-            reading.add(seconds(second), place(300 + second));
+            read_state.add(seconds(second), place(300 + second));
         }
-        assert!(reading.deadline() <= Some(seconds(13)), "it does not wait for ever");
+        assert!(read_state.deadline() <= Some(seconds(13)), "it does not wait for ever");
     }
 
     #[test]
-    fn of_many_missed_messages_the_stored_mark_names_some_and_none_is_lost() {
-        let mut reading = Reading::new(0);
+    fn a_truncated_read_marker_loses_no_unseen_message() {
+        let mut read_state = ReadState::new(0);
         for time in 1..1_000 {
-            reading.add(NOW, place(time));
+            read_state.add(NOW, place(time));
         }
-        reading.saw(place(999));
-        let mark = reading.take_mark().expect("it has changed");
+        read_state.saw(place(999));
+        let mark = read_state.take_mark().expect("it has changed");
         assert_eq!(mark.missed.len(), MISSED_MAX);
-        let again = Reading::restore(&mark, (1..1_000).map(place));
-        assert!(times(&reading).iter().all(|time| times(&again).contains(time)));
+        let again = ReadState::restore(&mark, (1..1_000).map(place));
+        assert!(times(&read_state).iter().all(|time| times(&again).contains(time)));
     }
 }

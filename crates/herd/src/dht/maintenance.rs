@@ -7,19 +7,19 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-use super::answering::SIGNATURES_A_SECOND;
-use super::id::{Half, Node};
-use super::packet::Question;
+use super::id::{Node, ShortId};
+use super::inbound::SIGNATURES_PER_SECOND;
+use super::packet::Rpc;
 use super::ranges::may_share_owner;
 use super::requests::Purpose;
-use super::searching::Aim;
+use super::search::LookupGoal;
 use super::{Dht, DhtEvent};
 
 #[derive(Debug)]
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     pub(super) next_at: Time,
     /// When the bootstrap nodes are pinged next.
-    greet_at: Time,
+    bootstrap_at: Time,
     /// When an incomplete bucket is refreshed next.
     fill_at: Time,
     expire_at: Time,
@@ -27,7 +27,7 @@ pub(super) struct Upkeep {
     refresh_at: Time,
     state: State,
     /// The number of bootstrap pings that are neither answered nor slow yet.
-    greeted: usize,
+    bootstrap_pending: usize,
     pub(super) signatures_left: u32,
     pub(super) own_address: OwnAddress,
 }
@@ -45,29 +45,29 @@ enum State {
 const CONTACTS_MAX: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often the bootstrap nodes are pinged until the node has joined.
-const GREET_AGAIN: Duration = Duration::from_secs(3);
+const BOOTSTRAP_RETRY: Duration = Duration::from_secs(3);
 /// How often a joined node pings its bootstrap nodes, so that a partitioned DHT merges again.
-const GREET_JOINED: Duration = Duration::from_secs(300);
-const GREETED_AT_ONCE: usize = 3;
+const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(300);
+const BOOTSTRAP_FANOUT: usize = 3;
 const FILL_INTERVAL: Duration = Duration::from_secs(15);
 /// The delay from joining to the first neighbour refresh, and the interval between later ones.
 const REFRESH_FIRST: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(900);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 /// How many replacements are pinged per second in order to become contacts.
-const PROVED_A_SECOND: usize = 4;
+const VERIFIED_PER_SECOND: usize = 4;
 
-impl Upkeep {
+impl Maintenance {
     pub(super) fn new(now: Time) -> Self {
         Self {
             next_at: now,
-            greet_at: now,
+            bootstrap_at: now,
             fill_at: now + FILL_INTERVAL,
             expire_at: now + EXPIRE_INTERVAL,
             refresh_at: now,
             state: State::Alone,
-            greeted: 0,
-            signatures_left: SIGNATURES_A_SECOND,
+            bootstrap_pending: 0,
+            signatures_left: SIGNATURES_PER_SECOND,
             own_address: OwnAddress::default(),
         }
     }
@@ -76,43 +76,44 @@ impl Upkeep {
 impl Dht {
     /// Whether the node knows its neighbours.
     pub fn has_joined(&self) -> bool {
-        self.upkeep.state == State::Joined
+        self.maintenance.state == State::Joined
     }
 
-    pub(super) fn upkeep(&mut self, now: Time) {
-        self.upkeep.next_at = now + INTERVAL;
-        self.upkeep.signatures_left = SIGNATURES_A_SECOND;
-        if self.upkeep.state == State::Joined && self.table.is_empty() {
-            self.upkeep.state = State::Alone;
-            self.upkeep.greet_at = now;
+    pub(super) fn maintenance(&mut self, now: Time) {
+        self.maintenance.next_at = now + INTERVAL;
+        self.maintenance.signatures_left = SIGNATURES_PER_SECOND;
+        if self.maintenance.state == State::Joined && self.table.is_empty() {
+            self.maintenance.state = State::Alone;
+            self.maintenance.bootstrap_at = now;
             self.events.push_back(DhtEvent::Alone);
         }
-        if self.upkeep.greeted == 0 {
+        if self.maintenance.bootstrap_pending == 0 {
             // Another node may have contacted this one in the meantime.
             self.join(now);
         }
-        if now >= self.upkeep.greet_at {
-            self.greet(now);
+        if now >= self.maintenance.bootstrap_at {
+            self.ping_bootstrap_nodes(now);
         }
         for contact in self.table.due_for_check(now) {
-            self.ask(now, contact, Question::Ping, Purpose::Check);
+            self.send_request(now, contact, Rpc::Ping, Purpose::Check);
         }
-        for spare in self.table.spares_to_prove(PROVED_A_SECOND) {
-            self.ask(now, spare, Question::Ping, Purpose::Check);
+        for replacement in self.table.replacements_to_verify(VERIFIED_PER_SECOND) {
+            self.send_request(now, replacement, Rpc::Ping, Purpose::Check);
         }
-        if now >= self.upkeep.fill_at {
-            self.upkeep.fill_at = now + FILL_INTERVAL;
+        if now >= self.maintenance.fill_at {
+            self.maintenance.fill_at = now + FILL_INTERVAL;
             let buckets = self.table.buckets_to_fill();
             if let Some(&bucket) = self.rng.pick(&buckets) {
                 self.fill(now, bucket);
             }
         }
-        if self.has_joined() && now >= self.upkeep.refresh_at {
-            self.upkeep.refresh_at = now + self.rng.duration(REFRESH_INTERVAL / 2, REFRESH_INTERVAL * 3 / 2);
+        if self.has_joined() && now >= self.maintenance.refresh_at {
+            self.maintenance.refresh_at =
+                now + self.rng.duration(REFRESH_INTERVAL / 2, REFRESH_INTERVAL * 3 / 2);
             self.refresh_neighbours(now);
         }
-        if now >= self.upkeep.expire_at {
-            self.upkeep.expire_at = now + EXPIRE_INTERVAL;
+        if now >= self.maintenance.expire_at {
+            self.maintenance.expire_at = now + EXPIRE_INTERVAL;
             self.store.expire(now);
         }
         self.publish_due(now);
@@ -129,52 +130,58 @@ impl Dht {
             self.settings.contacts.remove(0);
         }
         self.settings.contacts.push(address);
-        self.upkeep.greeted += 1;
-        self.ask(now, Node { half: Half::default(), address }, Question::Ping, Purpose::Greet);
+        self.maintenance.bootstrap_pending += 1;
+        self.send_request(now, Node { short_id: ShortId::default(), address }, Rpc::Ping, Purpose::Bootstrap);
     }
 
-    fn greet(&mut self, now: Time) {
-        let pause = if self.upkeep.state == State::Joined { GREET_JOINED } else { GREET_AGAIN };
-        self.upkeep.greet_at = now + self.rng.duration(pause / 2, pause * 3 / 2);
+    fn ping_bootstrap_nodes(&mut self, now: Time) {
+        let pause =
+            if self.maintenance.state == State::Joined { BOOTSTRAP_INTERVAL } else { BOOTSTRAP_RETRY };
+        self.maintenance.bootstrap_at = now + self.rng.duration(pause / 2, pause * 3 / 2);
         let mut contacts = self.settings.contacts.clone();
         self.rng.shuffle(&mut contacts);
-        contacts.truncate(GREETED_AT_ONCE);
-        self.upkeep.greeted = contacts.len();
+        contacts.truncate(BOOTSTRAP_FANOUT);
+        self.maintenance.bootstrap_pending = contacts.len();
         for address in contacts {
-            self.ask(now, Node { half: Half::default(), address }, Question::Ping, Purpose::Greet);
+            self.send_request(
+                now,
+                Node { short_id: ShortId::default(), address },
+                Rpc::Ping,
+                Purpose::Bootstrap,
+            );
         }
     }
 
     /// Called when a bootstrap ping is answered or becomes slow. The node waits for all of these pings before
     /// it joins. Otherwise every path of its first lookup would start at the fastest responder, which may be
     /// malicious.
-    pub(super) fn greeting_ended(&mut self, now: Time) {
-        self.upkeep.greeted = self.upkeep.greeted.saturating_sub(1);
-        if self.upkeep.greeted == 0 {
+    pub(super) fn bootstrap_ping_ended(&mut self, now: Time) {
+        self.maintenance.bootstrap_pending = self.maintenance.bootstrap_pending.saturating_sub(1);
+        if self.maintenance.bootstrap_pending == 0 {
             self.join(now);
         }
     }
 
     /// Looks up this node's own id once it has a contact. The lookup introduces the node to its neighbours.
     fn join(&mut self, now: Time) {
-        if self.upkeep.state == State::Alone && !self.table.is_empty() {
-            self.upkeep.state = State::Joining;
-            self.start_lookup(now, self.key.id(), Aim::Join, &[]);
+        if self.maintenance.state == State::Alone && !self.table.is_empty() {
+            self.maintenance.state = State::Joining;
+            self.start_lookup(now, self.key.id(), LookupGoal::Join, &[]);
         }
     }
 
     /// Handles the end of the lookup for this node's own id.
     pub(super) fn joined(&mut self, now: Time) {
         if self.table.is_empty() {
-            self.upkeep.state = State::Alone;
+            self.maintenance.state = State::Alone;
             return;
         }
-        if self.upkeep.state == State::Joined {
+        if self.maintenance.state == State::Joined {
             return;
         }
-        self.upkeep.state = State::Joined;
-        self.upkeep.refresh_at = now + REFRESH_FIRST;
-        self.upkeep.greet_at = now + GREET_JOINED;
+        self.maintenance.state = State::Joined;
+        self.maintenance.refresh_at = now + REFRESH_FIRST;
+        self.maintenance.bootstrap_at = now + BOOTSTRAP_INTERVAL;
         self.events.push_back(DhtEvent::Joined);
         // Kademlia, section 2.3: refresh all buckets farther away than the closest neighbour. One request per
         // bucket is enough, because a response lists k nodes.
@@ -184,9 +191,9 @@ impl Dht {
     }
 
     fn fill(&mut self, now: Time, bucket: u32) {
-        let place = self.key.id().somewhere_at(bucket, &mut self.rng);
-        if let Some(&node) = self.table.closest(place, 1).first() {
-            self.ask(now, node, Question::Nodes { place }, Purpose::Fill);
+        let target = self.key.id().random_with_prefix(bucket, &mut self.rng);
+        if let Some(&node) = self.table.closest(target, 1).first() {
+            self.send_request(now, node, Rpc::FindNode { target }, Purpose::Fill);
         }
     }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 use ovid_agent::time::Time;
 use serde_json::Value;
 
-use super::followers::{Followers, Named, merged};
+use super::followers::{Followers, Registry, merged};
 use super::request;
 use crate::dht::keys::PublicKey;
 use crate::dht::{Dht, DhtEvent, Found, Search};
 
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct Query {
     /// The groups whose followers are requested, or `None` for the names of all groups.
     groups: Option<Vec<String>>,
     /// When the client gets the partial results.
@@ -36,21 +36,21 @@ pub(super) type FirstPings = BTreeMap<String, u64>;
 
 /// The timeout of a query for followers. Results arrive one by one and most are in by then; only dead nodes
 /// take longer.
-const FOLLOWERS_TIME: Duration = Duration::from_millis(1_500);
+const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout of a query for group names. The original client gives up after 10 s.
-const NAMES_TIME: Duration = Duration::from_secs(5);
+const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of groups that one query searches for.
 const SEARCHED_MAX: usize = 128;
 const FOLLOWERS_MAX: usize = 1_024;
 
-impl Question {
+impl Query {
     pub(super) fn new(now: Time, groups: Option<Vec<String>>) -> Self {
-        let due = now + if groups.is_some() { FOLLOWERS_TIME } else { NAMES_TIME };
+        let due = now + if groups.is_some() { FOLLOWERS_TIMEOUT } else { NAMES_TIMEOUT };
         let (open, found) = (BTreeMap::new(), BTreeMap::new());
         Self { groups, due, is_started: false, open, found, searched: 0 }
     }
 
-    pub(super) fn start(&mut self, now: Time, table: &mut Dht, named: &Named, known: &FirstPings) {
+    pub(super) fn start(&mut self, now: Time, table: &mut Dht, registry: &Registry, known: &FirstPings) {
         if std::mem::replace(&mut self.is_started, true) {
             return;
         }
@@ -62,7 +62,7 @@ impl Question {
         }
         // If the DHT is too busy, the client gets only the names that this manager knows.
         self.open.extend(table.groups(now).ok().map(|search| (search, Subject::Names)));
-        self.add_names(now, named.names().cloned().collect(), table, known);
+        self.add_names(now, registry.names().cloned().collect(), table, known);
     }
 
     fn add_names(&mut self, now: Time, names: Vec<String>, table: &mut Dht, known: &FirstPings) {
@@ -130,10 +130,10 @@ impl Question {
     }
 
     /// Builds the response from the results so far.
-    pub(super) fn answer(&self, named: &Named, known: &mut FirstPings) -> Value {
+    pub(super) fn answer(&self, registry: &Registry, known: &mut FirstPings) -> Value {
         let followers = |group: &String| {
             let records = self.found.get(group).into_iter().flat_map(BTreeMap::values);
-            merged(records.cloned().chain(named.followers(group)))
+            merged(records.cloned().chain(registry.followers(group)))
         };
         if let Some(groups) = &self.groups {
             let groups = groups.iter().filter_map(|group| {

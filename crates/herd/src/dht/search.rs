@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::keys::PublicKey;
 use super::lookup::Lookup;
-use super::packet::Question;
+use super::packet::Rpc;
 use super::record::Record;
 use super::requests::Purpose;
 use super::store::KEY_RECORDS_MAX;
@@ -20,14 +20,14 @@ use super::{Dht, DhtError, DhtEvent, DhtSettings, Found, Search};
 #[derive(Debug)]
 pub(super) struct Running {
     lookup: Lookup,
-    aim: Aim,
+    goal: LookupGoal,
     /// The number of pending follow-up requests for more values.
     open: usize,
 }
 
 /// The purpose of a lookup.
 #[derive(Debug)]
-pub(super) enum Aim {
+pub(super) enum LookupGoal {
     Join,
     /// Finds the nodes that should store a record. In the second lookup, `first` holds the result of the
     /// first.
@@ -47,15 +47,15 @@ pub(super) struct Values {
     is_inner: bool,
     is_second: bool,
     /// The newest publication time seen for each value.
-    newest: BTreeMap<Place, u64>,
+    newest: BTreeMap<ValueId, u64>,
     /// A few of the newest records, kept for read repair.
-    repair_records: BTreeMap<Place, Record>,
+    repair_records: BTreeMap<ValueId, Record>,
     /// The version (publication time) of each of these records that each node returned.
-    versions_by_node: BTreeMap<Half, BTreeMap<Place, u64>>,
+    versions_by_node: BTreeMap<ShortId, BTreeMap<ValueId, u64>>,
 }
 
 /// Identifies a value under a key by its publisher and slot.
-type Place = (PublicKey, u8);
+type ValueId = (PublicKey, u8);
 
 /// The maximum number of concurrent lookups. Further searches are queued.
 const RUNNING_MAX: usize = 64;
@@ -93,16 +93,16 @@ impl Dht {
         let records: Vec<Record> = self.store.records(now, key).cloned().collect();
         self.found(now, key, None, &mut values, records);
         let lookup = self.lookup(key, &[]);
-        self.waiting.push_back(Running { lookup, aim: Aim::Values(values), open: 0 });
+        self.waiting.push_back(Running { lookup, goal: LookupGoal::Values(values), open: 0 });
     }
 
     /// Cancels a search. It reports no further events.
     pub fn stop(&mut self, now: Time, search: Search) {
-        let is_it =
-            |running: &Running| matches!(&running.aim, Aim::Values(values) if values.search == search);
-        self.waiting.retain(|running| !is_it(running));
-        let number = self.running.iter().find(|(_, running)| is_it(running)).map(|(number, _)| *number);
-        if let Some(Running { lookup, aim: Aim::Values(values), .. }) =
+        let is_this_search = |running: &Running| matches!(&running.goal, LookupGoal::Values(values) if values.search == search);
+        self.waiting.retain(|running| !is_this_search(running));
+        let number =
+            self.running.iter().find(|(_, running)| is_this_search(running)).map(|(number, _)| *number);
+        if let Some(Running { lookup, goal: LookupGoal::Values(values), .. }) =
             number.and_then(|number| self.running.remove(&number))
         {
             self.repair(now, &lookup, &values);
@@ -112,16 +112,16 @@ impl Dht {
     }
 
     /// Starts a lookup for `target`. `known` holds the closest nodes from an earlier lookup.
-    pub(super) fn start_lookup(&mut self, now: Time, place: Id, aim: Aim, known: &[Node]) {
-        let lookup = self.lookup(place, known);
-        self.start(now, Running { lookup, aim, open: 0 });
+    pub(super) fn start_lookup(&mut self, now: Time, target: Id, goal: LookupGoal, known: &[Node]) {
+        let lookup = self.lookup(target, known);
+        self.start(now, Running { lookup, goal, open: 0 });
     }
 
     /// Only the first path starts with the `known` nodes, so that they cannot mislead the other paths if they
     /// are malicious.
-    fn lookup(&self, place: Id, known: &[Node]) -> Lookup {
+    fn lookup(&self, target: Id, known: &[Node]) -> Lookup {
         let DhtSettings { paths, copies, .. } = self.settings;
-        let mut lookup = Lookup::new(place, paths, copies, &self.table.candidates(place, paths * copies));
+        let mut lookup = Lookup::new(target, paths, copies, &self.table.candidates(target, paths * copies));
         for node in known {
             lookup.add(0, *node);
         }
@@ -129,24 +129,24 @@ impl Dht {
     }
 
     /// Creates a lookup with more paths, starting from nodes that have not been queried yet.
-    fn second_lookup(&self, place: Id, has_asked: impl Fn(Node) -> bool) -> Lookup {
-        let seeds = self.table.candidates(place, usize::MAX).into_iter();
+    fn second_lookup(&self, target: Id, has_queried: impl Fn(Node) -> bool) -> Lookup {
+        let seeds = self.table.candidates(target, usize::MAX).into_iter();
         let seeds: Vec<Node> =
-            seeds.filter(|node| !has_asked(*node)).take(SECOND_PATHS * self.settings.copies).collect();
-        Lookup::new(place, SECOND_PATHS, self.settings.copies, &seeds)
+            seeds.filter(|node| !has_queried(*node)).take(SECOND_PATHS * self.settings.copies).collect();
+        Lookup::new(target, SECOND_PATHS, self.settings.copies, &seeds)
     }
 
     /// Looks up this node's neighbours over many paths, in case malicious nodes hid them during the join.
     pub(super) fn refresh_neighbours(&mut self, now: Time) {
         // Avoid the exact own id, because peers take a lookup for it as a sign of a restart.
-        let place = self.key.id().somewhere_at(NEIGHBOUR_BITS, &mut self.rng);
-        let lookup = self.second_lookup(place, |_| false);
-        self.start(now, Running { lookup, aim: Aim::Join, open: 0 });
+        let target = self.key.id().random_with_prefix(NEIGHBOUR_BITS, &mut self.rng);
+        let lookup = self.second_lookup(target, |_| false);
+        self.start(now, Running { lookup, goal: LookupGoal::Join, open: 0 });
     }
 
     fn start(&mut self, now: Time, running: Running) {
         self.last_search += 1;
-        self.go_on(now, self.last_search, running);
+        self.advance(now, self.last_search, running);
     }
 
     /// Whether a queued search can start now.
@@ -169,37 +169,37 @@ impl Dht {
     }
 
     /// Queries the next nodes, or completes the lookup.
-    fn go_on(&mut self, now: Time, number: u64, mut running: Running) {
-        let place = running.lookup.place;
+    fn advance(&mut self, now: Time, number: u64, mut running: Running) {
+        let target = running.lookup.target;
         for (path, node) in running.lookup.next() {
-            let question = match running.aim {
-                Aim::Values(_) => Question::Values { key: place, skip: 0 },
-                Aim::Join | Aim::Publish { .. } => Question::Nodes { place },
+            let rpc = match running.goal {
+                LookupGoal::Values(_) => Rpc::FindValue { key: target, skip: 0 },
+                LookupGoal::Join | LookupGoal::Publish { .. } => Rpc::FindNode { target },
             };
-            self.ask(now, node, question, Purpose::Lookup { lookup: number, path });
+            self.send_request(now, node, rpc, Purpose::Lookup { lookup: number, path });
         }
         if running.open > 0 || !running.lookup.is_done() {
             self.running.insert(number, running);
             return;
         }
         let is_plausible = self.spreads.is_plausible(&running.lookup, self.settings.copies);
-        match running.aim {
-            Aim::Join => self.joined(now),
-            Aim::Publish { key, slot, first } => {
+        match running.goal {
+            LookupGoal::Join => self.joined(now),
+            LookupGoal::Publish { key, slot, first } => {
                 let is_second = first.is_some();
                 let mut closest = first.unwrap_or_default();
                 closest.extend(running.lookup.closest(self.settings.copies));
-                closest.sort_unstable_by_key(|node| node.half.place().distance(key));
-                closest.dedup_by_key(|node| node.half);
+                closest.sort_unstable_by_key(|node| node.short_id.to_id().distance(key));
+                closest.dedup_by_key(|node| node.short_id);
                 closest.truncate(self.settings.copies);
                 if is_plausible || is_second {
                     return self.publish_to(now, (key, slot), closest);
                 }
-                let lookup = self.second_lookup(key, |node| running.lookup.has_asked(node));
-                let aim = Aim::Publish { key, slot, first: Some(closest) };
-                self.start(now, Running { lookup, aim, open: 0 });
+                let lookup = self.second_lookup(key, |node| running.lookup.has_queried(node));
+                let goal = LookupGoal::Publish { key, slot, first: Some(closest) };
+                self.start(now, Running { lookup, goal, open: 0 });
             }
-            Aim::Values(values) => self.search_ended(now, &running.lookup, values),
+            LookupGoal::Values(values) => self.search_ended(now, &running.lookup, values),
         }
     }
 
@@ -207,8 +207,8 @@ impl Dht {
         let is_enough = values.is_second || values.is_inner && !values.newest.is_empty();
         if !is_enough && !self.table.is_empty() {
             values.is_second = true;
-            let lookup = self.second_lookup(lookup.place, |node| lookup.has_asked(node));
-            return self.start(now, Running { lookup, aim: Aim::Values(values), open: 0 });
+            let lookup = self.second_lookup(lookup.target, |node| lookup.has_queried(node));
+            return self.start(now, Running { lookup, goal: LookupGoal::Values(values), open: 0 });
         }
         self.repair(now, lookup, &values);
         if values.is_inner {
@@ -227,18 +227,18 @@ impl Dht {
         named: &[Node],
     ) {
         let Some(mut running) = self.running.remove(&number) else { return };
-        if let Aim::Values(values) = &mut running.aim {
-            running.open += usize::from(self.ask_for_more(
+        if let LookupGoal::Values(values) = &mut running.goal {
+            running.open += usize::from(self.request_more(
                 now,
                 number,
-                (running.lookup.place, node),
+                (running.lookup.target, node),
                 records.len(),
                 held,
             ));
-            self.found(now, running.lookup.place, Some(node.half), values, records);
+            self.found(now, running.lookup.target, Some(node.short_id), values, records);
         }
         running.lookup.answered(path, node, named);
-        self.go_on(now, number, running);
+        self.advance(now, number, running);
     }
 
     /// Handles the next page of values from a node whose values do not fit into one response.
@@ -251,17 +251,17 @@ impl Dht {
     ) {
         let Some(mut running) = self.running.remove(&number) else { return };
         running.open = running.open.saturating_sub(1);
-        if let Aim::Values(values) = &mut running.aim {
-            let (place, so_far) = (running.lookup.place, skipped + records.len());
+        if let LookupGoal::Values(values) = &mut running.goal {
+            let (target, so_far) = (running.lookup.target, skipped + records.len());
             if !records.is_empty() {
-                running.open += usize::from(self.ask_for_more(now, number, (place, node), so_far, held));
+                running.open += usize::from(self.request_more(now, number, (target, node), so_far, held));
             }
-            self.found(now, place, Some(node.half), values, records);
+            self.found(now, target, Some(node.short_id), values, records);
         }
-        self.go_on(now, number, running);
+        self.advance(now, number, running);
     }
 
-    fn ask_for_more(
+    fn request_more(
         &mut self,
         now: Time,
         lookup: u64,
@@ -272,7 +272,7 @@ impl Dht {
         let has_more = skip < held.min(KEY_RECORDS_MAX);
         if has_more {
             // If the response had no records, the first record did not fit.
-            self.ask(now, node, Question::Values { key, skip }, Purpose::More { lookup, skip });
+            self.send_request(now, node, Rpc::FindValue { key, skip }, Purpose::More { lookup, skip });
         }
         has_more
     }
@@ -292,22 +292,22 @@ impl Dht {
     fn change(&mut self, now: Time, number: u64, change: impl FnOnce(&mut Running)) {
         if let Some(mut running) = self.running.remove(&number) {
             change(&mut running);
-            self.go_on(now, number, running);
+            self.advance(now, number, running);
         }
     }
 
     /// Reports the new values among `records`, which come from the node `by` or from the local store.
-    fn found(&mut self, now: Time, key: Id, by: Option<Half>, search: &mut Values, records: Vec<Record>) {
+    fn found(&mut self, now: Time, key: Id, by: Option<ShortId>, search: &mut Values, records: Vec<Record>) {
         let unix_ms = self.clock.unix_ms(now);
         if let Some(by) = by {
             search.versions_by_node.entry(by).or_default();
         }
         let mut values = Vec::new();
         for record in records {
-            let place = (record.publisher, record.slot);
-            let newest = search.newest.get(&place).copied();
+            let value_id = (record.publisher, record.slot);
+            let newest = search.newest.get(&value_id).copied();
             if newest.is_some_and(|newest| newest > record.published_ms) {
-                search.remember_version(by, place, record.published_ms);
+                search.remember_version(by, value_id, record.published_ms);
                 continue;
             }
             let is_known = newest == Some(record.published_ms);
@@ -316,9 +316,10 @@ impl Dht {
                 {
                     continue;
                 }
-                search.newest.insert(place, record.published_ms);
-                if search.repair_records.len() < REPAIRED_MAX || search.repair_records.contains_key(&place) {
-                    search.repair_records.insert(place, record.clone());
+                search.newest.insert(value_id, record.published_ms);
+                if search.repair_records.len() < REPAIRED_MAX || search.repair_records.contains_key(&value_id)
+                {
+                    search.repair_records.insert(value_id, record.clone());
                 }
                 // Report a withdrawal only if the value was reported before.
                 if !record.value.is_empty() || newest.is_some() {
@@ -326,7 +327,7 @@ impl Dht {
                     values.push(Found { publisher, slot, value, published_ms });
                 }
             }
-            search.remember_version(by, place, record.published_ms);
+            search.remember_version(by, value_id, record.published_ms);
         }
         if values.is_empty() {
             return;
@@ -342,19 +343,19 @@ impl Dht {
     /// returned none (Kademlia, section 2.3).
     fn repair(&mut self, now: Time, lookup: &Lookup, values: &Values) {
         let is_without =
-            |node: &Node| values.versions_by_node.get(&node.half).is_some_and(BTreeMap::is_empty);
+            |node: &Node| values.versions_by_node.get(&node.short_id).is_some_and(BTreeMap::is_empty);
         let closest: Vec<Node> = lookup.closest(self.settings.copies).collect();
         let lacking = closest.iter().find(|node| is_without(node)).copied();
         for node in closest {
-            let is_needed = |(place, record): &(&Place, &Record)| {
-                let shown = values.versions_by_node.get(&node.half).and_then(|shown| shown.get(place));
+            let is_needed = |(value_id, record): &(&ValueId, &Record)| {
+                let shown = values.versions_by_node.get(&node.short_id).and_then(|shown| shown.get(value_id));
                 shown.map_or(lacking == Some(node), |shown| *shown < record.published_ms)
             };
             let records = values
                 .repair_records
                 .iter()
                 .filter(is_needed)
-                .map(|(_, record)| (lookup.place, record.clone()));
+                .map(|(_, record)| (lookup.target, record.clone()));
             let records: Vec<(Id, Record)> = records.collect();
             if !records.is_empty() {
                 self.send_copies(now, node, records, &Purpose::Repair);
@@ -375,12 +376,12 @@ impl Values {
         }
     }
 
-    fn remember_version(&mut self, by: Option<Half>, place: Place, published_ms: u64) {
+    fn remember_version(&mut self, by: Option<ShortId>, value_id: ValueId, published_ms: u64) {
         let shown = by.and_then(|by| self.versions_by_node.get_mut(&by));
         if let Some(shown) =
-            shown.filter(|shown| shown.len() < REPAIRED_MAX || self.repair_records.contains_key(&place))
+            shown.filter(|shown| shown.len() < REPAIRED_MAX || self.repair_records.contains_key(&value_id))
         {
-            shown.insert(place, published_ms);
+            shown.insert(value_id, published_ms);
         }
     }
 }
@@ -401,7 +402,7 @@ const SPREAD_DIVISOR: u64 = 2;
 impl Spreads {
     fn is_plausible(&mut self, lookup: &Lookup, count: usize) -> bool {
         let Some(last) = lookup.closest(count).nth(count - 1) else { return true };
-        let spread = last.half.place().distance(lookup.place).leading();
+        let spread = last.short_id.to_id().distance(lookup.target).leading();
         if self.0.len() >= SPREADS_MAX {
             self.0.pop_front();
         }

@@ -8,12 +8,12 @@ use ovid_agent::time::Time;
 use ovid_log::values::Change;
 use sha2::{Digest, Sha256};
 
-use super::following::message_name;
+use super::subscriptions::message_name;
 use super::{CommandError, Group, Node, NodeEvent};
-use crate::groups::charter::{Ruling, RulingError};
 use crate::groups::group::{GroupSecret, Invitation};
 use crate::groups::message::{Content, GroupId, Kind, Message, MessageId};
 use crate::groups::person::{BoxKey, Identity, PersonId};
+use crate::groups::policy::{PolicyChange, PolicyError};
 use crate::groups::presence::CALLS_MAX;
 
 impl Node {
@@ -112,7 +112,7 @@ impl Node {
         if *why == Refusal::Busy {
             self.stored.put_back(record);
             self.last_token = 0;
-            self.store_at = Some(now + STORE_AGAIN);
+            self.store_at = Some(now + STORE_RETRY_DELAY);
             return;
         }
         let why = &why.to_string();
@@ -134,10 +134,15 @@ impl Node {
     }
 
     /// Changes a group's policy, if the user is allowed to.
-    pub fn rule(&mut self, now: Time, id: GroupId, ruling: Ruling) -> Result<(), CommandError> {
+    pub fn change_policy(
+        &mut self,
+        now: Time,
+        id: GroupId,
+        change: PolicyChange,
+    ) -> Result<(), CommandError> {
         let at = self.at(now);
         let group = self.groups.get_mut(&id).ok_or(CommandError::NotFollowed)?;
-        group.follower.rule(at, &self.me, ruling)?;
+        group.follower.change_policy(at, &self.me, change)?;
         self.settle_group(now, id);
         Ok(())
     }
@@ -148,9 +153,9 @@ impl Node {
         let group = group.follower.group().clone();
         let seed = GroupSecret(self.secrets.fresh());
         let key = Identity::of_seed(seed.0).id();
-        self.rule(now, id, Ruling::Invitation { key, is_open: true })?;
+        self.change_policy(now, id, PolicyChange::Invitation { key, is_open: true })?;
         let nodes = vec![self.address()];
-        Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(RulingError::Public))
+        Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(PolicyError::Public))
     }
 
     /// Introduces the user to a private group.
@@ -229,6 +234,6 @@ impl Node {
 }
 
 /// The retry delay when the log is busy.
-const STORE_AGAIN: Duration = Duration::from_millis(100);
+const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The maximum number of messages that wait to be stored.
 const UNSENT_MAX: usize = 1000;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use ovid_agent::codec::Encoded;
 use ovid_agent::time::Time;
 
-use super::id::{Half, Id, Node};
+use super::id::{Id, Node, ShortId};
 use super::packet::{
-    AMPLIFICATION_MAX, Outcome, PACKET_BYTES_MAX, PROOF_BYTES, Packet, Proof, Question, Reply, Request,
+    AMPLIFICATION_MAX, Outcome, PACKET_BYTES_MAX, PROOF_BYTES, Packet, Proof, Reply, Request, Rpc,
 };
 use super::record::Record;
 use super::requests::Purpose;
@@ -15,7 +15,7 @@ use super::{Dht, Work};
 
 /// The rate limit on creating and verifying signatures for other nodes, so that a request flood cannot
 /// saturate the CPU.
-pub(super) const SIGNATURES_A_SECOND: u32 = 2_000;
+pub(super) const SIGNATURES_PER_SECOND: u32 = 2_000;
 /// Unknown senders are pinged only while fewer requests than this are pending, since their addresses may be
 /// spoofed.
 const CHECKS_MAX: usize = 256;
@@ -23,95 +23,101 @@ const CHECKS_MAX: usize = 256;
 const IPV6_BYTES: usize = 12;
 
 impl Dht {
-    pub(super) fn requested(&mut self, now: Time, from: SocketAddr, request: Request, request_bytes: usize) {
-        let Request { number, to, from: half, prove, question, .. } = request;
-        let work = question.work();
-        let own = u64::try_from(self.key.id().half().0 >> 64).expect("64 bits");
-        let asker = Node { half, address: from };
+    pub(super) fn handle_request(
+        &mut self,
+        now: Time,
+        from: SocketAddr,
+        request: Request,
+        request_bytes: usize,
+    ) {
+        let Request { nonce, to, from: short_id, prove, rpc, .. } = request;
+        let work = rpc.work();
+        let own = u64::try_from(self.key.id().short_id().0 >> 64).expect("64 bits");
+        let requester = Node { short_id, address: from };
         // A proof tells a sender that expected a different node here that the node is gone, and tells a
         // sender that has moved its new address.
-        let prove = prove || to != 0 && to != own || self.table.has_moved(asker);
+        let prove = prove || to != 0 && to != own || self.table.has_moved(requester);
         if prove && !self.spend_signatures(1) {
             return;
         }
         let proof_bytes = if prove { PROOF_BYTES + if from.is_ipv6() { IPV6_BYTES } else { 0 } } else { 0 };
         let bytes_max = (request_bytes * AMPLIFICATION_MAX).min(PACKET_BYTES_MAX).saturating_sub(proof_bytes);
-        let has_started = matches!(question, Question::Nodes { place } if place.half() == half);
-        let reply = match question {
-            Question::Ping => Reply::Pong,
-            Question::Nodes { place } => self.nodes_close_to(place, half, bytes_max),
-            Question::Values { key, skip } => self.values_of(now, key, skip, half, bytes_max),
-            Question::Store { records } => self.keep(now, half, records),
+        let has_started = matches!(rpc, Rpc::FindNode { target } if target.short_id() == short_id);
+        let reply = match rpc {
+            Rpc::Ping => Reply::Pong,
+            Rpc::FindNode { target } => self.nodes_close_to(target, short_id, bytes_max),
+            Rpc::FindValue { key, skip } => self.values_of(now, key, skip, short_id, bytes_max),
+            Rpc::Store { records } => self.store_records(now, short_id, records),
         };
         let bytes = if prove {
             let unix_s = self.clock.own_ms(now) / 1_000;
-            let proof = Proof { key: self.key.public(), you_are_at: from, unix_s };
-            Packet::proved(number, proof, reply, &self.key)
+            let proof = Proof { key: self.key.public(), observed_address: from, unix_s };
+            Packet::signed_response(nonce, proof, reply, &self.key)
         } else {
-            Packet::Answer { number, reply }.encoded()
+            Packet::Response { nonce, reply }.encoded()
         };
         if bytes.len() <= request_bytes * AMPLIFICATION_MAX {
             self.transmit(from, bytes, work);
         }
-        if half == Half::default() {
+        if short_id == ShortId::default() {
             return;
         }
         if has_started
-            && self.table.has_proved(asker)
+            && self.table.has_proved(requester)
             && self.requests.len() < CHECKS_MAX
-            && let Some(key) = self.store.copied_to(now, half)
+            && let Some(key) = self.store.copied_to(now, short_id)
         {
             // A node that looks up its own id has just started and has lost its records. The request may be
             // spoofed, so verify that first.
-            self.ask(now, asker, Question::Values { key, skip: 0 }, Purpose::Recheck);
+            self.send_request(now, requester, Rpc::FindValue { key, skip: 0 }, Purpose::Recheck);
         }
-        if self.table.wants(asker) && self.requests.len() < CHECKS_MAX {
-            self.ask(now, asker, Question::Ping, Purpose::Check);
+        if self.table.wants(requester) && self.requests.len() < CHECKS_MAX {
+            self.send_request(now, requester, Rpc::Ping, Purpose::Check);
         }
     }
 
-    fn nodes_close_to(&self, place: Id, asker: Half, bytes_max: usize) -> Reply {
+    fn nodes_close_to(&self, target: Id, requester: ShortId, bytes_max: usize) -> Reply {
         let reply = |nodes| Reply::Found { held: 0, records: Vec::new(), nodes };
         let mut room = bytes_max.saturating_sub(HEAD_BYTES);
         let copies = self.settings.copies;
-        let mut closest = self.table.closest(place, copies);
-        if closest.iter().any(|node| node.half == asker) {
-            closest = self.table.closest(place, copies + 1);
-            closest.retain(|node| node.half != asker);
+        let mut closest = self.table.closest(target, copies);
+        if closest.iter().any(|node| node.short_id == requester) {
+            closest = self.table.closest(target, copies + 1);
+            closest.retain(|node| node.short_id != requester);
         }
         let others = closest.into_iter();
         reply(others.take_while(|node| take_room(&mut room, node.encoded().len())).collect())
     }
 
-    fn values_of(&self, now: Time, key: Id, skip: usize, asker: Half, bytes_max: usize) -> Reply {
+    fn values_of(&self, now: Time, key: Id, skip: usize, requester: ShortId, bytes_max: usize) -> Reply {
         let held = self.store.records(now, key).count();
         if held == 0 {
-            return self.nodes_close_to(key, asker, bytes_max);
+            return self.nodes_close_to(key, requester, bytes_max);
         }
         let mut room = bytes_max.saturating_sub(HEAD_BYTES);
         let fits = |record: &&Record| take_room(&mut room, record.encoded().len());
         let records: Vec<Record> =
             self.store.records(now, key).skip(skip).take_while(fits).cloned().collect();
         let left = if skip == 0 { room + HEAD_BYTES } else { 0 };
-        let Reply::Found { nodes, .. } = self.nodes_close_to(key, asker, left) else {
+        let Reply::Found { nodes, .. } = self.nodes_close_to(key, requester, left) else {
             unreachable!("`nodes_close_to` always returns `Found`")
         };
         Reply::Found { held, records, nodes }
     }
 
     /// Handles a `Store` request from the node `by`.
-    fn keep(&mut self, now: Time, by: Half, records: Vec<(Id, Record)>) -> Reply {
-        let keep = |(key, record)| self.keep_one(now, by, key, record);
-        Reply::Stored { outcomes: records.into_iter().map(keep).collect() }
+    fn store_records(&mut self, now: Time, by: ShortId, records: Vec<(Id, Record)>) -> Reply {
+        let store = |(key, record)| self.store_record(now, by, key, record);
+        Reply::Stored { outcomes: records.into_iter().map(store).collect() }
     }
 
-    fn keep_one(&mut self, now: Time, by: Half, key: Id, record: Record) -> Outcome {
+    fn store_record(&mut self, now: Time, by: ShortId, key: Id, record: Record) -> Outcome {
         // Reject the record if enough closer nodes are known. The threshold is 2k rather than k, because
         // routing tables differ between nodes.
         let copies = self.settings.copies;
         let own = self.key.id().distance(key);
         let closest = self.table.closest(key, 2 * copies);
-        if closest.get(2 * copies - 1).is_some_and(|node| node.half.place().distance(key) < own) {
+        if closest.get(2 * copies - 1).is_some_and(|node| node.short_id.to_id().distance(key) < own) {
             return Outcome::NotClose;
         }
         if !self.spend_signatures(1) {
@@ -121,20 +127,20 @@ impl Dht {
             return Outcome::Invalid;
         };
         // The sender stores the record on all of the closest nodes, so assume that they have it.
-        let others = closest.iter().take(copies).map(|node| node.half).filter(|half| *half != by);
+        let others = closest.iter().take(copies).map(|node| node.short_id).filter(|short_id| *short_id != by);
         let holders = others.chain([by]).collect();
         self.store.insert(key, record, now + remaining, holders)
     }
 
     fn spend_signatures(&mut self, count: u32) -> bool {
-        let left = self.upkeep.signatures_left.checked_sub(count);
-        self.upkeep.signatures_left = left.unwrap_or(0);
+        let left = self.maintenance.signatures_left.checked_sub(count);
+        self.maintenance.signatures_left = left.unwrap_or(0);
         left.is_some()
     }
 }
 
 /// The size of a response's tag, nonce and length fields.
-const HEAD_BYTES: usize = 14;
+pub(super) const HEAD_BYTES: usize = 14;
 
 /// Subtracts `bytes` from `room` if they fit. Otherwise leaves `room` unchanged for a smaller item.
 fn take_room(room: &mut usize, bytes: usize) -> bool {
@@ -143,11 +149,11 @@ fn take_room(room: &mut usize, bytes: usize) -> bool {
     left.is_some()
 }
 
-impl Question {
+impl Rpc {
     fn work(&self) -> Work {
         match self {
             Self::Ping => Work::Contacts,
-            Self::Nodes { .. } | Self::Values { .. } => Work::Lookups,
+            Self::FindNode { .. } | Self::FindValue { .. } => Work::Lookups,
             Self::Store { .. } => Work::Records,
         }
     }
@@ -156,7 +162,7 @@ impl Question {
 impl Purpose {
     pub(super) fn work(&self) -> Work {
         match self {
-            Self::Greet | Self::Check | Self::Fill => Work::Contacts,
+            Self::Bootstrap | Self::Check | Self::Fill => Work::Contacts,
             Self::Lookup { .. } | Self::More { .. } => Work::Lookups,
             Self::Publish { .. } | Self::Replicate { .. } | Self::Repair | Self::Recheck => Work::Records,
         }

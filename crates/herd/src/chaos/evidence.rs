@@ -85,12 +85,12 @@ pub struct Counts {
 
 /// Collects the evidence while the workload runs.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct EvidenceCollector {
     evidence: Mutex<Evidence>,
     counts: Mutex<Counts>,
 }
 
-impl Ledger {
+impl EvidenceCollector {
     pub fn evidence(&self) -> MutexGuard<'_, Evidence> {
         self.evidence.lock().unwrap_or_else(PoisonError::into_inner)
     }

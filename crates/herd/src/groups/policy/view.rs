@@ -5,23 +5,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest, Sha256};
 
-use super::setting::{Register, Ruling};
-use super::{Change, Epoch, Member, Place, Stored};
+use super::setting::{PolicyChange, Register};
+use super::{Change, Epoch, Member, Stored, Version};
 use crate::groups::person::PersonId;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     pub founder: Option<PersonId>,
     pub moderators: BTreeSet<PersonId>,
-    pub topic: Option<(Place, String)>,
+    pub topic: Option<(Version, String)>,
     pub members: BTreeMap<PersonId, Member>,
     /// Maps each member who was admitted only by an invitation to that invitation's key.
     pub newcomers: BTreeMap<PersonId, PersonId>,
     pub epoch: Epoch,
     pub opened: BTreeSet<PersonId>,
     pub closed: BTreeSet<PersonId>,
-    removed: BTreeMap<PersonId, (Place, bool)>,
-    muted: BTreeMap<PersonId, (Place, u64)>,
+    removed: BTreeMap<PersonId, (Version, bool)>,
+    muted: BTreeMap<PersonId, (Version, u64)>,
 }
 
 /// The membership settings about one user.
@@ -46,12 +46,12 @@ impl View {
                 if author == person {
                     candidate.own = Some(stored);
                 }
-                if may_set && candidate.named.is_none_or(|named| named.place() < stored.place()) {
+                if may_set && candidate.named.is_none_or(|named| named.version() < stored.version()) {
                     candidate.named = Some(stored);
                 }
             } else if may_set {
                 view.add(stored);
-                if stored.can_shut_out() {
+                if stored.can_revoke_access() {
                     narrowing.update(stored.hash);
                 }
             }
@@ -131,28 +131,30 @@ impl View {
     }
 
     fn add(&mut self, stored: &Stored) {
-        let place = stored.place();
+        let version = stored.version();
         match &stored.setting.ruling {
-            Ruling::Moderator { person, yes: true } => {
+            PolicyChange::Moderator { person, yes: true } => {
                 self.moderators.insert(*person);
             }
-            Ruling::Invitation { key, is_open } => {
+            PolicyChange::Invitation { key, is_open } => {
                 // A closing wins regardless of timestamps, so a false timestamp cannot reopen an invitation.
                 if *is_open { &mut self.opened } else { &mut self.closed }.insert(*key);
             }
-            Ruling::Removed { person, yes } => keep_latest(&mut self.removed, *person, place, *yes),
-            Ruling::Muted { person, until_ms } => keep_latest(&mut self.muted, *person, place, *until_ms),
-            Ruling::Topic(topic) if self.topic.as_ref().is_none_or(|(latest, _)| *latest < place) => {
-                self.topic = Some((place, topic.clone()));
+            PolicyChange::Removed { person, yes } => keep_latest(&mut self.removed, *person, version, *yes),
+            PolicyChange::Muted { person, until_ms } => {
+                keep_latest(&mut self.muted, *person, version, *until_ms);
             }
-            Ruling::Moderator { .. } | Ruling::Topic(_) | Ruling::Member { .. } => {}
+            PolicyChange::Topic(topic) if self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) => {
+                self.topic = Some((version, topic.clone()));
+            }
+            PolicyChange::Moderator { .. } | PolicyChange::Topic(_) | PolicyChange::Member { .. } => {}
         }
     }
 
     fn add_candidate(&mut self, person: PersonId, candidate: &Candidate<'_>) {
         // For the key and nickname, the user's own setting takes precedence over a moderator's.
         let Some(Stored { setting, .. }) = candidate.own.or(candidate.named) else { return };
-        let Ruling::Member { box_key, nick, ticket, .. } = &setting.ruling else { return };
+        let PolicyChange::Member { box_key, nick, ticket, .. } = &setting.ruling else { return };
         if self.is_removed(person) {
             return;
         }
@@ -169,15 +171,15 @@ impl View {
     /// The removed users, most recent first.
     fn removals(&self) -> Vec<PersonId> {
         let mut removals: Vec<_> =
-            self.removed.iter().map(|(person, (place, _))| (*place, *person)).collect();
+            self.removed.iter().map(|(person, (version, _))| (*version, *person)).collect();
         removals.retain(|(_, person)| self.is_removed(*person));
         removals.sort_unstable_by(|one, other| other.cmp(one));
         removals.into_iter().map(|(_, person)| person).collect()
     }
 }
 
-fn keep_latest<T>(map: &mut BTreeMap<PersonId, (Place, T)>, person: PersonId, place: Place, value: T) {
-    if map.get(&person).is_none_or(|(latest, _)| *latest < place) {
-        map.insert(person, (place, value));
+fn keep_latest<T>(map: &mut BTreeMap<PersonId, (Version, T)>, person: PersonId, version: Version, value: T) {
+    if map.get(&person).is_none_or(|(latest, _)| *latest < version) {
+        map.insert(person, (version, value));
     }
 }

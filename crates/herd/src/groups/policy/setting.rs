@@ -12,12 +12,13 @@ pub struct Setting {
     pub author: PersonId,
     /// In milliseconds since 1970 (UTC).
     pub time_ms: u64,
-    pub ruling: Ruling,
+    /// The change that this setting makes.
+    pub ruling: PolicyChange,
     pub signature: Signature,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum PolicyChange {
     Moderator {
         person: PersonId,
         yes: bool,
@@ -70,7 +71,7 @@ pub(super) enum Register {
 encoded! { struct Setting { author, time_ms, ruling, signature } }
 encoded! { struct Ticket { invitation, signature } }
 encoded! {
-    enum Ruling {
+    enum PolicyChange {
         0 => Moderator { person, yes },
         1 => Invitation { key, is_open },
         2 => Removed { person, yes },
@@ -86,7 +87,7 @@ pub const TOPIC_BYTES_MAX: usize = 400;
 pub const NICK_BYTES_MAX: usize = 64;
 
 impl Setting {
-    pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: Ruling) -> Self {
+    pub(super) fn new(group: GroupId, author: &Identity, time_ms: u64, ruling: PolicyChange) -> Self {
         let mut setting = Self { author: author.id(), time_ms, ruling, signature: [0; 64] };
         setting.signature = author.sign(&setting.signed(group));
         setting
@@ -95,7 +96,7 @@ impl Setting {
     /// Verifies the author's signature, and that of the ticket if there is one, for this group.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
         let has_ticket = match &self.ruling {
-            Ruling::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
+            PolicyChange::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),
             _ => true,
         };
         has_ticket && self.author.has_signed(&self.signed(group), &self.signature)
@@ -115,7 +116,7 @@ impl Setting {
     }
 }
 
-impl Ruling {
+impl PolicyChange {
     pub(super) fn register(&self) -> Register {
         match *self {
             Self::Moderator { person, .. } => Register::Moderator(person),
@@ -128,7 +129,7 @@ impl Ruling {
     }
 
     /// Whether the change's texts are within their limits and free of control characters.
-    pub(super) fn has_proper_text(&self) -> bool {
+    pub(super) fn has_valid_text(&self) -> bool {
         let is_proper = |text: &str, max| text.len() <= max && !text.chars().any(char::is_control);
         match self {
             Self::Topic(topic) => is_proper(topic, TOPIC_BYTES_MAX),

@@ -22,7 +22,7 @@
 //! unauthorized setting waits in a small pool, because the setting that authorizes its author may arrive
 //! later. If the pool evicts it, the followers' fingerprints differ and they exchange their settings again.
 
-mod rulings;
+mod changes;
 mod setting;
 #[cfg(test)]
 mod tests;
@@ -33,9 +33,9 @@ use std::collections::BTreeMap;
 use ovid_agent::codec::encoded;
 use thiserror::Error;
 
-pub use self::rulings::{MEMBERS_MAX, RulingError};
+pub use self::changes::{MEMBERS_MAX, PolicyError};
 use self::setting::Register;
-pub use self::setting::{FOR_GOOD, NICK_BYTES_MAX, Ruling, Setting, TOPIC_BYTES_MAX, Ticket};
+pub use self::setting::{FOR_GOOD, NICK_BYTES_MAX, PolicyChange, Setting, TOPIC_BYTES_MAX, Ticket};
 use self::view::View;
 use super::group::{Access, GroupRef};
 use super::message::GroupId;
@@ -43,7 +43,7 @@ use super::person::{BoxKey, Identity, PersonId};
 
 /// The policy of one group: its settings and the state derived from them.
 #[derive(Clone, Debug)]
-pub struct Charter {
+pub struct GroupPolicy {
     group: GroupRef,
     id: GroupId,
     settings: BTreeMap<(Register, PersonId), Stored>,
@@ -57,7 +57,7 @@ struct Stored {
 }
 
 /// A setting's time and hash. Of two conflicting settings, the one with the greater version wins.
-type Place = (u64, [u8; 32]);
+type Version = (u64, [u8; 32]);
 
 /// A user's role in a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,13 +135,13 @@ pub(super) const EPOCH_REMOVED_MAX: usize = 100;
 
 /// A class of settings that share one limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Drawer {
+enum Quota {
     Leader(PersonId, u8),
     Newcomers(PersonId),
     Pool,
 }
 
-impl Charter {
+impl GroupPolicy {
     pub fn new(group: GroupRef) -> Self {
         let founder = match group.access() {
             Access::Private { founder, .. } => Some(*founder),
@@ -181,9 +181,10 @@ impl Charter {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
         let ahead = self.settings.iter().filter(|((_, author), stored)| is_ahead(*author, stored));
-        let rulings: Vec<Ruling> = ahead.map(|(_, stored)| stored.setting.ruling.clone()).collect();
+        let policy_changes: Vec<PolicyChange> =
+            ahead.map(|(_, stored)| stored.setting.ruling.clone()).collect();
         self.settings.retain(|(_, author), stored| !is_ahead(*author, stored));
-        rulings.into_iter().map(|ruling| self.sign(me, now_ms, ruling)).collect()
+        policy_changes.into_iter().map(|change| self.sign(me, now_ms, change)).collect()
     }
 
     /// The valid settings, in an order in which another follower can accept them one by one.
@@ -271,10 +272,10 @@ impl Charter {
             return Err(Refused::Future { ahead_ms });
         }
         let present = self.settings.get(&(setting.ruling.register(), setting.author));
-        if present.is_some_and(|present| present.place() >= (setting.time_ms, setting.hash())) {
+        if present.is_some_and(|present| present.version() >= (setting.time_ms, setting.hash())) {
             return Ok(false);
         }
-        if !setting.ruling.has_proper_text() || !setting.is_genuine(self.id) {
+        if !setting.ruling.has_valid_text() || !setting.is_genuine(self.id) {
             return Err(Refused::Forged);
         }
         self.learn_founder(setting.author);
@@ -309,18 +310,18 @@ impl Charter {
     }
 
     fn prune(&mut self) -> bool {
-        let mut drawers = BTreeMap::<Drawer, Vec<(Place, (Register, PersonId))>>::new();
+        let mut quotas = BTreeMap::<Quota, Vec<(Version, (Register, PersonId))>>::new();
         for (&(register, author), stored) in &self.settings {
-            if let Some(drawer) = self.drawer(register, author) {
-                drawers.entry(drawer).or_default().push((stored.place(), (register, author)));
+            if let Some(quota) = self.quota(register, author) {
+                quotas.entry(quota).or_default().push((stored.version(), (register, author)));
             }
         }
         let before = self.settings.len();
-        for (drawer, mut settings) in drawers {
-            let limit = match drawer {
-                Drawer::Leader(..) => settings.first().map_or(0, |(_, (register, _))| register.limit()),
-                Drawer::Newcomers(_) => NEWCOMERS_MAX,
-                Drawer::Pool => POOL_MAX,
+        for (quota, mut settings) in quotas {
+            let limit = match quota {
+                Quota::Leader(..) => settings.first().map_or(0, |(_, (register, _))| register.limit()),
+                Quota::Newcomers(_) => NEWCOMERS_MAX,
+                Quota::Pool => POOL_MAX,
             };
             if settings.len() > limit {
                 settings.sort_unstable_by(|one, other| other.cmp(one));
@@ -334,14 +335,14 @@ impl Charter {
 
     /// The limit that applies to a setting. Members' settings about themselves usually need none, since each
     /// member has only one.
-    fn drawer(&self, register: Register, author: PersonId) -> Option<Drawer> {
+    fn quota(&self, register: Register, author: PersonId) -> Option<Quota> {
         if self.view.may_set(author, register) {
-            return Some(Drawer::Leader(author, register.kind()));
+            return Some(Quota::Leader(author, register.kind()));
         }
         if !self.counts(register, author) {
-            return Some(Drawer::Pool);
+            return Some(Quota::Pool);
         }
-        self.view.newcomers.get(&author).map(|invitation| Drawer::Newcomers(*invitation))
+        self.view.newcomers.get(&author).map(|invitation| Quota::Newcomers(*invitation))
     }
 
     fn counts(&self, register: Register, author: PersonId) -> bool {
@@ -358,15 +359,17 @@ impl Charter {
 }
 
 impl Stored {
-    fn place(&self) -> Place {
+    fn version(&self) -> Version {
         (self.setting.time_ms, self.hash)
     }
 
     /// Whether this setting, or undoing it, can revoke a user's access.
-    fn can_shut_out(&self) -> bool {
+    fn can_revoke_access(&self) -> bool {
         matches!(
             self.setting.ruling,
-            Ruling::Moderator { .. } | Ruling::Removed { .. } | Ruling::Invitation { is_open: false, .. }
+            PolicyChange::Moderator { .. }
+                | PolicyChange::Removed { .. }
+                | PolicyChange::Invitation { is_open: false, .. }
         )
     }
 }

@@ -63,7 +63,7 @@ impl WebSocket {
         }
         if headers.key.is_empty()
             || headers.version != "13"
-            || !(any_page || headers.is_own_page(self.on_loopback))
+            || !(any_page || headers.is_same_origin(self.on_loopback))
         {
             out.extend_from_slice(
                 b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n",
@@ -167,7 +167,7 @@ impl Headers {
     ///
     /// Another site could point its own name at this machine (DNS rebinding). On loopback, the host must
     /// therefore name this machine, as for HTTP.
-    fn is_own_page(&self, on_loopback: bool) -> bool {
+    fn is_same_origin(&self, on_loopback: bool) -> bool {
         let host =
             |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase();
         let Some(origin) = &self.origin else { return true };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_answered_as_the_rfc_says() {
+    fn the_handshake_matches_the_example_in_rfc_6455() {
         let (web, answer) =
             opened(&["Sec-WebSocket-Protocol: x, binary.ircv3.net, text.ircv3.net"]).expect("open");
         assert!(answer.contains("Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n"), "{answer}");
@@ -258,14 +258,14 @@ mod tests {
     }
 
     #[test]
-    fn pages_of_other_sites_are_refused() {
+    fn cross_origin_requests_are_rejected() {
         assert!(opened(&["Origin: https://a.b"]).is_some());
         assert!(opened(&["Origin: https://evil.example"]).is_none());
         assert!(opened(&["Origin: null"]).is_none());
     }
 
     #[test]
-    fn a_name_that_leads_to_this_machine_is_no_page_of_its_own() {
+    fn dns_rebinding_is_rejected_on_loopback() {
         let opens = |host: &str, origin: &str| {
             opened_at(&format!("Host: {host}"), true, &[&format!("Origin: {origin}")]).is_some()
         };

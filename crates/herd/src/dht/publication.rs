@@ -7,10 +7,10 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 
 use super::id::{Id, Node};
-use super::packet::{Outcome, Question};
+use super::packet::{Outcome, Rpc};
 use super::record::{LIFETIME_MAX, Record, SLOTS, VALUE_BYTES_MAX};
 use super::requests::Purpose;
-use super::searching::Aim;
+use super::search::LookupGoal;
 use super::{Dht, DhtError, DhtEvent};
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ enum State {
     /// Looking up the nodes closest to the key.
     FindingNodes,
     /// Waiting for the responses to the `Store` requests.
-    Storing { asked: usize, open: usize, refused: usize },
+    Storing { asked: usize, pending: usize, refused: usize },
 }
 
 /// The maximum number of values that one node publishes.
@@ -41,7 +41,7 @@ const PUBLICATIONS_MAX: usize = 65_536;
 const INTERVAL_FIRST: Duration = Duration::from_secs(120);
 const INTERVAL_MIN: Duration = Duration::from_secs(30);
 /// The retry delay for a value that no node stored.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How far a record's timestamp may be ahead of the local clock: half of the clock skew that other nodes
 /// tolerate.
 const AHEAD_MS_MAX: u64 = 150_000;
@@ -82,8 +82,8 @@ impl Dht {
     }
 
     /// Whether another node stores this node's value for this key and slot.
-    pub(super) fn is_published(&self, place: &(Id, u8)) -> bool {
-        self.publications.get(place).is_some_and(|publication| !publication.holders.is_empty())
+    pub(super) fn is_published(&self, key_slot: &(Id, u8)) -> bool {
+        self.publications.get(key_slot).is_some_and(|publication| !publication.holders.is_empty())
     }
 
     /// The first of a key's `slots` slots that this node does not use.
@@ -91,14 +91,14 @@ impl Dht {
         (0..slots).find(|slot| !self.publications.contains_key(&(key, *slot)))
     }
 
-    fn change_publication(&mut self, now: Time, place: (Id, u8), value: Bytes, lifetime: Duration) {
-        let former = self.publications.remove(&place);
+    fn change_publication(&mut self, now: Time, key_slot: (Id, u8), value: Bytes, lifetime: Duration) {
+        let former = self.publications.remove(&key_slot);
         let (published_ms, holders) =
             former.map(|former| (former.published_ms, former.holders)).unwrap_or_default();
         let (state, interval) = (State::Due(now), INTERVAL_FIRST.min(lifetime / 3));
         self.publications
-            .insert(place, Publication { value, lifetime, published_ms, state, interval, holders });
-        self.upkeep.next_at = self.upkeep.next_at.min(now);
+            .insert(key_slot, Publication { value, lifetime, published_ms, state, interval, holders });
+        self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
     /// Republishes all values after a clock correction. Other nodes reject records with a wrong timestamp, or
@@ -107,7 +107,7 @@ impl Dht {
         for publication in self.publications.values_mut() {
             publication.state = State::Due(now);
         }
-        self.upkeep.next_at = self.upkeep.next_at.min(now);
+        self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
     pub(super) fn publish_due(&mut self, now: Time) {
@@ -115,29 +115,29 @@ impl Dht {
             return;
         }
         let due = self.publications.iter().filter(|(_, publication)| publication.is_due(now));
-        let due: Vec<(Id, u8)> = due.map(|(place, _)| *place).collect();
-        for place in due {
+        let due: Vec<(Id, u8)> = due.map(|(key_slot, _)| *key_slot).collect();
+        for key_slot in due {
             if !self.has_room_for_lookups() {
                 return;
             }
-            let Some(publication) = self.publications.get_mut(&place) else { continue };
+            let Some(publication) = self.publications.get_mut(&key_slot) else { continue };
             publication.state = State::FindingNodes;
             let holders = publication.holders.clone();
             self.start_lookup(
                 now,
-                place.0,
-                Aim::Publish { key: place.0, slot: place.1, first: None },
+                key_slot.0,
+                LookupGoal::Publish { key: key_slot.0, slot: key_slot.1, first: None },
                 &holders,
             );
         }
     }
 
     /// Signs the record and stores it on the closest nodes that the lookup found.
-    pub(super) fn publish_to(&mut self, now: Time, place: (Id, u8), mut closest: Vec<Node>) {
-        let (key, slot) = place;
+    pub(super) fn publish_to(&mut self, now: Time, key_slot: (Id, u8), mut closest: Vec<Node>) {
+        let (key, slot) = key_slot;
         let unix_ms = self.clock.unix_ms(now);
         let own = self.key.id().distance(key);
-        let Some(publication) = self.publications.get_mut(&place) else { return };
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         if publication.state != State::FindingNodes {
             // The value changed during the lookup, and the new value gets its own lookup.
             return;
@@ -152,19 +152,19 @@ impl Dht {
         publication.adapt(&closest);
         publication.holders.clear();
         let is_close = closest.len() < self.settings.copies
-            || closest.last().is_some_and(|last| last.half.place().distance(key) > own);
+            || closest.last().is_some_and(|last| last.short_id.to_id().distance(key) > own);
         if is_close {
             closest.truncate(self.settings.copies - 1);
-            let copies = closest.iter().map(|node| node.half).collect();
+            let copies = closest.iter().map(|node| node.short_id).collect();
             self.store.insert(key, record.clone(), now + lifetime, copies);
         }
-        publication.state = State::Storing { asked: closest.len(), open: closest.len(), refused: 0 };
+        publication.state = State::Storing { asked: closest.len(), pending: closest.len(), refused: 0 };
         if closest.is_empty() {
-            return self.publication_ended(now, place);
+            return self.publication_ended(now, key_slot);
         }
         for node in closest {
             let records = vec![(key, record.clone())];
-            self.ask(now, node, Question::Store { records }, Purpose::Publish { key, slot });
+            self.send_request(now, node, Rpc::Store { records }, Purpose::Publish { key, slot });
         }
     }
 
@@ -172,16 +172,16 @@ impl Dht {
     pub(super) fn published_at(
         &mut self,
         now: Time,
-        place: (Id, u8),
+        key_slot: (Id, u8),
         by: Option<Node>,
         outcome: Option<Outcome>,
     ) {
         let unix_ms = self.clock.unix_ms(now);
-        let Some(publication) = self.publications.get_mut(&place) else { return };
-        let State::Storing { open, refused, .. } = &mut publication.state else { return };
-        *open -= 1;
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
+        let State::Storing { pending, refused, .. } = &mut publication.state else { return };
+        *pending -= 1;
         *refused += usize::from(outcome == Some(Outcome::Full));
-        let is_last = *open == 0;
+        let is_last = *pending == 0;
         match outcome {
             Some(Outcome::Kept) => publication.holders.extend(by),
             // A malicious node could report a timestamp that would make other nodes reject the next record.
@@ -191,26 +191,26 @@ impl Dht {
             _ => {}
         }
         if is_last {
-            self.publication_ended(now, place);
+            self.publication_ended(now, key_slot);
         }
     }
 
-    fn publication_ended(&mut self, now: Time, place: (Id, u8)) {
-        let Some(publication) = self.publications.get_mut(&place) else { return };
+    fn publication_ended(&mut self, now: Time, key_slot: (Id, u8)) {
+        let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         let copies = publication.holders.len();
-        let (key, slot) = place;
+        let (key, slot) = key_slot;
         // A node that holds the previous version never rejects an update as full, so a rejected withdrawal
         // needs no retry.
         let is_refused = copies == 0
             && matches!(publication.state, State::Storing { asked, refused, .. } if refused * 2 > asked);
         if publication.value.is_empty() && (copies > 0 || is_refused) {
-            self.publications.remove(&place);
+            self.publications.remove(&key_slot);
             return;
         }
         let wait = match copies {
             // The key is full. Wait for other values to expire.
             0 if is_refused => publication.lifetime / 3,
-            0 => TRY_AGAIN,
+            0 => RETRY_DELAY,
             _ => publication.interval,
         };
         publication.state = State::Due(now + self.rng.duration(wait * 3 / 4, wait * 5 / 4));
@@ -234,8 +234,11 @@ impl Publication {
         if self.holders.is_empty() {
             return;
         }
-        let stayed =
-            self.holders.iter().filter(|holder| closest.iter().any(|node| node.half == holder.half)).count();
+        let stayed = self
+            .holders
+            .iter()
+            .filter(|holder| closest.iter().any(|node| node.short_id == holder.short_id))
+            .count();
         let longest = self.lifetime / 3;
         if stayed * 2 < self.holders.len() {
             self.interval = (self.interval / 2).max(INTERVAL_MIN.min(longest));

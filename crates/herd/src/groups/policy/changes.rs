@@ -1,0 +1,263 @@
+//! Creates settings: checks the author's permission, and adds the other settings that a change implies.
+
+use thiserror::Error;
+
+use super::setting::{PolicyChange, Register, Setting, Ticket};
+use super::{GroupPolicy, Member, Role, Version};
+use crate::groups::group::{Access, Invitation};
+use crate::groups::person::{Identity, PersonId};
+
+/// Why a policy change is not allowed. The messages are shown to users.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum PolicyError {
+    #[error("nobody moderates an open group; create your own with `found`")]
+    Open,
+    #[error("nobody moderates a direct conversation")]
+    Direct,
+    #[error("only the founder can appoint or dismiss moderators")]
+    Founder,
+    #[error("only the founder and the moderators can do this")]
+    Moderator,
+    #[error("nobody can mute or remove the founder")]
+    AgainstFounder,
+    #[error("only the founder can remove a moderator")]
+    AgainstModerator,
+    #[error("a moderator cannot be muted; the founder can dismiss them first")]
+    MuteModerator,
+    #[error("you were removed from this group; a moderator can let you in again")]
+    Removed,
+    #[error("this group is public, so it has no invitations and no member list")]
+    Public,
+    #[error("this user is not a member of the group")]
+    Outsider,
+    #[error("this invitation is closed: ask for a new one")]
+    Closed,
+    #[error("a private group has at most {MEMBERS_MAX} members")]
+    Crowded,
+    #[error("the text must be a single line of at most {0} bytes")]
+    Text(usize),
+    #[error("a group keeps at most {0} settings of this kind per user, and all of yours are still in effect")]
+    Full(usize),
+}
+
+/// The maximum number of members of a private group.
+pub const MEMBERS_MAX: usize = 500;
+
+impl GroupPolicy {
+    /// Returns the settings that `me` must send, in order, to make a change. Does not apply them.
+    pub fn set(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Result<Vec<Setting>, PolicyError> {
+        self.check(me.id(), &change)?;
+        let policy_changes = self.with_implied_changes(change);
+        let mut draft = Draft { policy: self.clone(), me, now_ms, settings: Vec::new() };
+        draft.policy.learn_founder(me.id());
+        for change in self.explicit_memberships(me, now_ms, &policy_changes).into_iter().chain(policy_changes)
+        {
+            draft.write(change)?;
+        }
+        Ok(draft.settings)
+    }
+
+    /// Creates the membership setting by which users introduce themselves to a private group: the founder
+    /// when creating it, a newcomer with an invitation, or a member with a new nickname.
+    pub fn introduce(
+        &self,
+        me: &Identity,
+        now_ms: u64,
+        nick: &str,
+        invitation: Option<&Invitation>,
+    ) -> Result<Setting, PolicyError> {
+        if !matches!(self.group.access(), Access::Private { .. }) {
+            return Err(PolicyError::Public);
+        }
+        let ticket = match invitation {
+            Some(invitation) => Some(Ticket::new(self.id, invitation.seed, me.id())),
+            None => self.own_ticket(me.id()),
+        };
+        if self.is_removed(me.id()) {
+            return Err(PolicyError::Removed);
+        }
+        let is_member = self.role(me.id()) != Role::Outsider;
+        if !is_member && ticket.is_none_or(|ticket| self.view.closed.contains(&ticket.invitation)) {
+            return Err(if ticket.is_some() { PolicyError::Closed } else { PolicyError::Outsider });
+        }
+        let (person, box_key, nick) = (me.id(), me.box_key(), nick.to_owned());
+        let change = PolicyChange::Member { person, box_key, nick, ticket };
+        check_text(&change)?;
+        Ok(self.sign(me, now_ms, change))
+    }
+
+    fn own_ticket(&self, person: PersonId) -> Option<Ticket> {
+        match self.settings.get(&(Register::Member(person), person))?.setting.ruling {
+            PolicyChange::Member { ticket, .. } => ticket,
+            _ => None,
+        }
+    }
+
+    fn check(&self, me: PersonId, change: &PolicyChange) -> Result<(), PolicyError> {
+        let role = self.role(me);
+        let is_private = match self.group.access() {
+            Access::Open => return Err(PolicyError::Open),
+            Access::Direct { .. } => return Err(PolicyError::Direct),
+            access => matches!(access, Access::Private { .. }),
+        };
+        if !matches!(role, Role::Founder | Role::Moderator) {
+            return Err(PolicyError::Moderator);
+        }
+        check_text(change)?;
+        match *change {
+            PolicyChange::Moderator { .. } if role != Role::Founder => Err(PolicyError::Founder),
+            PolicyChange::Moderator { person, yes: true }
+                if self.role(person) == Role::Outsider && is_private =>
+            {
+                Err(PolicyError::Outsider)
+            }
+            PolicyChange::Removed { person, yes: true } | PolicyChange::Muted { person, .. }
+                if self.role(person) == Role::Founder =>
+            {
+                Err(PolicyError::AgainstFounder)
+            }
+            PolicyChange::Removed { person, yes: true }
+                if self.role(person) == Role::Moderator && role != Role::Founder =>
+            {
+                Err(PolicyError::AgainstModerator)
+            }
+            PolicyChange::Muted { person, .. } if self.role(person) == Role::Moderator => {
+                Err(PolicyError::MuteModerator)
+            }
+            PolicyChange::Invitation { .. } | PolicyChange::Member { .. } if !is_private => {
+                Err(PolicyError::Public)
+            }
+            PolicyChange::Invitation { is_open: true, .. } if self.view.members.len() >= MEMBERS_MAX => {
+                Err(PolicyError::Crowded)
+            }
+            PolicyChange::Member { person, .. }
+                if self.view.members.len() >= MEMBERS_MAX && !self.view.members.contains_key(&person) =>
+            {
+                Err(PolicyError::Crowded)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Expands a change into itself and the changes that it requires.
+    fn with_implied_changes(&self, change: PolicyChange) -> Vec<PolicyChange> {
+        match change {
+            PolicyChange::Removed { person, yes: true } => {
+                let dismissal = PolicyChange::Moderator { person, yes: false };
+                let dismissal = (self.role(person) == Role::Moderator).then_some(dismissal);
+                // The removed user may have the invitations, and could rejoin under a new identity.
+                let invitations = self.view.open_invitations();
+                let closings = invitations.map(|key| PolicyChange::Invitation { key, is_open: false });
+                dismissal.into_iter().chain([change]).chain(closings).collect()
+            }
+            PolicyChange::Moderator { person, yes: true } | PolicyChange::Member { person, .. }
+                if self.is_removed(person) =>
+            {
+                vec![PolicyChange::Removed { person, yes: false }, change]
+            }
+            _ => vec![change],
+        }
+    }
+
+    /// Explicitly adds the members who would otherwise lose their membership as a side effect of these
+    /// changes.
+    fn explicit_memberships(
+        &self,
+        me: &Identity,
+        now_ms: u64,
+        policy_changes: &[PolicyChange],
+    ) -> Vec<PolicyChange> {
+        let mut after = self.clone();
+        after.learn_founder(me.id());
+        for change in policy_changes {
+            let setting = after.sign(me, now_ms, change.clone());
+            after.keep(setting);
+        }
+        after.refresh();
+        let is_lost = |person| !after.view.members.contains_key(&person) && !after.is_removed(person);
+        let lost = self.view.members.iter().filter(|(person, _)| is_lost(**person));
+        lost.map(|(person, Member { box_key, nick })| PolicyChange::Member {
+            person: *person,
+            box_key: *box_key,
+            nick: nick.clone(),
+            ticket: None,
+        })
+        .collect()
+    }
+
+    /// Signs a change with a timestamp later than that of every valid setting for its register.
+    pub(super) fn sign(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Setting {
+        let register = change.register();
+        let before = self.settings.range((register, PersonId([0; 32]))..=(register, PersonId([255; 32])));
+        let counting = before.filter(|((register, author), _)| self.counts(*register, *author));
+        let latest = counting.map(|(_, stored)| stored.setting.time_ms + 1).max();
+        Setting::new(self.id, me, now_ms.max(latest.unwrap_or(0)), change)
+    }
+}
+
+/// A batch of settings under construction.
+struct Draft<'a> {
+    policy: GroupPolicy,
+    me: &'a Identity,
+    now_ms: u64,
+    settings: Vec<Setting>,
+}
+
+impl Draft<'_> {
+    fn write(&mut self, change: PolicyChange) -> Result<(), PolicyError> {
+        if !self.policy.settings.contains_key(&(change.register(), self.me.id())) {
+            self.make_room(change.register())?;
+        }
+        self.sign(change);
+        Ok(())
+    }
+
+    /// Prepares for the limit to evict the author's oldest setting of this kind: renews the oldest settings
+    /// that are still in effect, until the oldest one has no effect.
+    fn make_room(&mut self, register: Register) -> Result<(), PolicyError> {
+        let is_mine = |other: Register, author| author == self.me.id() && other.kind() == register.kind();
+        let mine = self.policy.settings.iter().filter(|((other, author), _)| is_mine(*other, *author));
+        let mut mine: Vec<(Version, PolicyChange)> =
+            mine.map(|(_, stored)| (stored.version(), stored.setting.ruling.clone())).collect();
+        if mine.len() < register.limit() {
+            return Ok(());
+        }
+        mine.sort_unstable_by_key(|(version, _)| *version);
+        let idle = mine.iter().position(|(_, change)| !self.is_in_effect(change));
+        let idle = idle.ok_or(PolicyError::Full(register.limit()))?;
+        for (_, change) in mine.drain(..idle) {
+            self.sign(change);
+        }
+        Ok(())
+    }
+
+    fn is_in_effect(&self, change: &PolicyChange) -> bool {
+        let view = &self.policy.view;
+        match change {
+            PolicyChange::Moderator { yes, .. } => *yes,
+            PolicyChange::Invitation { key, is_open: true } => !view.closed.contains(key),
+            // A closing matters only if another moderator opened the invitation.
+            PolicyChange::Invitation { key, is_open: false } => view.opened.contains(key),
+            PolicyChange::Removed { person, yes } => *yes && view.is_removed(*person),
+            PolicyChange::Muted { person, until_ms } => {
+                *until_ms > self.now_ms && view.muted_until(*person) == *until_ms
+            }
+            PolicyChange::Topic(_) => true,
+            PolicyChange::Member { person, .. } => view.members.contains_key(person),
+        }
+    }
+
+    fn sign(&mut self, change: PolicyChange) {
+        let setting = self.policy.sign(self.me, self.now_ms, change);
+        self.policy.keep(setting.clone());
+        self.settings.push(setting);
+    }
+}
+
+fn check_text(change: &PolicyChange) -> Result<(), PolicyError> {
+    match change {
+        _ if change.has_valid_text() => Ok(()),
+        PolicyChange::Topic(_) => Err(PolicyError::Text(super::TOPIC_BYTES_MAX)),
+        _ => Err(PolicyError::Text(super::NICK_BYTES_MAX)),
+    }
+}

@@ -142,7 +142,7 @@ impl View {
             }
             PolicyChange::Removed { person, yes } => keep_latest(&mut self.removed, *person, version, *yes),
             PolicyChange::Muted { person, until_ms } => {
-                keep_latest(&mut self.muted, *person, version, *until_ms)
+                keep_latest(&mut self.muted, *person, version, *until_ms);
             }
             PolicyChange::Topic(topic) if self.topic.as_ref().is_none_or(|(latest, _)| *latest < version) => {
                 self.topic = Some((version, topic.clone()));

@@ -9,15 +9,22 @@ mod serve;
 mod services;
 pub mod sim;
 
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::process::ExitCode;
 
 use clap::Subcommand;
 use ovid_agent::Registry;
 
+/// The first default HTTP address. It is optional, because other programs, such as Herd, often use this port.
+const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
+/// The second default HTTP address, where Consul clients look for their agent.
+const HTTP_CONSUL: SocketAddr = SocketAddr::new(HTTP.ip(), 8500);
+
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum GossipCommand {
     /// Run the gossip daemon on this host
+    #[command(alias = "agent")]
     Serve(Box<serve::ServeArgs>),
     /// List the members of the cluster
     Members(commands::MembersArgs),

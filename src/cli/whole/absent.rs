@@ -23,7 +23,7 @@ pub(super) fn run(command: Command, _registry: &Registry, _extras: Extras) -> an
 /// Adds to an error about an unknown command how to get the full program.
 pub(super) fn explain(mut error: Error) -> Error {
     if error.kind() == ErrorKind::InvalidSubcommand {
-        let tip = "this ovid was built for the lab alone; `cargo build --release` builds all of it";
+        let tip = "this is the reduced build for labs; `cargo build --release` builds the full program";
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error

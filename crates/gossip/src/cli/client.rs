@@ -1,23 +1,30 @@
 //! The HTTP client that the commands use to reach a daemon.
 
+use std::cell::OnceCell;
 use std::fmt::Write as _;
+use std::net::SocketAddr;
 
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use clap::Args;
 use http::Request;
 use http_body_util::Full;
-use ovid_grid::http::{HttpError, exchange};
+use ovid_grid::http::{HttpError, PROBE_TIMEOUT, exchange, request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use super::{HTTP, HTTP_CONSUL};
 
 // Selects the daemon. (A `///` comment here would replace the help text of the commands that flatten this
 // struct.)
 #[derive(Debug, Args)]
 pub(super) struct DaemonArgs {
-    /// The daemon's HTTP address
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8080", env = "OVID_GOSSIP")]
-    http: String,
+    /// The daemon's HTTP address [default: 127.0.0.1:8080, or 127.0.0.1:8500 if the daemon is only there]
+    #[arg(long, value_name = "ADDRESS", env = "OVID_GOSSIP")]
+    http: Option<String>,
+    /// The default address at which the daemon was found.
+    #[arg(skip)]
+    found: OnceCell<String>,
     /// The cluster, if the daemon belongs to several [default: its first cluster]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
@@ -50,6 +57,15 @@ fn encoded(text: &str) -> String {
 }
 
 impl DaemonArgs {
+    fn address(&self) -> &str {
+        let is_daemon = |at: &SocketAddr| {
+            let members = request(*at, "GET", "/api/members", Bytes::new(), PROBE_TIMEOUT);
+            members.is_ok_and(|members| serde_json::from_slice::<Vec<IgnoredAny>>(&members).is_ok())
+        };
+        let find = || [HTTP, HTTP_CONSUL].into_iter().find(is_daemon).unwrap_or(HTTP).to_string();
+        self.http.as_ref().unwrap_or_else(|| self.found.get_or_init(find))
+    }
+
     /// Sends a request and returns the response body.
     pub(super) fn send(&self, method: &str, target: Target, body: Bytes) -> anyhow::Result<Bytes> {
         let mut answer = Vec::new();
@@ -63,7 +79,7 @@ impl DaemonArgs {
     pub(super) fn get<T: DeserializeOwned>(&self, target: Target) -> anyhow::Result<T> {
         let answer = self.send("GET", target, Bytes::new())?;
         serde_json::from_slice(&answer)
-            .with_context(|| format!("unexpected response from {}: is it a gossip daemon?", self.http))
+            .with_context(|| format!("unexpected response from {}: is it a gossip daemon?", self.address()))
     }
 
     /// Sends a request and calls `on_part` with each chunk of the response as it arrives.
@@ -74,18 +90,20 @@ impl DaemonArgs {
         body: Bytes,
         on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
+        // The search starts its own runtime, so it cannot run inside this one.
+        let daemon = self.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
-        runtime.block_on(self.exchange(method, target, body, on_part))
+        runtime.block_on(self.exchange(daemon, method, target, body, on_part))
     }
 
     async fn exchange(
         &self,
+        daemon: &str,
         method: &str,
         target: Target,
         body: Bytes,
         on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        let daemon = &self.http;
         let target = match &self.overlay {
             Some(overlay) => target.with("overlay", overlay),
             None => target,
@@ -99,6 +117,10 @@ impl DaemonArgs {
             HttpError::NoConnection(error) => anyhow!(error).context(format!(
                 "no gossip daemon at {daemon}: `ovid gossip serve` starts one, and --http names another port"
             )),
+            // The daemon's errors are plain text, so this JSON comes from another program, such as Herd.
+            HttpError::Refused { status: 404, text } if text.starts_with('{') => anyhow!(
+                "{daemon} is not a gossip daemon: `ovid gossip serve` starts one, and --http names another port"
+            ),
             HttpError::Refused { text, .. } => anyhow!(text),
             HttpError::NoAnswer(error) => error,
         })

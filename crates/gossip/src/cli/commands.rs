@@ -1,13 +1,13 @@
 //! The commands that send requests to a running daemon.
 
-use std::io::{Read as _, Write as _, stdin, stdout};
+use std::io::{Read as _, Write as _, stdin};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::bail;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use ovid_agent::text::printable;
+use ovid_agent::text::{printable, stdout};
 use ovid_grid::grid::table;
 use serde_json::Value;
 
@@ -249,8 +249,12 @@ fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
     let answer: Value = serde_json::from_slice(&answer)?;
     let new = text(&answer["new"]);
     for _ in 0..ROTATION_POLLS_MAX {
-        let keys: Vec<Value> = args.daemon.get(Target::new(&["api", "keys"]))?;
-        if keys.iter().any(|key| key["fingerprint"] == *new && key["used"] == true) {
+        let mut keys: Vec<Value> = args.daemon.get(Target::new(&["api", "keys"]))?;
+        if let Some(primary) = keys.iter_mut().find(|key| key["fingerprint"] == *new && key["used"] == true) {
+            if args.json {
+                primary["key"] = answer["key"].clone();
+                return print_json(&keys);
+            }
             list_keys(args)?;
             return print(&format!("new members need --key {}\n", text(&answer["key"])));
         }
@@ -300,7 +304,7 @@ pub(super) fn text(value: &Value) -> String {
 }
 
 pub(super) fn print(text: &str) -> anyhow::Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     out.write_all(printable(text, "\n").as_bytes())?;
     out.flush()?;
     Ok(())

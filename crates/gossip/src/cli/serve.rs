@@ -20,10 +20,11 @@ use serde_json::{Value, json};
 
 use self::overlays::{FoundKey, OverlayOptions, Wire, check, find_keys, store_keys};
 use super::services::read_services;
+use super::{HTTP, HTTP_CONSUL};
 use crate::daemon::check_overlay_name;
 use crate::daemon::model::Command;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command")]
 #[command(next_help_heading = "Cluster")]
 pub struct ServeArgs {
@@ -83,13 +84,8 @@ pub struct ServeArgs {
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
     verbose: u8,
-    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated
-    #[arg(
-        long,
-        value_name = "ADDRESS",
-        default_values = ["127.0.0.1:8080", "127.0.0.1:8500"],
-        help_heading = "Clients"
-    )]
+    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated [default: 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
+    #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
     http: Vec<SocketAddr>,
     /// The DNS address (UDP and TCP)
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8600", help_heading = "Clients")]
@@ -165,6 +161,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         bail!("--services and --tag require ovid's own protocol: gossiperl supports neither");
     }
     check_ports(args, &overlays)?;
+    let args = &args.with_default_http();
     let keys = find_keys(&overlays, &args.data)?;
     let advertised = args.advertise.unwrap_or_else(|| own_ip(args.bind));
     let on = box_address((args.bind, args.port).into());
@@ -185,6 +182,15 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
 }
 
 impl ServeArgs {
+    fn with_default_http(&self) -> Self {
+        let mut args = self.clone();
+        if args.http.is_empty() {
+            args.http.extend(TcpListener::bind(HTTP).is_ok().then_some(HTTP));
+            args.http.push(HTTP_CONSUL);
+        }
+        args
+    }
+
     /// All clusters: first the one configured by the top-level flags, then those from `--also`.
     fn overlays(&self) -> Vec<OverlayOptions> {
         let first = OverlayOptions {
@@ -274,7 +280,7 @@ fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
 /// later.
 fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
-    for at in &args.http {
+    for at in if args.http.is_empty() { &[HTTP_CONSUL] } else { &args.http[..] } {
         TcpListener::bind(at).with_context(|| in_use(*at, "--http"))?;
     }
     TcpListener::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;

@@ -1,8 +1,9 @@
-//! Lists the files that are embedded for `ovid master`, `ovid grade` and `ovid lab`; `src/main.rs` includes the list.
+//! Lists the files that are embedded for `ovid master`, `ovid grade` and `ovid lab`; `src/main.rs` includes
+//! the list.
 //!
-//! This script only has to run when a file is added or removed. The compiler tracks the contents of the files, so a
-//! change in Python does not rebuild the library. In the release profile the folders are tracked, too; in the others
-//! a test fails when `touch build.rs` is needed.
+//! This script only has to run when a file is added or removed. The compiler tracks the contents of the
+//! files, so a change in Python does not rebuild the library. In the release profile the folders are tracked,
+//! too; in the others a test fails when `touch build.rs` is needed.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -1,5 +1,5 @@
-//! The command line, with one file for each subcommand. It parses arguments, starts the module that does the work, and turns errors into one line
-//! on standard error and an exit status. It contains no protocol rule.
+//! The command line, with one file for each subcommand. It parses arguments, starts the module that does the
+//! work, and turns errors into one line on standard error and an exit status. It contains no protocol rule.
 
 #[cfg(feature = "full")]
 mod bench;
@@ -30,7 +30,8 @@ use crate::registry::Registry;
 
 /// The exit status for invalid arguments and for a port that is in use.
 pub const EXIT_USAGE: u8 = 2;
-/// The exit status when the reader of standard output has closed it, as if SIGPIPE had killed the process. It is not 0, because the command did not finish.
+/// The exit status when the reader of standard output has closed it, as if SIGPIPE had killed the process. It
+/// is not 0, because the command did not finish.
 const EXIT_CLOSED_OUTPUT: u8 = 141;
 
 /// A toolkit for teaching, testing and running distributed systems.
@@ -41,7 +42,8 @@ struct Cli {
     command: Command,
 }
 
-/// The commands. `defer` builds the arguments of a command only when it is called, which saves memory in a lab's server.
+/// The commands. `defer` builds the arguments of a command only when it is called, which saves memory in a
+/// lab's server.
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 #[cfg_attr(
@@ -69,7 +71,8 @@ pub fn run_with(registry: Registry, scenarios: Vec<Box<dyn ovid_sim::Scenario>>)
     start(registry, whole::Extras { scenarios, ..whole::Extras::default() })
 }
 
-/// Like [`run`]. The commands `master`, `grade` and `lab` take their scripts, tests and starter code from `files`.
+/// Like [`run`]. The commands `master`, `grade` and `lab` take their scripts, tests and starter code from
+/// `files`.
 #[cfg(feature = "full")]
 pub fn run_with_files(registry: Registry, files: &'static [File]) -> ExitCode {
     start(registry, whole::Extras { files, ..whole::Extras::default() })

@@ -1,5 +1,6 @@
-//! Helps `unsupported` to keep the names that version 0.1 has replaced. `#[deprecated]` has no effect on a `pub use`, so
-//! each is an item of its own. Methods are in the module `deprecated` of the crate that owns their type.
+//! Helps `unsupported` to keep the names that version 0.1 has replaced. `#[deprecated]` has no effect on a
+//! `pub use`, so each is an item of its own. Methods are in the module `deprecated` of the crate that owns
+//! their type.
 
 use ovid_server::server::ListenerId;
 
@@ -17,7 +18,7 @@ macro_rules! renamed {
 
 #[deprecated = "use `should_log`"]
 pub fn count(so_far: &mut u64) -> bool {
-    ovid_agent::seldom::should_log(so_far)
+    ovid_agent::log_throttle::should_log(so_far)
 }
 
 /// A type alias cannot construct a tuple struct.

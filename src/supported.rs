@@ -3,23 +3,26 @@
 pub mod agent {
     //! The contract between an agent and its host.
     //!
-    //! An **agent** is a state machine. It changes only when [`Agent::handle`] receives an [`Input`], and it puts its
-    //! outputs into an [`Outbox`]. A **host** runs agents: it is a server of a grid, or the simulator. The same agent
-    //! runs in both.
+    //! An **agent** is a state machine. It changes only when [`Agent::handle`] receives an [`Input`], and it
+    //! puts its outputs into an [`Outbox`]. A **host** runs agents: it is a server of a grid, or the
+    //! simulator. The same agent runs in both.
     //!
     //! **The rules.**
-    //! 1. The host passes one input to the agent, carries out all outputs in order, and then passes the next input.
-    //! 2. An agent has no clock, socket, thread, file or random source of its own. The host passes the time in; random
-    //!    numbers come from the seed in [`Setup`].
-    //! 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be harmless.
-    //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] are facts. A sent message is queued, not delivered: it is lost if its
-    //!    link goes down first.
-    //! 5. Within one epoch of a link, messages arrive in the order in which they were sent, each at most once. A host may
-    //!    deliberately break this rule (a lossy transport), and then its documentation says so.
-    //! 6. State that has to survive a crash goes through the log: the agent proposes a record ([`Outbox::propose`]) and
-    //!    changes its state only on [`Input::Committed`]. It withholds everything that depends on the record until then.
-    //!    An agent that implements a log itself writes to its disk by [`Write`], and withholds in the same way until
-    //!    [`Input::Stored`].
+    //! 1. The host passes one input to the agent, carries out all outputs in order, and then passes the next
+    //!    input.
+    //! 2. An agent has no clock, socket, thread, file or random source of its own. The host passes the time
+    //!    in; random numbers come from the seed in [`Setup`].
+    //! 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be
+    //!    harmless.
+    //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] are facts. A sent message is queued, not delivered: it is
+    //!    lost if its link goes down first.
+    //! 5. Within one epoch of a link, messages arrive in the order in which they were sent, each at most
+    //!    once. A host may deliberately break this rule (a lossy transport), and then its documentation says
+    //!    so.
+    //! 6. State that has to survive a crash goes through the log: the agent proposes a record
+    //!    ([`Outbox::propose`]) and changes its state only on [`Input::Committed`]. It withholds everything
+    //!    that depends on the record until then. An agent that implements a log itself writes to its disk by
+    //!    [`Write`], and withholds in the same way until [`Input::Stored`].
 
     #[doc(inline)]
     pub use ovid_agent::{
@@ -70,7 +73,8 @@ pub mod time {
     pub use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
 }
 
-/// Deterministic random numbers (xoshiro256++). A seed gives the same sequence on every machine and in every version.
+/// Deterministic random numbers (xoshiro256++). A seed gives the same sequence on every machine and in every
+/// version.
 pub mod rng {
     #[doc(inline)]
     pub use ovid_agent::rng::{Probability, ProbabilityError, Rng};
@@ -78,12 +82,12 @@ pub mod rng {
 
 #[cfg(feature = "full")]
 pub mod sim {
-    //! Deterministic simulation: virtual time, network, disks, faults and checkers. Everything is drawn from one
-    //! seed; there is no thread, clock or socket.
+    //! Deterministic simulation: virtual time, network, disks, faults and checkers. Everything is drawn from
+    //! one seed; there is no thread, clock or socket.
     //!
-    //! There are two hosts. [`World`] runs bare agents, thousands of them if need be; [`servers::ServerWorld`]
-    //! runs whole servers over simulated byte streams. A [`Scenario`] is a service in such a world together with
-    //! the rules that it must keep.
+    //! There are two hosts. [`World`] runs bare agents, thousands of them if need be;
+    //! [`servers::ServerWorld`] runs whole servers over simulated byte streams. A [`Scenario`] is a service
+    //! in such a world together with the rules that it must keep.
 
     // `ovid_sim::explore` would export the module of that name too.
     #[doc(inline)]
@@ -132,7 +136,8 @@ pub mod sim {
 pub mod member {
     //! Membership as a library: a program joins an overlay of thousands, with links to a few neighbours.
     //!
-    //! A member has neighbours, which change, and reaches all others. There is no server and no list of all members.
+    //! A member has neighbours, which change, and reaches all others. There is no server and no list of all
+    //! members.
     //!
     //! ```no_run
     //! use ovid::member::{MemberEvent, MemberSettings, RunningMember};
@@ -158,8 +163,8 @@ pub mod member {
     //! }
     //! ```
     //!
-    //! A program that is a state machine ([`Application`]) runs on a [`RunningApplication`], and unchanged in the simulated
-    //! world: there [`Participant`] is its agent.
+    //! A program that is a state machine ([`Application`]) runs on a [`RunningApplication`], and unchanged in
+    //! the simulated world: there [`Participant`] is its agent.
     //!
     //! Source: the interface of `gen_hypar`, which gives a program `link_up`, `link_down` and `message`.
 
@@ -171,12 +176,13 @@ pub mod member {
 }
 
 pub mod trace {
-    //! Traces: the events of a run, real or simulated, one JSON object a line. Servers and the simulator write them;
-    //! tools read and draw them. Logical clocks are computed afterwards, since the lab's messages have no room for them.
+    //! Traces: the events of a run, real or simulated, one JSON object a line. Servers and the simulator
+    //! write them; tools read and draw them. Logical clocks are computed afterwards, since the lab's messages
+    //! have no room for them.
     //!
-    //! A [`Writer`] writes a trace and [`Trace`] reads it. A [`History`] matches sends with receives and knows which
-    //! event could have caused which. It can be exported as a page for a browser ([`page`]), as a `ShiViz` log
-    //! ([`shiviz`]) and as a table ([`stats`]).
+    //! A [`Writer`] writes a trace and [`Trace`] reads it. A [`History`] matches sends with receives and
+    //! knows which event could have caused which. It can be exported as a page for a browser ([`page`]), as a
+    //! `ShiViz` log ([`shiviz`]) and as a table ([`stats`]).
 
     #[doc(inline)]
     pub use ovid_trace::{

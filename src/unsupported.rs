@@ -1,5 +1,5 @@
-//! The other paths that version 0.1 made public. They keep compiling, but are hidden from the documentation and get no
-//! new items.
+//! The other paths that version 0.1 made public. They keep compiling, but are hidden from the documentation
+//! and get no new items.
 
 #![allow(deprecated, reason = "version 0.1 has these paths")]
 
@@ -353,7 +353,7 @@ pub(crate) mod agents {
     }
     #[cfg(feature = "full")]
     pub mod web_chat {
-        pub use ovid_irc::web_chat::WebChat;
+        renamed! { WebChat = ovid_irc::web_client::WebFrontEnd; }
     }
 }
 
@@ -664,7 +664,7 @@ pub mod reactor {
 }
 
 pub mod seldom {
-    pub use ovid_agent::seldom::should_log;
+    pub use ovid_agent::log_throttle::should_log;
 
     pub use crate::deprecated::count;
 }

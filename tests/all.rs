@@ -5,6 +5,7 @@
 //! To run a subset, name a module: `cargo test --test all server::tls`.
 
 mod bench;
+mod command_line;
 mod configs;
 mod core;
 mod course;

@@ -220,3 +220,9 @@ fn completions_and_manual_pages_cover_every_command() {
     assert!(page("ovid.1").contains("ovid\\-grid(1)"));
     assert!(page("ovid-grid-attach.1").contains("linger"));
 }
+
+#[test]
+fn the_default_lab_is_named_when_the_folder_names_no_lab() {
+    let said = Scratch::new().run("", &["lab", "init", "raft"]);
+    assert!(said.starts_with("Wrote the default lab, chatroom.") && said.contains("paxos"), "{said}");
+}

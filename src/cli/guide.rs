@@ -1,7 +1,8 @@
-//! The parts of the help that clap cannot derive: commands grouped by audience, the flags of the Python scripts,
-//! and tips for commands that users guess.
+//! The parts of the help that clap cannot derive: commands grouped by audience, the flags of the Python
+//! scripts, and tips for commands that users guess.
 //!
-//! They are added only after parsing has failed or help was requested, so a normal start does not pay for them.
+//! They are added only after parsing has failed or help was requested, so a normal start does not pay for
+//! them.
 
 use std::fmt::Write as _;
 
@@ -23,8 +24,9 @@ const START: &str =
   ovid grade mine            build that submission and run the lab's tests
   ovid sim raft --runs 10    test Raft in a deterministic simulation with fault injection";
 
-/// The flags of `grading.py` and `master.py`, one per line: command, heading, flag, value name and help, separated
-/// by tabs. `tests/python/test_script_flags.py` generates the file from the scripts and checks that it is current.
+/// The flags of `grading.py` and `master.py`, one per line: command, heading, flag, value name and help,
+/// separated by tabs. `tests/python/test_script_flags.py` generates the file from the scripts and checks that
+/// it is current.
 const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 
 /// Words that users guess, and the commands that they probably want.
@@ -48,7 +50,8 @@ const GUESSES: [(&[&str], &str); 7] = [
     ),
 ];
 
-/// The command line as help pages and completions show it. It is not for parsing: the scripts parse their own flags.
+/// The command line as help pages and completions show it. It is not for parsing: the scripts parse their own
+/// flags.
 pub(super) fn documented() -> Command {
     let mut command = Cli::command();
     command.build();

@@ -24,7 +24,8 @@ pub(super) struct ManArgs {
     folder: PathBuf,
 }
 
-/// Completes file names in bash. The generated script offers `-` where a file is expected, and bash offers file names only if there is no other candidate.
+/// Completes file names in bash. The generated script offers `-` where a file is expected, and bash offers
+/// file names only if there is no other candidate.
 const FILES_IN_BASH: &str = r#"
 _ovid_or_files() {
     _ovid "$@"

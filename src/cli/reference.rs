@@ -1,4 +1,5 @@
-//! docs/reference.md: the help of every command, as the program prints it. A test fails when the page is stale.
+//! docs/reference.md: the help of every command, as the program prints it. A test fails when the page is
+//! stale.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -24,13 +24,16 @@ pub(super) struct SimArgs {
 /// Runs a built-in scenario or one of `more`.
 pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Result<ExitCode> {
     if args.args.scenario == "gossip" {
-        print_note("note: `gossip` is a demo of replicated counters; `ovid sim gossip-daemon` tests the daemon");
+        print_note(
+            "note: `gossip` is a demo of replicated counters; `ovid sim gossip-daemon` tests the daemon",
+        );
     }
     let known = scenarios().into_iter().chain(simulated::scenarios()).chain(more).collect();
     sim::run(&args.args, known, &SUITES)
 }
 
-/// Keeps `-h` short: only `--help` shows the options of experiments and overlays, which have their own headings.
+/// Keeps `-h` short: only `--help` shows the options of experiments and overlays, which have their own
+/// headings.
 fn hide_tuning(arg: Arg) -> Arg {
     let is_mode = ["explore", "depth", "serve"].contains(&arg.get_id().as_str());
     let is_tuning = arg.get_help_heading().is_some() && !is_mode;

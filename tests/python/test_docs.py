@@ -144,6 +144,16 @@ class Commands(unittest.TestCase):
                 done = follow((CHECKOUT / page).read_text())
                 self.assertEqual(done.returncode, 0, done.stdout[-2000:] + done.stderr)
 
+    def test_herd_and_the_gossip_daemon_share_a_machine_whichever_starts_first(self):
+        gossip = ["ovid gossip serve --name alone  # until Ctrl-C", "ovid gossip members | grep alone"]
+        herd = ["ovid herd serve  # until Ctrl-C", "ovid herd status"]
+        rotate = "ovid gossip keys rotate --json >keys && python3 -m json.tool keys | grep '\"key\"'"
+        at_once = [gossip[0], herd[0], gossip[1], herd[1], rotate]
+        for commands in ([*gossip, *herd, gossip[1]], [*herd, *gossip, herd[1]], at_once):
+            with self.subTest(commands):
+                done = follow("```console\n" + "".join(f"$ {command}\n" for command in commands) + "```")
+                self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
     def test_a_wrong_page_fails(self):
         for page in [
             "```sh\nfalse\ntrue\n```",

@@ -15,22 +15,22 @@ pub mod codec;
 mod commands;
 #[cfg(feature = "full")]
 pub mod compute;
+pub mod cpu_limit;
 mod deprecated;
 mod division;
-pub mod effort;
 mod erased;
 pub mod grid;
 pub mod hash;
 mod http;
 mod input;
 mod log_status;
+pub mod log_throttle;
 mod message;
 mod outbox;
 mod outside;
 mod own_fronts;
 mod registry;
 pub mod rng;
-pub mod seldom;
 mod setup;
 #[cfg(feature = "full")]
 mod sql;

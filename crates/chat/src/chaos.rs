@@ -69,7 +69,7 @@ fn run_with_faults(
 ) -> anyhow::Result<Report> {
     let mut clusters = Clusters::with_shards(options, shards)?;
     if let Some(nats) = engine.start(options)? {
-        TAGS.iter().try_for_each(|tag| nats.take_chat(&options.folder.join(format!("{tag}.json")), tag))?;
+        TAGS.iter().try_for_each(|tag| nats.host_chat(&options.folder.join(format!("{tag}.json")), tag))?;
     }
     clusters.start_all()?;
     progress(Duration::ZERO, "users are registered");

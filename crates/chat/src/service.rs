@@ -53,7 +53,7 @@ use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Index, Input, LogKeeper, Mistake, NetworkEvent, Opening, Outbox, OwnFronts, Peer,
-    Refusal, Row, Setup, WireError, seldom,
+    Refusal, Row, Setup, WireError, log_throttle,
 };
 
 pub use self::archive::ARCHIVE_STATUS;
@@ -333,7 +333,7 @@ impl Messenger {
         let Record { life, number, at_ms, command } = match Record::decode(record) {
             Ok(record) => record,
             Err(WireError(why)) => {
-                if seldom::should_log(&mut self.not_understood) {
+                if log_throttle::should_log(&mut self.not_understood) {
                     warn!("messenger: skipped a record that cannot be decoded: {why}");
                 }
                 return;
@@ -468,7 +468,7 @@ impl Messenger {
         let restored = self.state.restore(rows, first, last.is_some());
         self.rows_decoded = restored.is_ok() && (first || self.rows_decoded);
         if let Err(WireError(why)) = restored
-            && seldom::should_log(&mut self.not_understood)
+            && log_throttle::should_log(&mut self.not_understood)
         {
             warn!("messenger: the stored rows cannot be decoded, so no client can log in: {why}");
         }

@@ -25,7 +25,7 @@ use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Agent, Attrs, Configure, Peer, Port, Session, Setup};
 use ovid_log::raft::{Options, Raft};
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated};
-use ovid_sim::moving::{Moves, exchange};
+use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::{
     Carrier, Checker, Delay, FailureModel, Fault, Outcome, PartitionId, Plan, Scenario, Service, Settings,
     Severity, World, run_service,
@@ -87,7 +87,7 @@ struct Chat {
     users: Vec<UserIdentity>,
     journal: Journal,
     current_clients: CurrentClients,
-    moves: Moves,
+    moves: AddressSwaps,
     /// The current partition between clusters, and when it ends.
     partition: Option<([PartitionId; 2], Time)>,
     /// The fault severity, or `None` to choose it at random.
@@ -258,7 +258,10 @@ impl Chat {
         let calendars = setting.servers().map(|_| Calendar::new(UNIX_MS)).collect();
         let calendar_rng = Rng::new(plan.seed ^ CALENDARS);
         Self {
-            moves: Moves::of(plan, u32::try_from(setting.servers().count()).expect("the count is small")),
+            moves: AddressSwaps::of(
+                plan,
+                u32::try_from(setting.servers().count()).expect("the count is small"),
+            ),
             setting,
             make_server,
             users,

@@ -17,7 +17,7 @@ use std::time::Duration;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Calendar;
 use ovid_agent::{Attrs, CommandResult, Configure as _, HostCommand, HttpRequest, Peer, Setup};
-use ovid_sim::course::{Service, run_service};
+use ovid_sim::driver::{Service, run_service};
 use ovid_sim::world::address_of;
 use ovid_sim::{Carrier, Checker, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World};
 use ovid_trace::Event;

@@ -14,7 +14,7 @@ use clap::{Args, Subcommand};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use ovid_agent::{OwnFronts, Registry, SHARD};
 use ovid_server::backup::History;
-use ovid_server::config::{AgentId, Backup, BackupPlace, Configuration, Entry};
+use ovid_server::config::{AgentId, Backup, BackupDestination, Configuration, Entry};
 use ovid_server::reactor::open_backup;
 
 pub(crate) use self::folders::check_start;
@@ -70,7 +70,7 @@ impl LogsArgs {
         configuration: &'a Configuration,
         registry: &Registry,
     ) -> anyhow::Result<Vec<Log<'a>>> {
-        let from = self.from.as_deref().map(str::parse::<BackupPlace>).transpose();
+        let from = self.from.as_deref().map(str::parse::<BackupDestination>).transpose();
         let from = from.map_err(anyhow::Error::msg).context("--from")?;
         let mut logs = BTreeMap::new();
         for (id, entry) in &configuration.agents {

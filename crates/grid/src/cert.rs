@@ -63,10 +63,10 @@ fn create(args: &CertArgs) -> anyhow::Result<[PathBuf; 4]> {
 
 /// Generates the contents of the files.
 fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
-    let since_1970 = ovid_server::cli::since_1970();
+    let unix_time = ovid_server::cli::unix_time();
     // Backdate the certificates, since other machines' clocks may be behind.
-    let from = date_time_ymd(1970, 1, 1) + since_1970.saturating_sub(DAY);
-    let until = date_time_ymd(1970, 1, 1) + since_1970 + DAY * args.days;
+    let from = date_time_ymd(1970, 1, 1) + unix_time.saturating_sub(DAY);
+    let until = date_time_ymd(1970, 1, 1) + unix_time + DAY * args.days;
 
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -27,7 +27,7 @@ use ovid_agent::{Registry, text};
 
 pub use self::file::{read_as, read_running};
 pub use self::init::Examples;
-pub use self::run::{RunArgs, by_chance, random_bytes, run_box};
+pub use self::run::{RunArgs, random_bytes, random_seed, run_box};
 
 /// The default name of the configuration file.
 const FILE: &str = "grid.json";
@@ -71,7 +71,7 @@ pub fn run(args: GridArgs, registry: &Registry, examples: &Examples) -> anyhow::
 }
 
 /// Quotes a path for a shell command that is printed for the user.
-pub fn shell_word(path: &Path) -> String {
+pub fn shell_quote(path: &Path) -> String {
     let path = path.to_string_lossy();
     // Quoting fails only on a NUL byte, which a path cannot contain.
     shlex::try_quote(&path).map_or_else(|_| path.to_string(), Cow::into_owned)

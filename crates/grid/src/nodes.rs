@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow};
 use crossbeam_channel::{after, bounded, select};
 use ovid_agent::Registry;
 use ovid_agent::grid::{BoxAddress, hosts};
-use ovid_server::cli::names::places_of;
+use ovid_server::cli::names::resolve_host;
 use ovid_server::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format, NodesFile, read};
 
 /// Options of `ovid chat serve` that are not in the nodes file.
@@ -40,7 +40,7 @@ pub fn configuration_of(
     // A server whose name resolves to loopback gets a control port, as it would with a literal address.
     let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
     let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
-    for (host, at) in places_of_all(&named) {
+    for (host, at) in resolve_all(&named) {
         let Some(ip) = at.first().filter(|ip| ip.is_loopback()) else { continue };
         for (on, settings) in configuration.settings.iter_mut().filter(|(on, _)| on.ip() == host) {
             settings.control = BoxSettings::default_of(BoxAddress::new((*ip, on.port()).into())).control;
@@ -61,11 +61,11 @@ pub fn address_of(host: &str) -> anyhow::Result<IpAddr> {
 }
 
 /// Resolves `hosts` in parallel. Hosts that do not resolve within [`RESOLVE_TIMEOUT`] are omitted.
-pub fn places_of_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
+pub fn resolve_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
     let (answer, answers) = bounded(hosts.len().max(1));
     for host in hosts.iter().copied() {
         let answer = answer.clone();
-        thread::spawn(move || answer.send((host, places_of(host))));
+        thread::spawn(move || answer.send((host, resolve_host(host))));
     }
     drop(answer);
     let (mut places, too_late) = (BTreeMap::new(), after(RESOLVE_TIMEOUT));

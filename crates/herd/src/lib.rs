@@ -10,4 +10,4 @@ pub mod groups;
 pub mod original;
 pub mod sim;
 #[cfg(test)]
-mod web_chat_tests;
+mod web_client_tests;

@@ -32,7 +32,7 @@ use data_encoding::BASE32_NOPAD;
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::Calendar;
 use ovid_agent::{Agent, Attrs, Configure as _, Peer, Session, Setup};
-use ovid_sim::course::{Service, run_service};
+use ovid_sim::driver::{Service, run_service};
 use ovid_sim::world::address_of;
 use ovid_sim::{
     Carrier, Checker, CommandOutcome, Delay, FailureModel, Fault, Outcome, Plan, Scenario, Settings, World,

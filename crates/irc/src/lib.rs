@@ -31,7 +31,7 @@ mod server;
 mod service;
 #[cfg(test)]
 mod tests;
-pub mod web_chat;
+pub mod web_client;
 mod websocket;
 pub mod wire;
 

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::network::Network;
 use super::{Events, Irc, Moment, Rules};
-use crate::web_chat::WebChat;
+use crate::web_client::WebFrontEnd;
 
 const PORT: PortId = PortId(1);
 const WEB_PORT: PortId = PortId(2);
@@ -30,7 +30,7 @@ pub struct IrcServer {
     connections_max: usize,
     calendar: Calendar,
     irc: Irc,
-    web: WebChat,
+    web: WebFrontEnd,
     network: Network,
     listening: Option<SocketAddr>,
     serving: Option<SocketAddr>,
@@ -102,7 +102,7 @@ impl Configure for IrcServer {
             connections_max: setup.attr_or("connections_max", 1000)?,
             calendar: setup.calendar(),
             irc: Irc::default(),
-            web: WebChat::new(setup.secret(), tls),
+            web: WebFrontEnd::new(setup.secret(), tls),
             network: Network::new(rules, password, cost, setup.rng()),
             listening: None,
             serving: None,
@@ -170,7 +170,7 @@ impl IrcServer {
             out.outside(NetworkRequest::Listen { port: PORT, at: self.at, carries });
         }
         if let (Some(at), None) = (self.http, self.serving) {
-            out.serve(WEB_PORT, at, WebChat::settings(self.tls));
+            out.serve(WEB_PORT, at, WebFrontEnd::settings(self.tls));
         }
     }
 

@@ -539,7 +539,7 @@ impl Events {
 /// The first connection number for web sessions. Hosts use smaller numbers for real connections.
 pub const WEB_CLIENTS_FROM: Conn = Conn(1 << 63);
 
-/// Output for web sessions, which is forwarded to [`WebChat`](crate::web_chat::WebChat).
+/// Output for web sessions, which is forwarded to [`WebFrontEnd`](crate::web_client::WebFrontEnd).
 #[derive(Debug)]
 pub(crate) enum Forwarded {
     Events(Events),

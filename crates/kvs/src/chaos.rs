@@ -44,7 +44,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {
-        nats.take_logs(&grid.configuration_path(), "kvs")?;
+        nats.host_logs(&grid.configuration_path(), "kvs")?;
     }
     run_with_faults(grid, engine, None, options, progress)
 }

@@ -20,8 +20,8 @@ use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::{Agent, Peer, Port, Session};
 use ovid_log::raft::{Message, Options, Raft};
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedMessage};
+use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::histories::{Asked, Histories};
-use ovid_sim::moving::{Moves, exchange};
 use ovid_sim::{
     Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
 };
@@ -91,7 +91,7 @@ pub struct Cluster<M = KvsMessage> {
     drifts: Vec<i32>,
     /// See [`Settings::forgetful_disks`].
     forgetful_disks: bool,
-    moves: Moves,
+    moves: AddressSwaps,
     users: Rc<RefCell<Users>>,
 }
 
@@ -218,7 +218,7 @@ impl<M: ServiceMessage> Cluster<M> {
             make_store,
             drifts,
             forgetful_disks: false,
-            moves: Moves::of(plan, stores),
+            moves: AddressSwaps::of(plan, stores),
             users: Rc::default(),
         }
     }

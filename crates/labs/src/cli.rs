@@ -1,7 +1,8 @@
-//! The commands for a course, which need no checkout: `ovid master`, `ovid grade`, `ovid killall` and `ovid lab`.
+//! The commands for a course, which need no checkout: `ovid master`, `ovid grade`, `ovid killall` and
+//! `ovid lab`.
 //!
-//! The master and the grader are Python scripts that are compiled into the program. They are written to the user's cache folder, in the layout of a
-//! checkout, and run from there.
+//! The master and the grader are Python scripts that are compiled into the program. They are written to the
+//! user's cache folder, in the layout of a checkout, and run from there.
 
 mod lab;
 mod scripts;
@@ -59,7 +60,8 @@ fn become_script(
     let mut command = Command::new(find_python()?);
     command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
     let this = std::env::current_exe().context("cannot find the path of this program")?;
-    // The scripts use this program as the server. All versions share one folder for the records of running processes.
+    // The scripts use this program as the server. All versions share one folder for the records of running
+    // processes.
     for (name, value) in [("OVID_BIN", this), ("OVID_RUN_DIR", state_folder()?.join("run"))] {
         if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
             command.env(name, value);
@@ -68,7 +70,8 @@ fn become_script(
     Err(command.exec()).context("Python cannot be started")
 }
 
-/// The first Python that is new enough. `python3` may be too old, and an installed wheel has an interpreter next to this program.
+/// The first Python that is new enough. `python3` may be too old, and an installed wheel has an interpreter
+/// next to this program.
 fn find_python() -> anyhow::Result<PathBuf> {
     const NAMES: [&str; 7] =
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];

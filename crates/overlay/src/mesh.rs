@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::time::Time;
-use ovid_agent::{Conn, Epoch, Framing, NetworkRequest, Opening, Stream, Why, Wire, seldom};
+use ovid_agent::{Conn, Epoch, Framing, NetworkRequest, Opening, Stream, Why, Wire, log_throttle};
 
 pub use self::record::MeshRecord;
 use self::record::trace_text;
@@ -239,7 +239,7 @@ impl<M: Wire> Mesh<M> {
         let Some(bytes) = self.format.one_shot_connection(message) else { return true };
         let one_shots = self.dials.values().filter(|dial| matches!(dial, Dial::OneShot(_))).count();
         if one_shots >= ONE_SHOTS_MAX {
-            if seldom::should_log(&mut self.counts.one_shots_dropped) {
+            if log_throttle::should_log(&mut self.counts.one_shots_dropped) {
                 let so_far = self.counts.one_shots_dropped;
                 log::warn!("overlay: one-shot message dropped to={to} so_far={so_far}");
             }
@@ -372,7 +372,7 @@ impl<M: Wire> Mesh<M> {
                     return Some(Received::Application(from, bytes));
                 }
                 (Arrival::Malformed(error), _) => {
-                    if seldom::should_log(&mut self.counts.misunderstood) {
+                    if log_throttle::should_log(&mut self.counts.misunderstood) {
                         let so_far = self.counts.misunderstood;
                         log::warn!("overlay: message not understood why=\"{error}\" so_far={so_far}");
                     }

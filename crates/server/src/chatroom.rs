@@ -22,7 +22,7 @@ mod log;
 use ::log::{Level, debug, info, log_enabled, warn};
 use bytes::Bytes;
 use ovid_agent::time::Time;
-use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, seldom};
+use ovid_agent::{Agent, Audience, Commands, Input, NoMessage, Outbox, log_throttle};
 
 use self::command::{Command, CommandError};
 pub use self::log::{LogFull, MessageLog};
@@ -114,7 +114,7 @@ impl Chatroom {
                     break Some(commands.will_answer());
                 }
                 Err(CommandError::Broadcast(why)) => {
-                    if seldom::should_log(&mut self.bad_broadcasts) {
+                    if log_throttle::should_log(&mut self.bad_broadcasts) {
                         let (session, so_far) = (commands.session().0, self.bad_broadcasts);
                         warn!("chatroom: bad broadcast session={session} why=\"{why}\" so_far={so_far}");
                     }
@@ -169,7 +169,7 @@ impl Chatroom {
 /// Counts and logs a message that did not fit into the log.
 #[cold]
 fn note_full(count: &mut u64, what: &str) {
-    if seldom::should_log(count) {
+    if log_throttle::should_log(count) {
         warn!("chatroom: the log is full, {what} so_far={count}");
     }
 }

@@ -61,7 +61,7 @@ pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::
         std::fs::create_dir_all(folder).with_context(|| format!("trace folder {}", folder.display()))?;
     }
     let file = std::fs::File::create(path).with_context(|| format!("trace {}", path.display()))?;
-    let unix_ns = u64::try_from(since_1970().as_nanos()).unwrap_or(u64::MAX);
+    let unix_ns = u64::try_from(unix_time().as_nanos()).unwrap_or(u64::MAX);
     let unix_ns = unix_ns.saturating_sub(reactor.now().as_nanos());
     let mut writer = Writer::new(file, TRACE_BYTES_MAX);
     writer.write(&Event { at_ns: 0, server: server.to_owned(), what: What::Origin { unix_ns } });
@@ -72,7 +72,7 @@ pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::
 /// The wall-clock time. Used to align the traces of several processes and to distinguish a server's
 /// incarnations.
 #[expect(clippy::disallowed_methods, reason = "no timeout depends on it")]
-pub fn since_1970() -> Duration {
+pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -45,7 +45,7 @@ mod write;
 pub(crate) use self::backup::BACKUP_ATTR;
 pub use self::backup::Backup;
 #[cfg(feature = "full")]
-pub use self::backup::BackupPlace;
+pub use self::backup::BackupDestination;
 pub use self::document::Document;
 pub use self::finding::Finding;
 pub use self::http::HttpPort;

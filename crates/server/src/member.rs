@@ -199,8 +199,8 @@ fn size_of(event: &MemberEvent) -> usize {
 /// Returns the Unix time in milliseconds, and a seed that differs between processes.
 #[expect(clippy::disallowed_methods, reason = "a running member is a host, which has a clock")]
 fn now_and_seed() -> (u64, u64) {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let seed = since_1970.subsec_nanos() ^ std::process::id().rotate_left(16);
-    let unix_ms = u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX);
+    let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let seed = unix_time.subsec_nanos() ^ std::process::id().rotate_left(16);
+    let unix_ms = u64::try_from(unix_time.as_millis()).unwrap_or(u64::MAX);
     (unix_ms, unix_ms << 32 ^ u64::from(seed))
 }

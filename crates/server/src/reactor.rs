@@ -407,8 +407,8 @@ fn start_clock() -> Instant {
 /// The wall-clock time, in milliseconds since the Unix epoch.
 #[expect(clippy::disallowed_methods, reason = "agents need the time of day; no deadline depends on it")]
 fn unix_ms() -> u64 {
-    let since_1970 = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
-    u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    let unix_time = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
+    u64::try_from(unix_time.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns a socket that becomes readable on SIGTERM or SIGINT.

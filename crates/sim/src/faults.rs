@@ -82,23 +82,23 @@ impl Faults {
     pub fn mend<A: Agent>(&mut self, world: &mut World<A>, mut make: impl FnMut(Peer, u64) -> A) {
         let now = world.now();
         let due: Vec<ActiveFault> =
-            self.active.iter().filter(|(at, _)| *at <= now).map(|&(_, mend)| mend).collect();
+            self.active.iter().filter(|(at, _)| *at <= now).map(|&(_, fault)| fault).collect();
         self.active.retain(|&(at, _)| at > now);
-        for mend in due {
-            Self::heal_one(world, mend, &mut make);
+        for fault in due {
+            Self::heal_one(world, fault, &mut make);
         }
     }
 
     /// Heals all faults immediately, and stops message loss, duplication and reordering.
     pub fn heal<A: Agent>(&mut self, world: &mut World<A>, mut make: impl FnMut(Peer, u64) -> A) {
         world.calm();
-        for (_, mend) in std::mem::take(&mut self.active) {
-            Self::heal_one(world, mend, &mut make);
+        for (_, fault) in std::mem::take(&mut self.active) {
+            Self::heal_one(world, fault, &mut make);
         }
     }
 
-    fn heal_one<A: Agent>(world: &mut World<A>, mend: ActiveFault, make: &mut impl FnMut(Peer, u64) -> A) {
-        match mend {
+    fn heal_one<A: Agent>(world: &mut World<A>, fault: ActiveFault, make: &mut impl FnMut(Peer, u64) -> A) {
+        match fault {
             ActiveFault::Partition(id) => world.heal(id),
             ActiveFault::Pause(peer) => world.resume(peer),
             ActiveFault::Disk(peer) | ActiveFault::Crash(peer) => {
@@ -169,7 +169,7 @@ impl Faults {
 
     /// Partitions the agents into two groups, unless a partition is already active.
     fn partition<A: Agent>(&mut self, world: &mut World<A>, kind: Fault, rng: &mut Rng, until: Time) {
-        let cut = |mend: &(Time, ActiveFault)| matches!(mend.1, ActiveFault::Partition(_));
+        let cut = |fault: &(Time, ActiveFault)| matches!(fault.1, ActiveFault::Partition(_));
         if self.active.iter().any(cut) {
             return;
         }
@@ -188,7 +188,7 @@ impl Faults {
     }
 
     fn crash<A: Agent>(&mut self, world: &mut World<A>, peer: Peer, until: Time) {
-        let crashed = self.active.iter().filter(|mend| matches!(mend.1, ActiveFault::Crash(_))).count();
+        let crashed = self.active.iter().filter(|fault| matches!(fault.1, ActiveFault::Crash(_))).count();
         if crashed < self.severity.crashed_max && world.is_alive(peer) {
             world.crash(peer);
             self.active.push((until, ActiveFault::Crash(peer)));

@@ -6,16 +6,16 @@
 //! world together with its invariants. This crate does not depend on any particular service or on the server.
 
 #![warn(missing_docs)]
-pub mod course;
+pub mod address_swaps;
 mod delay;
 mod digest;
+pub mod driver;
 pub mod explore;
 mod faults;
 pub mod flood;
 pub mod histories;
 pub mod host_work;
 pub mod linear;
-pub mod moving;
 pub mod network;
 pub mod queue;
 mod run;
@@ -26,9 +26,9 @@ pub mod world;
 
 pub use ovid_agent::hash::scramble;
 
-pub use self::course::{Checker, Service, run_service};
 pub use self::delay::Delay;
 pub use self::digest::Digest;
+pub use self::driver::{Checker, Service, run_service};
 pub use self::explore::{Exploration, Model, ShortestPath, explore};
 pub use self::faults::{Faults, Severity};
 pub use self::run::{PlanError, parse_faults, replay_command, run_safely, validate};

@@ -56,7 +56,7 @@ pub struct Folder {
 impl Folder {
     /// Opens the folder, creating it and its parents if needed. Only one process at a time can have it open.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
-        make_folder(path)?;
+        create_folder(path)?;
         let failed = |doing| move |source| StoreError::Io { doing, path: path.join(LOCK), source };
         let lock = OpenOptions::new()
             .create(true)
@@ -167,12 +167,12 @@ impl Files for Folder {
 }
 
 /// Durably creates `folder` and its missing parents.
-pub fn make_folder(folder: &Path) -> Result<(), StoreError> {
+pub fn create_folder(folder: &Path) -> Result<(), StoreError> {
     if folder.is_dir() {
         return Ok(());
     }
     if let Some(parent) = folder.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        make_folder(parent)?;
+        create_folder(parent)?;
     }
     match fs::create_dir(folder) {
         Ok(()) => {}

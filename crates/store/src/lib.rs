@@ -46,7 +46,7 @@ mod stuffing;
 mod testing;
 
 pub use self::error::StoreError;
-pub use self::files::{Files, Folder, make_folder};
+pub use self::files::{Files, Folder, create_folder};
 pub use self::inspect::{Inspection, RowsView, SegmentView, SlotView, StateView, TermRun};
 pub use self::item::STATE_BYTES_MAX;
 pub use self::log_store::{LogStore, Opened};

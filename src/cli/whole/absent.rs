@@ -1,4 +1,5 @@
-//! Stands in for `whole.rs` in a build without the feature `full`: explains that the other commands are missing.
+//! Stands in for `whole.rs` in a build without the feature `full`: explains that the other commands are
+//! missing.
 
 #![expect(clippy::needless_pass_by_value, reason = "called in the same way in both builds")]
 

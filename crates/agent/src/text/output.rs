@@ -1,4 +1,5 @@
-//! Standard output and standard error of commands, whose reader may close them at any time, as in `ovid ... | head`.
+//! Standard output and standard error of commands, whose reader may close them at any time, as in
+//! `ovid ... | head`.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -25,7 +26,8 @@ pub fn is_closed_output(error: &(dyn Error + 'static)) -> bool {
         .is_some_and(<dyn Error + Send + Sync>::is::<ClosedOutput>)
 }
 
-/// Prints the final result of a command. A closed pipe is ignored, so that the exit status still reports the result.
+/// Prints the final result of a command. A closed pipe is ignored, so that the exit status still reports the
+/// result.
 pub fn print_result(text: &str) -> io::Result<()> {
     let mut stdout = super::stdout();
     match writeln!(stdout, "{text}").and_then(|()| stdout.flush()) {
@@ -34,7 +36,8 @@ pub fn print_result(text: &str) -> io::Result<()> {
     }
 }
 
-/// Prints a line to standard error, with control characters escaped. Unlike `eprintln!`, it does not panic if the pipe is closed.
+/// Prints a line to standard error, with control characters escaped. Unlike `eprintln!`, it does not panic if
+/// the pipe is closed.
 pub fn print_note(text: &str) {
     let _ = writeln!(io::stderr(), "{}", printable(text, "\n"));
 }

@@ -7,7 +7,7 @@ use memchr::memchr;
 
 use super::{PeerLine, is_utf8};
 use crate::grid::ServerId;
-use crate::seldom;
+use crate::log_throttle;
 
 /// An iterator over the messages in a region of whole lines. It skips heartbeats. Invalid lines are dropped
 /// and counted.
@@ -86,7 +86,7 @@ impl fmt::Debug for Messages<'_> {
 
 /// Counts a dropped line, and logs a rate-limited warning.
 pub fn note_bad_line(bad_lines: &mut u64, peer: ServerId, what: &str) {
-    if seldom::should_log(bad_lines) {
+    if log_throttle::should_log(bad_lines) {
         warn!("link: bad line dropped peer={peer} what=\"{what}\" so_far={bad_lines}");
     }
 }

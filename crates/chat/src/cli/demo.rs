@@ -14,7 +14,7 @@ use clap::Args;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use ovid_agent::rng::Rng;
 use ovid_agent::text::printable;
-use ovid_grid::grid::by_chance;
+use ovid_grid::grid::random_seed;
 use ovid_server::reactor::Trust;
 use ovid_testbed::bench::groups::{self, Folder, Group};
 use serde_json::{Value, json};
@@ -204,7 +204,7 @@ fn log_in(
     let at = cluster.servers.clone().map(|number| client_at(base_port, number)).collect();
     let options =
         ClientOptions { register: true, log_in: LOG_IN_TIMEOUT, ..ClientOptions::new(name, PASSWORD, at) };
-    let mut client = BlockingClient::new(options, Rng::new(by_chance()));
+    let mut client = BlockingClient::new(options, Rng::new(random_seed()));
     if let Some(trust) = trust {
         client = client.trusting(trust.clone());
     }

@@ -19,7 +19,7 @@ use data_encoding::HEXLOWER;
 use indicatif::HumanCount;
 use ovid_agent::text::{print_note, printable};
 use ovid_irc::wire::time_of;
-use ovid_server::cli::since_1970;
+use ovid_server::cli::unix_time;
 
 use self::lines::{FORMAT, Head, Line, VERSION};
 use self::output::Output;
@@ -76,7 +76,7 @@ fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
     Line::Export(Head {
         format: FORMAT.to_owned(),
         version: VERSION,
-        time: time_of(u64::try_from(since_1970().as_millis()).unwrap_or(u64::MAX)),
+        time: time_of(u64::try_from(unix_time().as_millis()).unwrap_or(u64::MAX)),
         cluster: cluster.map(|identity| HEXLOWER.encode(identity)),
         user: user.map(str::to_owned),
     })

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use clap::Args;
 use data_encoding::HEXLOWER;
-use ovid_grid::grid::{random_bytes, shell_word, show};
+use ovid_grid::grid::{random_bytes, shell_quote, show};
 
 use super::NODES_FILE;
 
@@ -45,7 +45,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
             .with_context(|| format!("cannot write {path}"))?,
     }
     let is_default = args.path.as_os_str() == NODES_FILE;
-    let nodes = if is_default { String::new() } else { format!(" --nodes {}", shell_word(&args.path)) };
+    let nodes = if is_default { String::new() } else { format!(" --nodes {}", shell_quote(&args.path)) };
     let mut lines = vec![format!("wrote {path}. Start each server in its own terminal:")];
     lines.extend((1..=3).map(|id| format!("  ovid chat serve{nodes} --id {id}")));
     show(&lines)?;

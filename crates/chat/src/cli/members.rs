@@ -18,7 +18,7 @@ use clap::Args;
 use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
 use ovid_grid::grid::control::{self, Control, ControlError, Status};
-use ovid_grid::grid::{read_as, shell_word, show, table};
+use ovid_grid::grid::{read_as, shell_quote, show, table};
 use ovid_grid::nodes::{ServeOptions, configuration_of, control_on_loopback};
 use ovid_server::config::{AgentId, Configuration, Nodes, NodesFile, read_nodes_file};
 
@@ -151,7 +151,7 @@ impl Cluster {
     fn ask(file: &Path, registry: &Registry) -> anyhow::Result<Self> {
         let nodes = read_as(file, read_nodes_file)?;
         let mut configuration = configured(file, &nodes, ServeOptions::default(), registry)?;
-        let asked: BTreeMap<_, _> = control::ask_all(&configuration).into_iter().collect();
+        let asked: BTreeMap<_, _> = control::status_of_all(&configuration).into_iter().collect();
         // A reload must not change the options with which a server was started.
         let options = options_of(asked.values().flatten());
         if options != ServeOptions::default() {
@@ -217,7 +217,7 @@ impl Cluster {
         if self.running().any(|(running, _)| running.as_str() == agent) {
             return print_line(&format!("server {id} copies the data of the others"));
         }
-        let file = shell_word(&self.file);
+        let file = shell_quote(&self.file);
         print_line(&format!(
             "waits for server {id}; start it on its machine: ovid chat serve --nodes {file} --id {id}"
         ))

@@ -10,8 +10,8 @@ use clap::Args;
 use log::warn;
 use ovid_agent::Registry;
 use ovid_grid::grid::{RunArgs, read_as, run_box};
-use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, control_on_loopback, places_of_all};
-use ovid_server::cli::names::own_place;
+use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, control_on_loopback, resolve_all};
+use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, Configuration, Nodes, read_nodes_file};
 
 #[derive(Debug, Args)]
@@ -55,7 +55,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));
     };
     // Whether encryption is required depends on this server's address, so its name has to be resolved first.
-    own_place(SocketAddr::new(address_of(&own.host)?, own.internal_port));
+    resolve_own_address(SocketAddr::new(address_of(&own.host)?, own.internal_port));
     let options = ServeOptions { quirks: args.class_client_quirks, plain: args.plain };
     check_encryption(&args.nodes, &nodes, args.plain)?;
     let mut configuration = configuration_of(&args.nodes, &nodes, options, registry)?;
@@ -115,7 +115,7 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
     }
     let hosts: anyhow::Result<BTreeSet<IpAddr>> =
         nodes.nodes.iter().map(|node| address_of(&node.host)).collect();
-    let places = places_of_all(&hosts?);
+    let places = resolve_all(&hosts?);
     // A host that does not resolve yet must not prevent this server from starting.
     let elsewhere = nodes.nodes.iter().find(|node| {
         let at = address_of(&node.host).ok().and_then(|host| places.get(&host));

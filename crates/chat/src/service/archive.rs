@@ -30,7 +30,9 @@ use std::time::Duration;
 use log::{info, warn};
 use ovid_agent::text::printable;
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Database, Done, Input, Mistake, Outbox, Setup, SqlStatement, SqlTransaction, Work, seldom};
+use ovid_agent::{
+    Database, Done, Input, Mistake, Outbox, Setup, SqlStatement, SqlTransaction, Work, log_throttle,
+};
 
 use self::copier::{Copier, Next};
 use self::sql::{Lease, Reply};
@@ -344,7 +346,7 @@ impl Archive {
 
     fn fail(&mut self, why: &str, state: &mut State) {
         let why = printable(why, "").to_string();
-        if seldom::should_log(&mut self.failures_in_a_row) {
+        if log_throttle::should_log(&mut self.failures_in_a_row) {
             warn!("messenger: cannot write the archive, will retry: {why}");
         }
         self.failures += 1;

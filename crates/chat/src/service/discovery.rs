@@ -25,7 +25,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use log::{info, warn};
 use ovid_agent::time::Time;
-use ovid_agent::{Carries, NetworkEvent, NetworkRequest, Outbox, PortId, seldom};
+use ovid_agent::{Carries, NetworkEvent, NetworkRequest, Outbox, PortId, log_throttle};
 use prost::Message as _;
 
 use super::clusters::ClusterSettings;
@@ -160,7 +160,7 @@ impl Discovery {
                 out.outside(NetworkRequest::Shut { port: DISCOVERY_PORT });
             }
             NetworkEvent::NotListening { port: DISCOVERY_PORT, why } if self.port == PortState::Opening => {
-                if seldom::should_log(&mut self.counts.not_opened) {
+                if log_throttle::should_log(&mut self.counts.not_opened) {
                     warn!("messenger: cannot open the discovery port, will retry: {why}");
                 }
                 self.port = PortState::Retry(now + OPEN_RETRY_DELAY);
@@ -219,7 +219,7 @@ impl Discovery {
         out: &mut Outbox<M>,
     ) -> Option<DiscoveryEvent> {
         let Some((id, packet)) = read(bytes) else {
-            if seldom::should_log(&mut self.counts.not_understood) {
+            if log_throttle::should_log(&mut self.counts.not_understood) {
                 warn!("messenger: ignored a datagram that is not a discovery request from={from}");
             }
             return None;
@@ -227,7 +227,7 @@ impl Discovery {
         let is_cluster = packet.sender == i32::from(Sender::ExternalServerNode);
         let secret = if is_cluster { &self.settings.between } else { &self.settings.secret };
         if !secret.as_ref().is_some_and(|secret| secret.is(&packet.secret)) {
-            if seldom::should_log(&mut self.counts.wrong_secret) {
+            if log_throttle::should_log(&mut self.counts.wrong_secret) {
                 warn!("messenger: ignored a discovery request with the wrong secret from={from}");
             }
             return None;
@@ -242,7 +242,7 @@ impl Discovery {
             return None;
         }
         if !self.rate_limit.admits(now, from.ip().to_canonical()) {
-            if seldom::should_log(&mut self.counts.too_many) {
+            if log_throttle::should_log(&mut self.counts.too_many) {
                 warn!("messenger: too many discovery requests from={from}");
             }
             return None;

@@ -44,7 +44,7 @@ use std::time::Duration;
 use log::warn;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{Carries, Conn, NetworkRequest, Outbox, PortId, Refusal, seldom};
+use ovid_agent::{Carries, Conn, NetworkRequest, Outbox, PortId, Refusal, log_throttle};
 
 use self::connection::Client;
 use self::history::PendingScan;
@@ -226,7 +226,7 @@ impl Front {
 
     /// Schedules a retry after the client port could not be opened.
     pub(super) fn not_listening(&mut self, now: Time, why: &str) {
-        if seldom::should_log(&mut self.counts.not_listening) {
+        if log_throttle::should_log(&mut self.counts.not_listening) {
             warn!("messenger: cannot listen on the client port, will retry: {why}");
         }
         self.listen_retry_at = Some(now + LISTEN_RETRY_DELAY);

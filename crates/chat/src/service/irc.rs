@@ -29,9 +29,9 @@ use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
 use ovid_agent::{
-    Carries, Conn, Framing, NetworkEvent, NetworkRequest, Opening, Outbox, PortId, Stream, seldom,
+    Carries, Conn, Framing, NetworkEvent, NetworkRequest, Opening, Outbox, PortId, Stream, log_throttle,
 };
-use ovid_irc::web_chat::WebChat;
+use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::wire::Reply;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules, Service};
 
@@ -53,7 +53,7 @@ pub(super) struct Interfaces {
     settings: Arc<Settings>,
     rules: Rules,
     irc: Irc,
-    web: WebChat,
+    web: WebFrontEnd,
     sessions: BTreeMap<Conn, Session>,
     /// The clients that have been sent data since their send buffer was last reported empty.
     filled: BTreeSet<Conn>,
@@ -77,7 +77,7 @@ impl Interfaces {
     pub(super) fn new(settings: Arc<Settings>, secret: [u8; 32]) -> Self {
         let rules = rules(&settings.clusters.group_tag);
         Self {
-            web: WebChat::new(secret, settings.tls),
+            web: WebFrontEnd::new(secret, settings.tls),
             settings,
             rules,
             irc: Irc::default(),
@@ -99,7 +99,7 @@ impl Interfaces {
             out.outside(NetworkRequest::Listen { port: PORT, at, carries });
         }
         if let Some(at) = http.filter(|_| self.serving.is_none()) {
-            out.serve(WEB_PORT, at, WebChat::settings(tls));
+            out.serve(WEB_PORT, at, WebFrontEnd::settings(tls));
         }
     }
 
@@ -153,7 +153,7 @@ impl Interfaces {
             NetworkEvent::Listening { port: PORT, .. } => self.is_listening = true,
             NetworkEvent::Listening { port: WEB_PORT, at } => self.serving = Some(at),
             NetworkEvent::NotListening { port: port @ (PORT | WEB_PORT), why } => {
-                if seldom::should_log(&mut self.not_listening) {
+                if log_throttle::should_log(&mut self.not_listening) {
                     let whom = if port == PORT { "IRC clients" } else { "browsers" };
                     warn!("messenger: cannot listen for {whom}, will retry: {why}");
                 }

@@ -12,7 +12,7 @@ use ovid_agent::{Attrs, Configure, Peer, Port, Setup};
 use ovid_log::front::route;
 use ovid_log::raft::Raft;
 use ovid_log::replicated::{Identity, LOG_ROUTE, Replicated};
-use ovid_sim::moving::Moves;
+use ovid_sim::address_swaps::AddressSwaps;
 use ovid_sim::{
     Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
 };
@@ -82,7 +82,7 @@ impl ShardedChat {
         let servers = plan.servers.saturating_sub(SHARDS * SERVERS);
         let mut chat = Chat::new(&Plan { servers, ..plan.clone() }, setting, |messenger| messenger);
         // Disable server moves, because fronts have no disks to move.
-        chat.moves = Moves::of(&Plan { faults: BTreeSet::new(), ..plan.clone() }, SERVERS);
+        chat.moves = AddressSwaps::of(&Plan { faults: BTreeSet::new(), ..plan.clone() }, SERVERS);
         let mut rng = Rng::new(plan.seed ^ GROWTH);
         Self {
             chat,

@@ -84,7 +84,8 @@ pub struct ServeArgs {
     /// Log more to standard error: -v membership changes, -vv also suspicions; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This host")]
     verbose: u8,
-    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated [default: 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
+    /// An HTTP address for the web page, `ovid gossip` commands and Consul clients; can be repeated [default:
+    /// 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
     #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
     http: Vec<SocketAddr>,
     /// The DNS address (UDP and TCP)

@@ -21,7 +21,7 @@ pub const SUITE: Suite = Suite {
 /// Runs the experiment `name`, or all of them.
 fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let given = &args.experiments;
-    if let Some(option) = args.of_scenarios().or_else(|| given.of_overlays(args)) {
+    if let Some(option) = args.scenario_only_option().or_else(|| given.overlay_only_option(args)) {
         bail!(
             "{option} does not apply to experiments of {}; they accept --members, --seed, --seeds and \
              --latency-us",

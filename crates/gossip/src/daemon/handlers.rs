@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use log::{debug, warn};
 use ovid_agent::time::Time;
-use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, seldom};
+use ovid_agent::{CommandExit, CommandResult, Done, HostCommand, Work, log_throttle};
 
 pub use self::coalescer::MemberChange;
 use self::coalescer::{EventCoalescer, MemberCoalescer};
@@ -209,7 +209,7 @@ impl Handlers {
     ) {
         for handler in self.handlers.iter().filter(|handler| handler.is_for(subject)) {
             if self.calls.len() >= INVOCATIONS_MAX {
-                if seldom::should_log(&mut self.dropped) {
+                if log_throttle::should_log(&mut self.dropped) {
                     warn!("handlers: the queue is full, dropped an invocation so_far={}", self.dropped);
                 }
                 return;

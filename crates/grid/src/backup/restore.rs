@@ -11,7 +11,7 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Registry, Write};
 use ovid_log::raft;
 use ovid_server::backup::{History, LogType, Moment, Restore, Restored, choose};
-use ovid_server::cli::names::is_host_here;
+use ovid_server::cli::names::is_local_host;
 use ovid_server::config::{AgentId, Backup, Configuration, LogChoice};
 use ovid_server::reactor::open_backup;
 use ovid_store::LogStore;
@@ -147,7 +147,7 @@ impl RestoreArgs {
         if let Some(unknown) = self.boxes.iter().find(|on| !all.contains(on)) {
             bail!("--box: {} has no box {unknown}", self.moment.logs.file.display());
         }
-        let is_local = |on: &BoxAddress| is_host_here(on.ip());
+        let is_local = |on: &BoxAddress| is_local_host(on.ip());
         Ok(if self.boxes.is_empty() {
             all.into_iter().filter(is_local).collect()
         } else {

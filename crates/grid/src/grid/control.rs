@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ovid_agent::LogStatus;
 use ovid_agent::grid::BoxAddress;
-use ovid_server::cli::names::places_of;
+use ovid_server::cli::names::resolve_host;
 use ovid_server::config::{Configuration, Reported};
 use serde::Deserialize;
 use thiserror::Error;
@@ -28,13 +28,13 @@ pub enum ControlError {
     Unreachable(SocketAddr, io::Error),
     /// The box accepted the connection, but then timed out or closed the connection.
     #[error("does not answer at {0}: {1}")]
-    Silent(SocketAddr, io::Error),
+    NoResponse(SocketAddr, io::Error),
     /// The box responded with an error.
     #[error("refused: {0}")]
     Refused(String),
     /// The response was malformed or came from a different box.
     #[error("{0} sent an unexpected response: {1}")]
-    Nonsense(SocketAddr, String),
+    InvalidResponse(SocketAddr, String),
 }
 
 /// The status that a box reports.
@@ -121,7 +121,7 @@ impl Control {
             Ok(stream)
         };
         let mut why = io::Error::other("the host name cannot be resolved now");
-        for ip in places_of(address.ip()) {
+        for ip in resolve_host(address.ip()) {
             match open(ip) {
                 Ok(stream) => return Ok(Self { on, address, stream: BufReader::new(stream) }),
                 Err(error) => why = error,
@@ -144,12 +144,12 @@ impl Control {
     pub fn status(&mut self) -> Result<Status, ControlError> {
         let answer = self.ask("status")?;
         let status: Status = serde_json::from_str(&answer).map_err(|error| {
-            ControlError::Nonsense(self.address, format!("{error} in {}", short(&answer)))
+            ControlError::InvalidResponse(self.address, format!("{error} in {}", short(&answer)))
         })?;
         if status.on == self.on {
             Ok(status)
         } else {
-            Err(ControlError::Nonsense(self.address, format!("it is the box {}", status.on)))
+            Err(ControlError::InvalidResponse(self.address, format!("it is the box {}", status.on)))
         }
     }
 
@@ -181,11 +181,12 @@ impl Control {
             let closed = io::Error::new(io::ErrorKind::UnexpectedEof, "it closed the connection");
             return Err(self.silent(closed));
         }
-        String::from_utf8(bytes).map_err(|_| ControlError::Nonsense(self.address, "not UTF-8".to_owned()))
+        String::from_utf8(bytes)
+            .map_err(|_| ControlError::InvalidResponse(self.address, "not UTF-8".to_owned()))
     }
 
     fn silent(&self, error: io::Error) -> ControlError {
-        ControlError::Silent(self.address, error)
+        ControlError::NoResponse(self.address, error)
     }
 }
 
@@ -196,7 +197,7 @@ fn short(text: &str) -> String {
 }
 
 /// Requests the status of all boxes of `configuration` in parallel.
-pub fn ask_all(configuration: &Configuration) -> Vec<(BoxAddress, Result<Status, ControlError>)> {
+pub fn status_of_all(configuration: &Configuration) -> Vec<(BoxAddress, Result<Status, ControlError>)> {
     let ask = |on| Control::connect(configuration, on).and_then(|mut control| control.status());
     std::thread::scope(|scope| {
         let asked: Vec<_> =
@@ -304,15 +305,19 @@ mod tests {
         let refused = status_of(|_| Some("error not now\n".to_owned()));
         assert!(matches!(refused, Err(ControlError::Refused(what)) if what == "not now"));
         let other = status_of(|_| Some(fake::status("127.0.0.1:9", &[])));
-        assert!(matches!(other, Err(ControlError::Nonsense(_, what)) if what == "it is the box 127.0.0.1:9"));
+        assert!(
+            matches!(other, Err(ControlError::InvalidResponse(_, what)) if what == "it is the box 127.0.0.1:9")
+        );
         let nonsense = status_of(|_| Some("SSH-2.0\n".to_owned()));
-        assert!(matches!(nonsense, Err(ControlError::Nonsense(_, what)) if what.ends_with("in \"SSH-2.0\"")));
+        assert!(
+            matches!(nonsense, Err(ControlError::InvalidResponse(_, what)) if what.ends_with("in \"SSH-2.0\""))
+        );
     }
 
     #[test]
     fn a_box_that_closes_the_connection_is_silent() {
         let closed = status_of(|_| None);
-        assert!(matches!(closed, Err(ControlError::Silent(..))), "{closed:?}");
+        assert!(matches!(closed, Err(ControlError::NoResponse(..))), "{closed:?}");
     }
 
     #[test]
@@ -321,7 +326,7 @@ mod tests {
             .and_then(|socket| socket.local_addr())
             .expect("a port");
         let configuration = fake::configuration(&[(ON, Some(unused)), ("127.0.0.1:4001", None)]);
-        let asked = ask_all(&configuration);
+        let asked = status_of_all(&configuration);
         assert!(
             matches!(&asked[0].1, Err(ControlError::Unreachable(place, _)) if *place == unused),
             "{asked:?}"

@@ -17,7 +17,7 @@ use anyhow::{Context, bail};
 use log::{info, warn};
 use ovid_agent::grid::BoxAddress;
 use ovid_server::config::{Configuration, file_name_of};
-use ovid_store::{Folder, make_folder};
+use ovid_store::{Folder, create_folder};
 use serde::{Deserialize, Serialize};
 
 /// The file that records a folder's owner. No log folder can have this name.
@@ -201,7 +201,7 @@ impl DataFolder {
                 self.path.display()
             );
         }
-        make_folder(&self.path)?;
+        create_folder(&self.path)?;
         let moved = || -> io::Result<()> {
             let former =
                 log.strip_suffix(".local").map(|id| [format!("{id}.log.taken"), format!("{id}.log")]);
@@ -229,7 +229,7 @@ impl DataFolder {
         if owner_of(&self.path).as_ref() == Some(&self.owner) {
             return Ok(());
         }
-        make_folder(&self.path)?;
+        create_folder(&self.path)?;
         let unfinished = self.path.join("owner.json.new");
         let mut file = fs::File::create(&unfinished)?;
         file.write_all((serde_json::to_string(&self.owner)? + "\n").as_bytes())?;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::{Args, ValueEnum};
 
-use super::{shell_word, show};
+use super::{shell_quote, show};
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
@@ -65,7 +65,7 @@ pub(super) fn run(args: &InitArgs, examples: &Examples) -> anyhow::Result<ExitCo
         opened => opened.with_context(|| format!("cannot write {path}"))?,
     };
     file.write_all(args.example.text(examples).as_bytes()).with_context(|| format!("cannot write {path}"))?;
-    let quoted = shell_word(&args.path);
+    let quoted = shell_quote(&args.path);
     let attach = format!("ovid grid attach {quoted} {}", args.example.terminal());
     show(&[
         format!("wrote {path}. Next:"),

@@ -328,7 +328,7 @@ fn escaped(text: &str) -> String {
 mod tests {
     use std::time::Duration;
 
-    use ovid_agent::effort::within;
+    use ovid_agent::cpu_limit::within;
     use ovid_server::config::{Format, read};
 
     use super::*;

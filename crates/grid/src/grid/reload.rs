@@ -9,7 +9,7 @@ use anyhow::ensure;
 use clap::Args;
 use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
-use ovid_server::cli::names::is_host_here;
+use ovid_server::cli::names::is_local_host;
 use ovid_server::config::Configuration;
 
 use super::control::{self, Control, ControlError};
@@ -42,7 +42,7 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
     let mut shown = Vec::new();
     loop {
         std::thread::sleep(Duration::from_secs(1));
-        let responses = control::ask_all(configuration);
+        let responses = control::status_of_all(configuration);
         let answered = responses.iter().filter(|(_, status)| status.is_ok()).count();
         ensure!(answered > 0, "no box answers");
         let reports = control::reports(&responses);
@@ -65,7 +65,7 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
 /// that should be running was reloaded.
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
-    let responses = control::ask_all(configuration);
+    let responses = control::status_of_all(configuration);
     // The running boxes still have the old configuration, which tells a new box apart from one that should be
     // running but is down.
     let known: BTreeSet<BoxAddress> = responses
@@ -100,8 +100,8 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
             Err(ControlError::Unreachable(..)) if !known.is_empty() && !known.contains(&on) => {
                 format!("{on} is new; start it with: ovid grid run {file} {on}")
             }
-            Err(ControlError::Unreachable(port, _) | ControlError::Nonsense(port, _))
-                if !known.is_empty() && port.ip().is_loopback() && !is_host_here(on.ip()) =>
+            Err(ControlError::Unreachable(port, _) | ControlError::InvalidResponse(port, _))
+                if !known.is_empty() && port.ip().is_loopback() && !is_local_host(on.ip()) =>
             {
                 format!("{on} is on another machine, and its control port is on loopback; reload there too")
             }

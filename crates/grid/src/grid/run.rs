@@ -13,7 +13,7 @@ use log::{info, warn};
 use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_agent::time::Time;
 use ovid_agent::{Registry, Secret};
-use ovid_server::cli::names::own_place;
+use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, BoxSettings, Configuration};
 use ovid_server::reactor::{Credentials, ListenAddresses, Reactor};
 use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
@@ -87,12 +87,12 @@ pub fn run_box(
     let console = console(args, &configuration)?;
     let mut own = configuration.settings_of(args.on);
     args.faults.apply(&mut own);
-    let seed = own.seed.unwrap_or_else(by_chance);
+    let seed = own.seed.unwrap_or_else(random_seed);
     let data = PathBuf::from(args.data.clone().unwrap_or_else(|| own.data.clone()));
     let control = args.control.or(own.control);
     let experiment = args.faults.setup();
     configuration.settings.insert(args.on, own);
-    let place = own_place(args.on.socket());
+    let place = resolve_own_address(args.on.socket());
     let settings = settings(args, place, &configuration)?;
     crate::backup::check_start(&data, &configuration, args.on)?;
 
@@ -155,7 +155,7 @@ fn console(args: &RunArgs, configuration: &Configuration) -> anyhow::Result<Opti
 
 /// The Unix time, in milliseconds, at which the reactor's clock was zero, given its current reading `now`.
 fn unix_ms_at(now: Time) -> u64 {
-    let began = ovid_server::cli::since_1970().saturating_sub(now.since(Time::ZERO));
+    let began = ovid_server::cli::unix_time().saturating_sub(now.since(Time::ZERO));
     u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -223,7 +223,7 @@ pub fn random_bytes() -> anyhow::Result<[u8; 32]> {
 
 /// Returns a random seed, taken from the source that the standard library uses for hash maps. Callers log it
 /// so that a run can be repeated.
-pub fn by_chance() -> u64 {
+pub fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 

@@ -19,7 +19,7 @@ pub(super) struct StatusArgs {
 
 pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let configuration = file::read_running(&args.file, registry)?;
-    let responses = control::ask_all(&configuration);
+    let responses = control::status_of_all(&configuration);
     show(&describe(&responses))?;
     let pending = configuration.pending_moves(&control::reports(&responses));
     if !pending.is_empty() {
@@ -80,7 +80,7 @@ mod tests {
         let (one, other) = ("127.0.0.1:4000", "127.0.0.1:4001");
         let up = fake::start(move |_| Some(fake::status(one, &[other])));
         let configuration = fake::configuration(&[(one, Some(up)), (other, None)]);
-        let lines = describe(&control::ask_all(&configuration));
+        let lines = describe(&control::status_of_all(&configuration));
         assert_eq!(
             lines,
             [

@@ -110,7 +110,7 @@ fn trace_file(folder: &Path, on: BoxAddress) -> PathBuf {
 
 /// Whether the box has an address of this machine.
 fn is_local(on: BoxAddress) -> bool {
-    names::places_of(on.ip()).into_iter().any(names::is_of_this_machine)
+    names::resolve_host(on.ip()).into_iter().any(names::is_local_address)
 }
 
 /// The processes of all boxes, and the progress of their shutdown.

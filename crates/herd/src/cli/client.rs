@@ -205,7 +205,8 @@ impl NodeArgs {
     }
 }
 
-const NO_NODE: &str = "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
+const NO_NODE: &str =
+    "this port does not belong to a Herd node: `ovid herd` starts one, and --http names another port";
 
 /// Prints the text of a successful response if `is_shown` is set.
 fn show_done(answer: Answer, is_shown: bool) -> anyhow::Result<()> {

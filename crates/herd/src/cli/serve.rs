@@ -54,7 +54,8 @@ pub(super) struct ServeArgs {
     /// A file with the password that IRC clients must send; required if --irc is not on loopback
     #[arg(long, value_name = "FILE", help_heading = "This machine")]
     password: Option<PathBuf>,
-    /// The port for the web client and the `ovid herd` subcommands; `none` disables it [default: 127.0.0.1:8080, or 127.0.0.1:7871 if that is in use]
+    /// The port for the web client and the `ovid herd` subcommands; `none` disables it [default:
+    /// 127.0.0.1:8080, or 127.0.0.1:7871 if that is in use]
     #[arg(long, value_name = "ADDRESS", help_heading = "This machine")]
     http: Option<Port>,
     /// The port for clients of the original Herd, such as 127.0.0.2:8888
@@ -99,7 +100,8 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     folder.with_context(|| format!("data folder {}", data.display()))?;
     let join = addresses(&args.join)?;
     let at = listening(args, &join)?;
-    let http = args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
+    let http =
+        args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
     check_ports(args, at)?;
     let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip()));
     if args.lan && advertised.is_loopback() {

@@ -19,7 +19,7 @@ pub const SUITE: Suite =
 
 /// Runs the experiment `name`, or all of them.
 fn run(name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    if let Some(option) = args.of_scenarios().or_else(|| args.experiments.of_overlays(args)) {
+    if let Some(option) = args.scenario_only_option().or_else(|| args.experiments.overlay_only_option(args)) {
         bail!(
             "{option} does not apply; the dht experiments accept --nodes, --seed, --seeds, --jobs and --json"
         );

@@ -12,7 +12,7 @@ use ovid_agent::{
     Agent, Configure, Exchange, HttpRequest, HttpResponse, Input, LogKeeper, Mistake, NetworkEvent,
     NoMessage, Outbox, PortId, Request, Row, Setup,
 };
-use ovid_irc::web_chat::WebChat;
+use ovid_irc::web_client::WebFrontEnd;
 
 use super::clients::Clients;
 use super::console::{Answer, GroupLine, Outcome};
@@ -116,7 +116,11 @@ impl Configure for Herd {
             log_keeps_rows: setup.log_keeps_rows(),
         };
         Ok(Self {
-            settings: Settings { http: setup.attr("http")?, http_fallback: setup.attr("http_fallback")?, follow },
+            settings: Settings {
+                http: setup.attr("http")?,
+                http_fallback: setup.attr("http_fallback")?,
+                follow,
+            },
             node: Node::new(settings, setup_of_node),
             clients: Clients::configure(setup)?,
             original: Original::configure(setup)?,
@@ -147,7 +151,7 @@ impl Agent for Herd {
                 self.clients.start(now, &mut self.node, out);
                 self.original.start(now, &self.node, self.rng.fork());
                 if let Some(at) = self.settings.http {
-                    out.serve(HTTP, at, WebChat::settings(false));
+                    out.serve(HTTP, at, WebFrontEnd::settings(false));
                 }
             }
             Input::Timeout => {
@@ -288,7 +292,7 @@ impl Herd {
             NetworkEvent::NotListening { port: HTTP, why } => {
                 if let Some(at) = self.settings.http_fallback.take() {
                     log::warn!("herd: using the fallback address for http at={at} why=\"{why}\"");
-                    out.serve(HTTP, at, WebChat::settings(false));
+                    out.serve(HTTP, at, WebFrontEnd::settings(false));
                 } else {
                     log::error!("herd: cannot listen for http why=\"{why}\"");
                     out.stop();

@@ -33,7 +33,7 @@ use ovid_agent::{
     Carries, Conn, Exchange, Framing, HttpRequest, Mistake, NetworkEvent, NetworkRequest, NoMessage, Opening,
     Outbox, PortId, Secret, Setup, Stream,
 };
-use ovid_irc::web_chat::WebChat;
+use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules};
 
 use self::people::Known;
@@ -52,7 +52,7 @@ pub(super) struct Clients {
     /// The address to listen on for IRC clients.
     at: Option<SocketAddr>,
     irc: Irc,
-    web: WebChat,
+    web: WebFrontEnd,
     state: State,
     listen_at: Option<Time>,
 }
@@ -134,7 +134,7 @@ impl Clients {
         }
         let password = password.map(|password| Secret(password.into()));
         let has_nick = setup.attr::<String>("nick")?.is_some();
-        let web = WebChat::new(setup.secret(), false);
+        let web = WebFrontEnd::new(setup.secret(), false);
         Ok(Self { at, irc: Irc::default(), web, state: State::new(password, has_nick), listen_at: None })
     }
 

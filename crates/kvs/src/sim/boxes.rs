@@ -230,11 +230,11 @@ impl<'a> Run<'a> {
     fn run_for(&mut self, duration: Duration) -> Result<(), Failure> {
         let until = self.world.now() + duration;
         loop {
-            let limit = self.faults.next_mend().map_or(until, |at| at.min(until));
+            let limit = self.faults.next_repair().map_or(until, |at| at.min(until));
             while self.world.advance(limit) {
                 self.observe()?;
             }
-            if !self.faults.mend(&mut self.world) && limit == until {
+            if !self.faults.repair_due(&mut self.world) && limit == until {
                 return Ok(());
             }
             self.observe()?;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
-use ovid_grid::grid::{shell_word, show, table};
+use ovid_grid::grid::{shell_quote, show, table};
 
 use super::File;
 use super::scripts::{self, Readers};
@@ -18,7 +18,8 @@ pub enum LabCommand {
     List,
     /// Write an assignment and its tests to a folder; the chat room also gets starter code
     Init(InitArgs),
-    /// Check a lab: its solution must pass all tests, and each wrong submission must fail the tests that it names
+    /// Check a lab: its solution must pass all tests, and each wrong submission must fail the tests that it
+    /// names
     Check(CheckArgs),
 }
 
@@ -155,7 +156,7 @@ fn parts(lab: &str, language: &str, whole: bool) -> Vec<(String, &'static str)> 
 }
 
 fn next_steps(folder: &Path, lab: &str, whole: bool) -> Vec<String> {
-    let quoted = shell_word(folder);
+    let quoted = shell_quote(folder);
     let folder = folder.display();
     if whole {
         return vec![

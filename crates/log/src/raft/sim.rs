@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::{Peer, Port, Session};
-use ovid_sim::moving::{Moves, exchange};
+use ovid_sim::address_swaps::{AddressSwaps, exchange};
 use ovid_sim::{
     Carrier, Checker, Delay, Fault, Outcome, Plan, Scenario, Service, Settings, Severity, World, run_service,
 };
@@ -85,7 +85,7 @@ struct Cluster {
     /// The severity of faults, or `None` to choose it at random.
     severity: Option<Severity>,
     members: Rc<[MemberId]>,
-    moves: Moves,
+    moves: AddressSwaps,
     views: SharedViews,
     feed: Feed,
     records: CommittedRecords,
@@ -195,7 +195,7 @@ impl Cluster {
     fn new(plan: &Plan, rules: RuleSwitches) -> Self {
         let parameters = Parameters::of(plan);
         let members = names(parameters.servers).iter().map(|name| MemberId::of(name)).collect();
-        let moves = Moves::of(plan, parameters.servers);
+        let moves = AddressSwaps::of(plan, parameters.servers);
         Self {
             parameters,
             rules,

@@ -88,7 +88,7 @@ impl Store {
         let faults = self.faults.all();
         fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
         // Remove the working directories that are empty, as most are.
-        for node in fs::read_dir(self.folder.join("nodes"))?.flatten() {
+        for node in fs::read_dir(self.folder.join("nodes")).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(node.path());
         }
         let _ = fs::remove_dir(self.folder.join("nodes"));

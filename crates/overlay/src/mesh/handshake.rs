@@ -2,7 +2,7 @@
 //! same peer.
 
 use ovid_agent::grid::BoxAddress;
-use ovid_agent::{Conn, NetworkRequest, Why, Wire, seldom};
+use ovid_agent::{Conn, NetworkRequest, Why, Wire, log_throttle};
 
 use super::{Link, LinkEvent, Mesh, MeshRecord, Role};
 use crate::wire::Greeting;
@@ -119,7 +119,7 @@ impl<M: Wire> Mesh<M> {
 
     /// Closes a connection that is unwanted or whose data cannot be decoded.
     pub(super) fn refuse(&mut self, conn: Conn, why: &str) {
-        if seldom::should_log(&mut self.counts.refused) {
+        if log_throttle::should_log(&mut self.counts.refused) {
             let so_far = self.counts.refused;
             log::warn!("overlay: connection refused conn={conn} why=\"{why}\" so_far={so_far}");
         }

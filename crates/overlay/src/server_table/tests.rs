@@ -129,9 +129,9 @@ fn a_server_silent_for_three_refreshes_counts_as_dead() {
 fn the_refresh_interval_grows_with_the_number_of_servers() {
     for (servers, seconds) in [(250, 5), (1_000, 20), (7_000, 140)] {
         let mut table = table();
-        let seldom = Duration::from_secs(1_000);
+        let log_throttle = Duration::from_secs(1_000);
         let others = (1..servers)
-            .map(|number| ServerEntry { refresh: seldom, ..entry(number, 1, ServerState::Alive) });
+            .map(|number| ServerEntry { refresh: log_throttle, ..entry(number, 1, ServerState::Alive) });
         table.received(at(1), Peer(1), &others.collect::<Vec<ServerEntry>>());
         let sent: Vec<(u64, ServerEntry)> =
             (1..=700).filter_map(|second| Some((second, table.timeout(at(second))?))).collect();

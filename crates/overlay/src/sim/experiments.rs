@@ -5,7 +5,6 @@
 //! produces [`Sample`]s, and the samples of all units are combined into a [`Report`]. This module reads no
 //! clock and starts no threads. The command-line tool does both, and also measures the resource usage.
 
-mod bespoke;
 mod churn;
 mod graph;
 mod healing;
@@ -14,6 +13,7 @@ mod paper;
 mod partition;
 mod plot;
 mod plumtree;
+mod reference_model;
 mod reliability;
 mod report;
 mod samples;
@@ -23,10 +23,10 @@ use std::time::Duration;
 
 use ovid_sim::FailureModel;
 
-pub use self::bespoke::Bespoke;
 use self::graph::Graph;
 use self::network::Network;
 pub use self::plot::{Axis, Plot, Series};
+pub use self::reference_model::ReferenceModel;
 pub use self::report::{Goal, Report, Table};
 pub use self::samples::{Sample, Samples, float, shown, thousands};
 use crate::{NoLayer, Options};

@@ -17,7 +17,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::config::BackupPlace;
+use crate::config::BackupDestination;
 
 /// Blocking access to the objects of one log. Object names are relative to the log's folder.
 pub struct Bucket {
@@ -34,28 +34,28 @@ pub struct Bucket {
 
 impl Bucket {
     /// Creates the backup folder, readable only by its owner. Does nothing for S3.
-    pub(crate) fn prepare(place: &BackupPlace) -> anyhow::Result<()> {
-        let BackupPlace::Folder(path) = place else { return Ok(()) };
+    pub(crate) fn prepare(place: &BackupDestination) -> anyhow::Result<()> {
+        let BackupDestination::Folder(path) = place else { return Ok(()) };
         let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
         created.with_context(|| format!("cannot create the folder {place}"))
     }
 
     /// Opens the bucket without sending a request. `env_var` looks up an environment variable.
     pub(crate) fn open(
-        place: &BackupPlace,
+        place: &BackupDestination,
         log: &str,
         env_var: impl Fn(&str) -> Option<String>,
         connector: impl HttpConnector,
     ) -> anyhow::Result<Self> {
         let log = PathPart::from(log);
         match place {
-            BackupPlace::Folder(path) => {
+            BackupDestination::Folder(path) => {
                 path.read_dir().with_context(|| format!("cannot read the folder {place}"))?;
                 let store =
                     LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true);
                 Self::of(Arc::new(PrefixStore::new(store, Path::from_iter([log]))))
             }
-            BackupPlace::S3 { bucket, prefix } => {
+            BackupDestination::S3 { bucket, prefix } => {
                 let env_var = |name: &str| env_var(name).filter(|value| !value.is_empty());
                 let builder = s3_builder(env_var).with_context(|| format!("cannot use {place}"))?;
                 let store = builder.with_bucket_name(bucket).with_http_connector(connector).build()?;

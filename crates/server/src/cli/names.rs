@@ -20,12 +20,12 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
 
 /// Resolves the address to listen on for a server that peers know as `address`. Blocks and retries until the
 /// host name resolves.
-pub fn own_place(address: SocketAddr) -> SocketAddr {
+pub fn resolve_own_address(address: SocketAddr) -> SocketAddr {
     let Some(name) = hosts::name_of(address.ip()) else { return address };
     let mut backoff = BACKOFF_MIN;
     loop {
         let why = match look_up(&name) {
-            Ok(found) => match found.iter().find(|ip| is_of_this_machine(**ip)).or(found.first()) {
+            Ok(found) => match found.iter().find(|ip| is_local_address(**ip)).or(found.first()) {
                 Some(ip) => return SocketAddr::new(*ip, address.port()),
                 None => "it has no address".to_owned(),
             },
@@ -42,19 +42,19 @@ pub fn own_place(address: SocketAddr) -> SocketAddr {
 }
 
 /// Whether the address belongs to this machine, that is, whether a socket can be bound to it.
-pub fn is_of_this_machine(ip: IpAddr) -> bool {
+pub fn is_local_address(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
 /// Whether one of the addresses of a host belongs to this machine.
 #[cfg(feature = "full")]
-pub fn is_host_here(host: IpAddr) -> bool {
-    places_of(host).into_iter().any(is_of_this_machine)
+pub fn is_local_host(host: IpAddr) -> bool {
+    resolve_host(host).into_iter().any(is_local_address)
 }
 
 /// Resolves a host name to all its addresses, or to none if the lookup fails. An IP address resolves to
 /// itself.
-pub fn places_of(host: IpAddr) -> Vec<IpAddr> {
+pub fn resolve_host(host: IpAddr) -> Vec<IpAddr> {
     match hosts::name_of(host) {
         Some(name) => look_up(&name).unwrap_or_default(),
         None => vec![host],

@@ -17,7 +17,7 @@ use ovid_overlay::{Dialect, Options};
 
 pub use self::lab::Lab;
 use self::lab::LabProcess;
-use super::names::{own_place, parse_address, places_of};
+use super::names::{parse_address, resolve_host, resolve_own_address};
 use super::overlay::{OverlayOptions, Wire};
 use crate::reactor::{ListenAddresses, Reactor};
 use crate::server::{LinkSettings, OverlaySetup, ReplyFraming, Roster, Server, Settings};
@@ -180,7 +180,7 @@ fn lab(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyhow::
 
 /// A seed that is different at each start and on each server.
 fn seed(args: &ServerArgs) -> u64 {
-    let now = super::since_1970().as_nanos() & u128::from(u64::MAX);
+    let now = super::unix_time().as_nanos() & u128::from(u64::MAX);
     u64::try_from(now).unwrap_or_default() ^ u64::from(args.id)
 }
 
@@ -243,7 +243,7 @@ fn overlay(
     settings.links.roster = Roster::of_box(address);
     settings.links.heartbeat = OVERLAY_PERIOD;
     settings.links.silence_max = OVERLAY_PERIOD * 2;
-    let incarnation = u64::try_from(super::since_1970().as_millis()).unwrap_or(u64::MAX);
+    let incarnation = u64::try_from(super::unix_time().as_millis()).unwrap_or(u64::MAX);
     Ok((settings, OverlaySetup { grid, address, contacts, options, incarnation, seed: seed(args) }))
 }
 
@@ -254,7 +254,7 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
     let advertised =
         args.advertise.map(|(ip, own_port)| SocketAddr::new(ip, own_port.unwrap_or(port))).or(given);
     if let Some(advertised) = advertised {
-        let own = own_place(advertised);
+        let own = resolve_own_address(advertised);
         if own.ip().is_unspecified() || own.port() == 0 {
             bail!("other servers cannot reach this server at {own}");
         }
@@ -298,7 +298,7 @@ fn local_address_to(contact: SocketAddr, bind: IpAddr) -> Option<IpAddr> {
         socket.local_addr().ok().map(|own| own.ip().to_canonical())
     };
     let reachable = |to: &IpAddr| to.is_ipv4() || bind.is_ipv6();
-    places_of(contact.ip()).into_iter().filter(reachable).find_map(from)
+    resolve_host(contact.ip()).into_iter().filter(reachable).find_map(from)
 }
 
 /// The link manager's heartbeat interval on an overlay, where it has no links to maintain.

@@ -18,7 +18,7 @@ pub(crate) const BACKUP_ATTR: &str = "backup";
 
 /// The destination of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum BackupPlace {
+pub enum BackupDestination {
     S3 { bucket: String, prefix: String },
     Folder(PathBuf),
 }
@@ -26,7 +26,7 @@ pub enum BackupPlace {
 /// The backup settings of one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
-    pub to: BackupPlace,
+    pub to: BackupDestination,
     /// The name of the log at the destination. All shards of a service share it.
     pub name: String,
     /// The shard number, starting at 1.
@@ -37,7 +37,7 @@ pub struct Backup {
     pub keep: Duration,
 }
 
-impl FromStr for BackupPlace {
+impl FromStr for BackupDestination {
     type Err = String;
 
     /// Errors do not quote the input, which may contain a password.
@@ -65,7 +65,7 @@ impl FromStr for BackupPlace {
     }
 }
 
-impl fmt::Display for BackupPlace {
+impl fmt::Display for BackupDestination {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::S3 { bucket, prefix } => write!(f, "s3://{bucket}/{prefix}"),

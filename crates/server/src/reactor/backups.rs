@@ -12,13 +12,13 @@ use std::time::Duration;
 use anyhow::anyhow;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, after, bounded, select};
 use log::{info, warn};
-use ovid_agent::seldom;
+use ovid_agent::log_throttle;
 use ovid_store::{LogStore, StoreError};
 
 use super::disk::{Disk, DiskAccess};
 use super::http::ObjectConnector;
 use crate::backup::{Bucket, CommitTimes, LogType, Moment, Position, Source, Upload, UploadSettings};
-use crate::config::{Backup, BackupPlace};
+use crate::config::{Backup, BackupDestination};
 use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
 
 /// Opens a log's backup with credentials from the environment. Sends no request.
@@ -29,7 +29,7 @@ pub fn open_backup(backup: &Backup) -> anyhow::Result<Bucket> {
 /// Fails if the environment lacks settings that this backup needs. An unreachable store or folder is not an
 /// error here, because it may come back.
 pub fn check_backup(backup: &Backup) -> anyhow::Result<()> {
-    if matches!(backup.to, BackupPlace::S3 { .. }) { open_backup(backup).map(drop) } else { Ok(()) }
+    if matches!(backup.to, BackupDestination::S3 { .. }) { open_backup(backup).map(drop) } else { Ok(()) }
 }
 
 /// The event loop's side of all backups. Dropping it waits briefly for the last entries to be uploaded.
@@ -221,7 +221,7 @@ impl Uploader {
     fn report(&self, restorable: Option<u64>, error: Option<&anyhow::Error>, failures: &mut u64) {
         let (log, to) = (self.of.backup.log(), &self.of.backup.to);
         match error {
-            Some(error) if seldom::should_log(failures) => {
+            Some(error) if log_throttle::should_log(failures) => {
                 warn!("backup: cannot upload log={log} to={to} why=\"{error:#}\" so_far={failures}");
             }
             None if std::mem::take(failures) > 0 => info!("backup: uploads have resumed log={log}"),

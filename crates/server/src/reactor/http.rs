@@ -34,7 +34,7 @@ use crossbeam_channel::{Receiver, TryRecvError, bounded};
 use log::{debug, warn};
 use mio::{Registry, Token, Waker};
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpResponse, HttpSettings, seldom};
+use ovid_agent::{Exchange, HttpResponse, HttpSettings, log_throttle};
 use tokio::sync::{oneshot, watch};
 
 use self::feed::FeedWriter;
@@ -304,7 +304,7 @@ impl Http {
         };
         if let Some(exchange) = too_slow {
             self.replies.remove(&exchange);
-            if seldom::should_log(&mut self.cut_off) {
+            if log_throttle::should_log(&mut self.cut_off) {
                 warn!("http: response cut off, its client does not read so_far={}", self.cut_off);
             }
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use log::warn;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
-use ovid_agent::seldom;
+use ovid_agent::log_throttle;
 use ovid_agent::time::Time;
 use socket2::{Domain, Protocol, Socket, Type};
 
@@ -73,7 +73,7 @@ impl<D: Copy + Debug> Listener<D> {
                     ErrorKind::Interrupted | ErrorKind::ConnectionAborted => {}
                     _ => {
                         // Rate-limit the warning, since this can happen ten times per second.
-                        if seldom::should_log(&mut self.failures) {
+                        if log_throttle::should_log(&mut self.failures) {
                             let (kind, so_far) = (self.kind, self.failures);
                             warn!("reactor: cannot accept door={kind:?} why=\"{error}\" so_far={so_far}");
                         }

@@ -5,7 +5,7 @@ use std::io;
 use log::{trace, warn};
 use mio::Token;
 use mio::event::Event;
-use ovid_agent::seldom;
+use ovid_agent::log_throttle;
 use ovid_agent::time::Time;
 
 use super::console::Console;
@@ -92,7 +92,7 @@ impl Reactor {
         let socket = self.sockets.remove(&conn);
         let failed_by_tls = |socket: &Socket| socket.is_encrypted() && error.raw_os_error().is_none();
         if let Some(socket) = socket.filter(failed_by_tls)
-            && seldom::should_log(&mut self.tls_failures)
+            && log_throttle::should_log(&mut self.tls_failures)
         {
             let peer = socket.peer().map_or_else(|| "?".to_owned(), |peer| peer.to_string());
             warn!("reactor: encryption failed peer={peer} why=\"{error}\" so_far={}", self.tls_failures);

@@ -262,7 +262,7 @@ impl QueuedInput {
 mod tests {
     use std::time::Duration;
 
-    use ovid_agent::effort::within;
+    use ovid_agent::cpu_limit::within;
     use ovid_agent::{Agent, Input, Text};
 
     use super::*;

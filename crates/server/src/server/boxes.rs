@@ -33,7 +33,7 @@ use log::{debug, info, warn};
 use ovid_agent::grid::{BoxAddress, ServerId};
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{AgentBytes, Epoch, ErasedAgent, Input, Output, Peer, Registry, Secret, Why, seldom};
+use ovid_agent::{AgentBytes, Epoch, ErasedAgent, Input, Output, Peer, Registry, Secret, Why, log_throttle};
 use ovid_trace::What;
 
 use self::backups::{BackedUp, BackupStatus};
@@ -192,7 +192,7 @@ impl BoxRole {
             // Members of a replicated log retransmit such messages.
             self.frames_early += 1;
             debug!("server: message dropped from={from} to={to} why=\"{why}\"");
-        } else if seldom::should_log(&mut self.frames_dropped) {
+        } else if log_throttle::should_log(&mut self.frames_dropped) {
             let so_far = self.frames_dropped;
             warn!("server: message dropped from={from} to={to} why=\"{why}\" so_far={so_far}");
         }

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
-use ovid_agent::{AgentBytes, Epoch, Input, NetworkEvent, Outbox, Output, Peer, Request, Taken, Why, seldom};
+use ovid_agent::{
+    AgentBytes, Epoch, Input, NetworkEvent, Outbox, Output, Peer, Request, Taken, Why, log_throttle,
+};
 use ovid_trace::What;
 
 use super::agents::{HostedAgents, QueuedInput};
@@ -194,7 +196,7 @@ impl<R: Role> Core<R> {
             return;
         };
         if let Err(error) = hosted.agent.handle(now, input, &mut outbox)
-            && seldom::should_log(&mut self.misunderstood)
+            && log_throttle::should_log(&mut self.misunderstood)
         {
             let (name, so_far) = (self.role.agent_name(agent), self.misunderstood);
             warn!("server: message not understood agent={name} why=\"{error}\" so_far={so_far}");

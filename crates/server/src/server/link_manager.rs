@@ -33,7 +33,7 @@ use log::{debug, info, warn};
 use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
 use ovid_agent::wire::box_of_first_line;
-use ovid_agent::{Epoch, Why, seldom};
+use ovid_agent::{Epoch, Why, log_throttle};
 use serde::{Deserialize, Serialize};
 
 use self::dialler::Dialler;
@@ -285,7 +285,7 @@ impl LinkManager {
 
     /// Closes a link after a protocol error.
     pub(super) fn abort(&mut self, conn: ConnId, text: &str, now: Time, out: &mut Outputs) {
-        if seldom::should_log(&mut self.refusals) {
+        if log_throttle::should_log(&mut self.refusals) {
             let so_far = self.refusals;
             warn!("link: protocol error conn={} why=\"{text}\" so_far={so_far}", conn.0);
         }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use log::{info, warn};
 use ovid_agent::time::Time;
 use ovid_agent::wire::{Cut, LineCutter, is_utf8};
-use ovid_agent::{Commands, Request, Session, Taken, seldom};
+use ovid_agent::{Commands, Request, Session, Taken, log_throttle};
 
 use super::outputs::{Action, ConnId, Outputs};
 use super::queue::OutQueue;
@@ -106,7 +106,7 @@ impl Masters {
         let masters = self.by_conn.iter().filter(|(_, master)| !master.console);
         let (conn, idlest) = masters.min_by_key(|(conn, master)| (master.last_received, **conn))?;
         let (conn, quiet) = (*conn, now.since(idlest.last_received));
-        if seldom::should_log(&mut self.disconnected) {
+        if log_throttle::should_log(&mut self.disconnected) {
             let (quiet_ms, so_far) = (quiet.as_millis(), self.disconnected);
             warn!(
                 "master: too many sessions, disconnecting the longest idle one idle_ms={quiet_ms} \
@@ -445,7 +445,7 @@ const OUTSTANDING_MAX: usize = 1024;
 
 /// Counts and logs a line that was not understood.
 fn note_bad_line(bad_lines: &mut u64, conn: ConnId, what: &str) {
-    if seldom::should_log(bad_lines) {
+    if log_throttle::should_log(bad_lines) {
         warn!("master: bad line conn={} what=\"{what}\" so_far={bad_lines}", conn.0);
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::wire::is_tls;
-use ovid_agent::{Conn, Framing, NetworkEvent, Opening, Peer, Stream, Why, seldom};
+use ovid_agent::{Conn, Framing, NetworkEvent, Opening, Peer, Stream, Why, log_throttle};
 
 use super::agents::{NetworkOutcome, QueuedInput};
 use super::connections::{
@@ -87,7 +87,7 @@ impl<R: Role> Core<R> {
 
     fn count_overloaded(&mut self, conn: ConnId) {
         let Some(peer) = self.connections.get(conn).map(|connection| connection.peer) else { return };
-        if seldom::should_log(&mut self.connections.overloaded) {
+        if log_throttle::should_log(&mut self.connections.overloaded) {
             let so_far = self.connections.overloaded;
             warn!(
                 "server: connection closed, its queue is too long conn={} peer={peer} so_far={so_far}",
@@ -97,7 +97,7 @@ impl<R: Role> Core<R> {
     }
 
     fn count_refused(&mut self, peer: SocketAddr) {
-        if seldom::should_log(&mut self.connections.refused) {
+        if log_throttle::should_log(&mut self.connections.refused) {
             let so_far = self.connections.refused;
             warn!("server: too many connections refused={peer} so_far={so_far}");
         }
@@ -196,7 +196,7 @@ impl<R: Role> Core<R> {
     }
 
     fn count_unreadable(&mut self, conn: ConnId, why: &str) {
-        if seldom::should_log(&mut self.connections.unreadable) {
+        if log_throttle::should_log(&mut self.connections.unreadable) {
             let so_far = self.connections.unreadable;
             warn!("server: connection not understood conn={} why=\"{why}\" so_far={so_far}", conn.0);
         }
@@ -322,7 +322,7 @@ impl<R: Role> Core<R> {
                 self.connections.get(conn).filter(|connection| connection.stage == Stage::Handshaking)
             {
                 let peer = connection.peer;
-                if seldom::should_log(&mut self.connections.handshakes_failed) {
+                if log_throttle::should_log(&mut self.connections.handshakes_failed) {
                     let so_far = self.connections.handshakes_failed;
                     warn!("server: no TLS handshake in time peer={peer} so_far={so_far}");
                 }

@@ -24,7 +24,7 @@ use log::{info, warn};
 use ovid_agent::grid::{BoxAddress, Grid};
 use ovid_agent::time::Time;
 use ovid_agent::wire::{Messages, PeerLine, msg_prefix};
-use ovid_agent::{AgentBytes, Audience, Input, NetworkEvent, Output, Peer, seldom};
+use ovid_agent::{AgentBytes, Audience, Input, NetworkEvent, Output, Peer, log_throttle};
 use ovid_overlay::{LinkedNode, NodeEvent, NodeSetup, Options, OverlayEvent, Place, Service, ServiceOptions};
 
 use self::contacts::Contacts;
@@ -138,7 +138,7 @@ impl OverlayRole {
     }
 
     fn refuse_broadcast(&mut self, why: &str) {
-        if seldom::should_log(&mut self.misunderstood) {
+        if log_throttle::should_log(&mut self.misunderstood) {
             warn!("overlay: broadcast refused why=\"{why}\" so_far={}", self.misunderstood);
         }
     }
@@ -288,7 +288,7 @@ impl Core<OverlayRole> {
         let sender = match PeerLine::parse(first) {
             Ok(line) => line.sender(),
             Err(error) => {
-                if seldom::should_log(&mut role.misunderstood) {
+                if log_throttle::should_log(&mut role.misunderstood) {
                     warn!("overlay: broadcast not understood why=\"{error}\" so_far={}", role.misunderstood);
                 }
                 return;

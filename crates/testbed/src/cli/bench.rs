@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use ovid_agent::text::print_result;
 use clap::{Args, ValueEnum};
+use ovid_agent::text::print_result;
 
 use crate::bench::fleet::PortInUse;
 use crate::bench::namespace::enter_namespace;

@@ -9,9 +9,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use ovid_agent::text::{print_note, print_result};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
+use ovid_agent::text::{print_note, print_result};
 use serde_json::{Map, Value, json};
 
 use crate::bench::groups::{self, Folder};
@@ -211,7 +211,11 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     }
     run_folder.keep();
     let kept = format!("the run's logs and data are in {folder}");
-    if args.json { print_note(&kept); } else { print_result(&kept)?; }
+    if args.json {
+        print_note(&kept);
+    } else {
+        print_result(&kept)?;
+    }
     Ok(ExitCode::from(EXIT_FAILED))
 }
 

@@ -196,7 +196,8 @@ fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'
         return Ok(scenario.as_ref());
     }
     let known: Vec<&str> = scenarios.iter().map(|scenario| scenario.name()).collect();
-    let distances = known.iter().map(|known| (strsim::damerau_levenshtein(&name.to_lowercase(), known), known));
+    let distances =
+        known.iter().map(|known| (strsim::damerau_levenshtein(&name.to_lowercase(), known), known));
     match distances.min() {
         Some((distance, nearest)) if distance <= nearest.len() / 3 => {
             bail!("unknown scenario {name:?}; did you mean {nearest}? `ovid sim list` lists all scenarios")
@@ -207,7 +208,7 @@ fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'
 
 impl SimArgs {
     /// The name of a given option that applies only to scenarios, if there is one.
-    pub fn of_scenarios(&self) -> Option<&'static str> {
+    pub fn scenario_only_option(&self) -> Option<&'static str> {
         let given = [
             ("--servers", self.servers.is_some()),
             ("--faults", self.faults.is_some()),

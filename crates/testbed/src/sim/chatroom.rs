@@ -254,12 +254,12 @@ impl<'a> Run<'a> {
         let until = self.world.now() + duration;
         loop {
             let start = self.starts.iter().map(|(at, _)| *at).min();
-            let limit = [self.faults.next_mend(), start].into_iter().flatten().fold(until, Time::min);
+            let limit = [self.faults.next_repair(), start].into_iter().flatten().fold(until, Time::min);
             while self.world.advance(limit) {
                 self.observe()?;
             }
             let started = self.start_due();
-            if !self.faults.mend(&mut self.world) && !started && limit == until {
+            if !self.faults.repair_due(&mut self.world) && !started && limit == until {
                 return Ok(());
             }
             self.observe()?;

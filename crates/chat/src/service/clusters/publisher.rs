@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 
 use log::{info, warn};
 use ovid_agent::wire::LengthFrames;
-use ovid_agent::{Conn, NetworkRequest, Outbox, RangeRows, Why, seldom};
+use ovid_agent::{Conn, NetworkRequest, Outbox, RangeRows, Why, log_throttle};
 
 use super::feed::{Feed, FeedStep};
 use super::wire::{frame, packet, route};
@@ -101,7 +101,7 @@ impl Publisher {
         let secret = self.settings.between.as_ref();
         let answer = packet(&self.settings, secret, Mode::Response, &self.settings.own);
         let Some(answer) = answer.filter(|_| knows && fits && self.sessions.len() < SESSIONS_MAX) else {
-            if seldom::should_log(&mut self.counts.refused) {
+            if log_throttle::should_log(&mut self.counts.refused) {
                 warn!("messenger: refused a peer that identifies itself as another cluster peer={peer}");
             }
             return false;
@@ -180,7 +180,7 @@ impl Publisher {
             return;
         };
         session.is_closing = true;
-        if seldom::should_log(&mut self.counts.invalid) {
+        if log_throttle::should_log(&mut self.counts.invalid) {
             warn!("messenger: another cluster has sent an invalid request cluster={}", session.tag);
         }
         out.outside(NetworkRequest::HangUp { conn });

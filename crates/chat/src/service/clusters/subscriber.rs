@@ -13,7 +13,7 @@ use log::warn;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
-use ovid_agent::{Conn, NetworkRequest, Outbox, seldom};
+use ovid_agent::{Conn, NetworkRequest, Outbox, log_throttle};
 use prost::Message as _;
 
 use self::connection::ClusterConnection;
@@ -270,7 +270,7 @@ impl Subscriber {
             let route = Route::decode(bytes).ok();
             let taken = route.and_then(|route| self.route(now, &tag, route, known, state, out));
             if taken.is_none() {
-                if seldom::should_log(&mut self.counts.invalid) {
+                if log_throttle::should_log(&mut self.counts.invalid) {
                     warn!("messenger: another cluster has sent an invalid message cluster={tag}");
                 }
                 self.fail(now, &tag, out);
@@ -295,7 +295,7 @@ impl Subscriber {
             self.closing.insert(conn);
             out.outside(NetworkRequest::HangUp { conn });
         }
-        if seldom::should_log(&mut self.counts.failed) {
+        if log_throttle::should_log(&mut self.counts.failed) {
             let at = match &cluster.link {
                 Link::Dialling { at, .. } | Link::Handshake { at, .. } => *at,
                 Link::Up(up) => up.at,

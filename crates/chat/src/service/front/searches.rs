@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use log::warn;
 use ovid_agent::time::Time;
-use ovid_agent::{Conn, Done, seldom};
+use ovid_agent::{Conn, Done, log_throttle};
 
 use super::super::archive::index::{Candidates, INDEX_TIMEOUT};
 use super::super::search::Search;
@@ -96,7 +96,7 @@ impl Front {
 
     pub(in crate::service) fn on_index_answer(&mut self, turn: &mut Turn<'_>, token: u64, done: &Done) {
         if let Done::Failed(why) = done
-            && seldom::should_log(&mut self.searches.failures)
+            && log_throttle::should_log(&mut self.searches.failures)
         {
             warn!("messenger: searching without the archive: {why}");
         }

@@ -10,7 +10,8 @@ use std::time::Duration;
 use log::{info, warn};
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Port, Refusal, Setup, WireError, seldom,
+    Agent, Configure, Epoch, Input, Mistake, Outbox, Output, Peer, Port, Refusal, Setup, WireError,
+    log_throttle,
 };
 use ovid_log::front::parse_route;
 
@@ -193,7 +194,7 @@ impl ShardFront {
         if self.configured > self.divided && self.silent.is_empty() {
             self.feeds[0].propose_own(ShardCommand::Divide { shards: self.configured }, out);
         }
-        if self.configured < self.divided && seldom::should_log(&mut self.warnings) {
+        if self.configured < self.divided && log_throttle::should_log(&mut self.warnings) {
             warn!("messenger: {TOO_FEW_SHARDS} shards={} configured={}", self.divided, self.configured);
         }
     }
@@ -243,7 +244,7 @@ impl ShardFront {
             }
             ShardMessage::Reply { life, shard, reply } if life == self.life && shard < self.feeds.len() => {
                 if let Err(WireError(why)) = self.on_reply(now, (from, shard), reply, out)
-                    && seldom::should_log(&mut self.warnings)
+                    && log_throttle::should_log(&mut self.warnings)
                 {
                     warn!("messenger: cannot follow shard={} why=\"{why}\"", shard + 1);
                 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Row, Setup, WireError, seldom,
+    Agent, Configure, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Row, Setup, WireError, log_throttle,
 };
 
 use super::wire::{Reply, Request, ShardMessage};
@@ -177,7 +177,7 @@ impl Member {
 
     fn apply(&mut self, now: Time, record: &[u8]) {
         let Ok(Record { at_ms, command, .. }) = Record::decode(record) else {
-            if seldom::should_log(&mut self.not_understood) {
+            if log_throttle::should_log(&mut self.not_understood) {
                 warn!("messenger: skipped a record that cannot be decoded");
             }
             return;

@@ -4,8 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use ovid_agent::log_throttle;
 use ovid_agent::rng::Rng;
-use ovid_agent::seldom;
 use ovid_agent::time::{Calendar, Time};
 use sha2::{Digest, Sha256};
 
@@ -168,7 +168,7 @@ impl Channel {
 
     /// Rate-limits warnings that peers can trigger at will. Returns whether to log this warning.
     pub(super) fn should_warn(&mut self) -> bool {
-        seldom::should_log(&mut self.warnings)
+        log_throttle::should_log(&mut self.warnings)
     }
 
     pub(super) fn next_datagram(&mut self) -> Option<Datagram> {

@@ -24,7 +24,7 @@ use ovid_server::config::{AgentId, Configuration, Entry, Part, file_name_of, mem
 use ovid_store::{LogStore, Opened};
 
 use super::sync;
-use crate::grid::run::by_chance;
+use crate::grid::run::random_seed;
 
 /// Migrates the local logs in the data folder of the box `on`. Fails if a service would start without the
 /// records of one of them.
@@ -158,7 +158,7 @@ fn replicate(local: &mut LogStore, recovered: &Recovered, member: &str, path: &P
             _ => bail!("record {from} cannot be read"),
         }
     }
-    conversion.end(last, by_chance()).iter().try_for_each(|write| copy.write(write))?;
+    conversion.end(last, random_seed()).iter().try_for_each(|write| copy.write(write))?;
     copy.sync()?;
     Ok(())
 }

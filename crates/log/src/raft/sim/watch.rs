@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ovid_agent::{Peer, Write};
-use ovid_sim::moving::Addresses;
+use ovid_sim::address_swaps::Addresses;
 use ovid_sim::{Checker, Contents, World};
 
 use super::Node;

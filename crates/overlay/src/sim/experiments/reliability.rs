@@ -8,7 +8,7 @@ use ovid_agent::Peer;
 use super::network::{BROADCAST_UNITS, CYCLES, Network, flooding};
 use super::plot::{Axis, Plot, Series};
 use super::samples::{duration, float, percent, shown};
-use super::{Bespoke, Experiment, Goal, Graph, Report, Sample, Samples, Setup, Table, Unit, paper};
+use super::{Experiment, Goal, Graph, ReferenceModel, Report, Sample, Samples, Setup, Table, Unit, paper};
 use crate::{Flood, Nothing};
 
 pub(super) struct Reliability;
@@ -135,7 +135,7 @@ fn islands(network: &Network<'_, Flood<Peer, Nothing>>) -> f64 {
 /// The mean reliability of a flood in the reference model, over all live senders, after the immediate repairs
 /// and before the next cycle.
 fn by_rules(setup: &Setup, unit: Unit) -> f64 {
-    let mut rules = Bespoke::build(setup.nodes, &setup.options, unit.seed);
+    let mut rules = ReferenceModel::build(setup.nodes, &setup.options, unit.seed);
     (0..CYCLES).for_each(|_| rules.cycle());
     rules.crash(u32::try_from(unit.level).unwrap_or(100));
     by_component(&rules.graph())

@@ -4,7 +4,7 @@
 use super::network::{CYCLES, flooding};
 use super::plot::{Axis, Plot, Series};
 use super::samples::{float, percent, shown};
-use super::{Bespoke, Experiment, Goal, Graph, Report, Sample, Samples, Setup, Table, Unit, paper};
+use super::{Experiment, Goal, Graph, ReferenceModel, Report, Sample, Samples, Setup, Table, Unit, paper};
 
 /// The experiment on degrees and clustering.
 pub(super) struct Degree;
@@ -154,7 +154,7 @@ fn table() -> Table {
 
 /// The graph that the reference model produces.
 fn by_rules(setup: &Setup, seed: u64) -> Graph {
-    let mut rules = Bespoke::build(setup.nodes, &setup.options, seed);
+    let mut rules = ReferenceModel::build(setup.nodes, &setup.options, seed);
     (0..CYCLES).for_each(|_| rules.cycle());
     rules.graph()
 }

@@ -1,6 +1,6 @@
 //! Checks that parsing scales linearly. With quadratic running time, each of these tests would time out.
 
-use ovid_agent::effort::within;
+use ovid_agent::cpu_limit::within;
 
 use super::*;
 

@@ -12,7 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use log::{debug, warn};
-use ovid_agent::seldom;
+use ovid_agent::log_throttle;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -100,7 +100,7 @@ impl Client {
             Ok(stream) => self.serve(stream, closing).await,
             Err(error) => {
                 let mut so_far = self.port.handshakes_failed.fetch_add(1, Ordering::Relaxed);
-                if seldom::should_log(&mut so_far) {
+                if log_throttle::should_log(&mut so_far) {
                     warn!("http: encryption failed peer={peer} why=\"{error}\" so_far={so_far}");
                 }
                 Ok(())

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
 use http_body::{Frame, SizeHint};
 use log::warn;
-use ovid_agent::{EVENT_STREAM, seldom};
+use ovid_agent::{EVENT_STREAM, log_throttle};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::feed::FeedReader;
@@ -58,7 +58,7 @@ pub(super) fn build(answer: AgentResponse, call: Call) -> Response {
 
 fn warn_invalid(what: &str) {
     let mut so_far = INVALID.fetch_add(1, Ordering::Relaxed);
-    if seldom::should_log(&mut so_far) {
+    if log_throttle::should_log(&mut so_far) {
         warn!("http: an agent's response has an invalid {what} so_far={so_far}");
     }
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as StdUdpSocket};
 use log::warn;
 use mio::net::UdpSocket;
 use mio::{Interest, Registry, Token};
-use ovid_agent::seldom;
+use ovid_agent::log_throttle;
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
 
 /// The maximum number of datagrams received per port and turn.
@@ -83,7 +83,7 @@ impl Datagrams {
     }
 
     fn log_failure(&mut self, what: &str, error: &io::Error) {
-        if seldom::should_log(&mut self.failures) {
+        if log_throttle::should_log(&mut self.failures) {
             let so_far = self.failures;
             warn!("reactor: cannot {what} a datagram why=\"{error}\" so_far={so_far}");
         }

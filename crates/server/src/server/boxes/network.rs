@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use log::{debug, warn};
 use ovid_agent::time::Time;
-use ovid_agent::{Done, Input, NetworkEvent, NetworkRequest, Peer, PortId, Stream, Work, seldom};
+use ovid_agent::{Done, Input, NetworkEvent, NetworkRequest, Peer, PortId, Stream, Work, log_throttle};
 
 use super::BoxRole;
 use crate::server::agents::{NetworkOutcome, QueuedInput};
@@ -63,7 +63,7 @@ impl Core<BoxRole> {
     }
 
     fn count_not_opened(&mut self, agent: Peer, port: PortId, why: &str) {
-        if seldom::should_log(&mut self.connections.not_opened) {
+        if log_throttle::should_log(&mut self.connections.not_opened) {
             let so_far = self.connections.not_opened;
             let name = self.role.agent_name(agent);
             warn!("server: cannot open a port agent={name} port={} why=\"{why}\" so_far={so_far}", port.0);

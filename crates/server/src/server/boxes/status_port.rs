@@ -13,7 +13,7 @@ use bytes::Bytes;
 use log::{info, warn};
 use ovid_agent::grid::hosts;
 use ovid_agent::time::Time;
-use ovid_agent::{Exchange, HttpRequest, HttpResponse, HttpSettings, seldom, web};
+use ovid_agent::{Exchange, HttpRequest, HttpResponse, HttpSettings, log_throttle, web};
 use serde::Serialize;
 
 use super::{BoxRole, metrics};
@@ -154,7 +154,7 @@ impl Core<BoxRole> {
         port.listener = None;
         port.retry_at = Some(now + RETRY_DELAY);
         if let Some(wanted) = &port.wanted
-            && seldom::should_log(&mut port.not_opened)
+            && log_throttle::should_log(&mut port.not_opened)
         {
             let (at, so_far) = (hosts::shown(wanted.at), port.not_opened);
             warn!("server: cannot open the status page at={at} why=\"{why}\" so_far={so_far}");

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
-use ovid_agent::{Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, seldom};
+use ovid_agent::{Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, log_throttle};
 
 use super::BoxRole;
 use super::local_log::StartInput;
@@ -104,7 +104,7 @@ impl Core<BoxRole> {
         if self.role.logs.local(agent).is_some_and(|local| local.scan(scan, &mut self.outputs)) {
             return;
         }
-        if seldom::should_log(&mut self.role.scans_without_rows) {
+        if log_throttle::should_log(&mut self.role.scans_without_rows) {
             let (name, so_far) = (self.role.agent_name(agent), self.role.scans_without_rows);
             warn!("server: range scan of rows that the log does not keep agent={name} so_far={so_far}");
         }

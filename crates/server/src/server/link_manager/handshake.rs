@@ -4,7 +4,7 @@
 use log::{debug, info, warn};
 use ovid_agent::grid::ServerId;
 use ovid_agent::time::Time;
-use ovid_agent::{Why, seldom};
+use ovid_agent::{Why, log_throttle};
 
 use super::{LinkEvent, LinkManager};
 use crate::server::link::{Direction, Link, Stage};
@@ -102,7 +102,7 @@ impl LinkManager {
 
     /// Closes a connection that cannot become a link, and logs why.
     pub(super) fn refuse(&mut self, conn: ConnId, why: &str, out: &mut Outputs) {
-        if seldom::should_log(&mut self.refusals) {
+        if log_throttle::should_log(&mut self.refusals) {
             warn!("link: connection refused conn={} why=\"{why}\" so_far={}", conn.0, self.refusals);
         }
         out.act(Action::Close(conn));

@@ -67,7 +67,7 @@ impl Cluster {
         if let Engine::OnJetStream(program) = engine {
             let started =
                 NatsCluster::start(program, Ipv4Addr::LOCALHOST.into(), ports.link_base, folder.path())?;
-            nats.insert(started).take_logs(&folder.path().join("ovid.json"), "ledger")?;
+            nats.insert(started).host_logs(&folder.path().join("ovid.json"), "ledger")?;
         }
         let servers = places.iter().map(|_| None).collect();
         let connections = std::cell::Cell::default();

@@ -89,7 +89,7 @@ impl NatsCluster {
     }
 
     /// Edits a configuration so that all agents of type `kind` keep their logs on these servers.
-    pub fn take_logs(&self, configuration: &Path, kind: &str) -> anyhow::Result<()> {
+    pub fn host_logs(&self, configuration: &Path, kind: &str) -> anyhow::Result<()> {
         edit(configuration, |file| {
             let entries = file.as_object_mut().into_iter().flat_map(|entries| entries.values_mut());
             entries
@@ -99,7 +99,7 @@ impl NatsCluster {
     }
 
     /// Edits a nodes file so that the chat keeps its log on these servers.
-    pub fn take_chat(&self, nodes: &Path, stream: &str) -> anyhow::Result<()> {
+    pub fn host_chat(&self, nodes: &Path, stream: &str) -> anyhow::Result<()> {
         edit(nodes, |file| file["log"] = self.log(stream))
     }
 

@@ -53,7 +53,7 @@ impl ExperimentArgs {
     }
 
     /// The name of a given option that applies only to the overlay's experiments, if there is one.
-    pub fn of_overlays(&self, args: &SimArgs) -> Option<&'static str> {
+    pub fn overlay_only_option(&self, args: &SimArgs) -> Option<&'static str> {
         let given = [
             ("--nodes", self.nodes.is_some() && args.scenario != "dht"),
             ("--broadcasts", self.broadcasts.is_some()),

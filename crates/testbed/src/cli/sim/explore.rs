@@ -6,8 +6,8 @@ use std::io::Write;
 use std::time::Instant;
 
 use anyhow::Context;
-use ovid_agent::text::listed;
 use clap::Args;
+use ovid_agent::text::listed;
 use ovid_sim::{Exploration, Fault, Plan, Scenario, validate};
 use ovid_trace::Writer;
 use serde_json::json;
@@ -29,7 +29,12 @@ pub(super) struct ExploreArgs {
 /// The default number of servers. With more, the state space is usually far too large.
 const SERVERS: u32 = 3;
 
-pub(super) fn run(all: &[Box<dyn Scenario>], scenario: &dyn Scenario, args: &SimArgs, out: &mut impl Write) -> anyhow::Result<Verdict> {
+pub(super) fn run(
+    all: &[Box<dyn Scenario>],
+    scenario: &dyn Scenario,
+    args: &SimArgs,
+    out: &mut impl Write,
+) -> anyhow::Result<Verdict> {
     let mut plan = args.plan(scenario)?;
     plan.servers = args.servers.unwrap_or(SERVERS);
     if args.faults.is_none() {

@@ -29,7 +29,7 @@ pub const SUITE: Suite = Suite {
 /// Runs the experiment `name`, or all of them.
 fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()> {
     ensure!(args.experiments.members.is_none(), "--members is for gossip-daemon; an overlay has --nodes");
-    if let Some(option) = args.of_scenarios() {
+    if let Some(option) = args.scenario_only_option() {
         bail!("{option} is for scenarios; an experiment has --nodes, --seeds and --broadcasts instead");
     }
     let setup = setup(args)?;

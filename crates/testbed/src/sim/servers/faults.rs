@@ -52,12 +52,12 @@ impl ServerFaults {
     }
 
     /// The time at which the next fault ends.
-    pub fn next_mend(&self) -> Option<Time> {
+    pub fn next_repair(&self) -> Option<Time> {
         self.repairs.iter().map(|(at, _)| *at).min()
     }
 
     /// Ends the faults that are due, and returns whether there were any.
-    pub fn mend(&mut self, world: &mut ServerWorld) -> bool {
+    pub fn repair_due(&mut self, world: &mut ServerWorld) -> bool {
         let now = world.now();
         let due: Vec<Repair> =
             self.repairs.iter().filter(|(at, _)| *at <= now).map(|(_, repair)| *repair).collect();
@@ -91,7 +91,7 @@ impl ServerFaults {
                 self.crash_now(world, gone);
             }
         }
-        self.mend(world);
+        self.repair_due(world);
     }
 
     /// Records a crash. If a `crash` command caused it, schedules the restart.

@@ -10,7 +10,8 @@ use std::time::Instant;
 
 use anyhow::{Context, ensure};
 use ovid_overlay::sim::experiments::{
-    Axis, Bespoke, Goal, Plot, Report, Sample, Samples, Series, Setup, Table, built, float, shown, thousands,
+    Axis, Goal, Plot, ReferenceModel, Report, Sample, Samples, Series, Setup, Table, built, float, shown,
+    thousands,
 };
 use serde_json::{Value, json};
 
@@ -73,7 +74,7 @@ impl Measure {
         let (joining, all) = match self.host {
             Host::World => built(&setup, self.seed, CYCLES),
             Host::Loop => {
-                let mut overlay = Bespoke::build(self.nodes, &setup.options, self.seed);
+                let mut overlay = ReferenceModel::build(self.nodes, &setup.options, self.seed);
                 let joining = overlay.messages;
                 (0..CYCLES).for_each(|_| overlay.cycle());
                 (joining, overlay.messages)

@@ -39,7 +39,7 @@ impl Addresses {
 /// Decides when servers swap addresses. It has its own random number generator, so it does not disturb the
 /// other random choices of a run.
 #[derive(Debug)]
-pub struct Moves {
+pub struct AddressSwaps {
     pub addresses: Addresses,
     rng: Rng,
     per_step: Probability,
@@ -48,7 +48,7 @@ pub struct Moves {
 /// An arbitrary constant that separates this generator's seed from the world's.
 const SEED_SALT: u64 = 0x6164_6472_6573_7365;
 
-impl Moves {
+impl AddressSwaps {
     /// Schedules swaps among the first `servers` peers. Swaps occur in two thirds of the runs whose plan
     /// includes crashes.
     pub fn of(plan: &Plan, servers: u32) -> Self {

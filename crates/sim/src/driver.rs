@@ -146,13 +146,13 @@ impl<S: Service> Driver<'_, S> {
     /// Advances simulated time, healing each fault when its duration ends.
     fn run_until(&mut self, until: Time, step: u64) -> Result<(), Violation> {
         loop {
-            let mend = self.faults.next_mend().filter(|&at| at <= until);
-            let limit = mend.unwrap_or(until);
+            let repair = self.faults.next_mend().filter(|&at| at <= until);
+            let limit = repair.unwrap_or(until);
             while self.world.step(limit) {
                 self.check(step)?;
             }
             self.world.run_until(limit);
-            if mend.is_none() {
+            if repair.is_none() {
                 return Ok(());
             }
             let service = &mut *self.service;

@@ -54,7 +54,7 @@ use crate::{
 
 /// The web sessions of one server.
 #[derive(Debug)]
-pub struct WebChat {
+pub struct WebFrontEnd {
     tokens: Tokens,
     sessions: BTreeMap<Conn, Session>,
     next: Conn,
@@ -77,7 +77,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// Large enough for a message of the maximum length with every character escaped.
 const BODY_BYTES_MAX: usize = 512 * 1024;
 
-impl WebChat {
+impl WebFrontEnd {
     /// Session tokens are derived from `secret`, so it must be new for each start
     /// ([`Setup::secret`](ovid_agent::Setup::secret)).
     pub fn new(secret: [u8; 32], tls: bool) -> Self {
@@ -123,8 +123,8 @@ impl WebChat {
             "/" | "/style.css" | "/script.js" | "/v1/openapi.json" if request.method != "GET" => {
                 HttpResponse::error(405, "this resource is read-only").with_header("allow", "GET, HEAD")
             }
-            "/" => web::page(include_str!("web_chat/page/chat.html")),
-            "/style.css" => web::style(include_str!("web_chat/page/chat.css")),
+            "/" => web::page(include_str!("web_client/page/chat.html")),
+            "/style.css" => web::style(include_str!("web_client/page/chat.css")),
             "/script.js" => web::script(PAGE_SCRIPTS),
             "/v1/openapi.json" => openapi::document(),
             _ => match self.call(at, exchange, request, service) {
@@ -467,7 +467,7 @@ fn send(session: &Session, event: Option<Bytes>, output: &mut Vec<NetworkRequest
 
 /// The browser client's scripts, in execution order.
 const PAGE_SCRIPTS: &[&str] = &[
-    include_str!("web_chat/page/data.js"),
-    include_str!("web_chat/page/messages.js"),
-    include_str!("web_chat/page/chat.js"),
+    include_str!("web_client/page/data.js"),
+    include_str!("web_client/page/messages.js"),
+    include_str!("web_client/page/chat.js"),
 ];

@@ -14,7 +14,7 @@ use crate::Options;
 
 /// An overlay in the reference model.
 #[derive(Debug)]
-pub struct Bespoke {
+pub struct ReferenceModel {
     options: Options,
     rng: Rng,
     nodes: Vec<Member>,
@@ -55,7 +55,7 @@ enum Message {
     ShuffleReply { ids: Box<[u32]> },
 }
 
-impl Bespoke {
+impl ReferenceModel {
     /// Creates `nodes` nodes, which join one at a time through the first.
     pub fn build(nodes: u32, options: &Options, seed: u64) -> Self {
         let rng = Rng::new(seed);
@@ -302,8 +302,8 @@ fn sample(rng: &mut Rng, ids: &mut [u32], count: usize) -> Vec<u32> {
 mod tests {
     use super::*;
 
-    fn shuffled(nodes: u32, cycles: usize, seed: u64) -> Bespoke {
-        let mut overlay = Bespoke::build(nodes, &Options::default(), seed);
+    fn shuffled(nodes: u32, cycles: usize, seed: u64) -> ReferenceModel {
+        let mut overlay = ReferenceModel::build(nodes, &Options::default(), seed);
         (0..cycles).for_each(|_| overlay.cycle());
         overlay
     }

@@ -39,10 +39,10 @@ fn question(name: &str, kind: Rtype, edns: Option<u16>) -> Vec<u8> {
 }
 
 fn ask_by(directory: &Directory, question: &[u8], transport: Transport) -> Seen {
-    status_of_all(&[directory], question, transport)
+    ask_all(&[directory], question, transport)
 }
 
-fn status_of_all(overlays: &[&Directory], question: &[u8], transport: Transport) -> Seen {
+fn ask_all(overlays: &[&Directory], question: &[u8], transport: Transport) -> Seen {
     let mut dns = Dns::new("ovid", Rng::new(1)).expect("a domain");
     let answer = dns.answer(overlays, question, transport).expect("an answer");
     let message = Message::from_octets(&answer[..]).expect("a message");
@@ -99,7 +99,7 @@ fn a_name_selects_its_cluster_and_defaults_to_the_first() {
     second.set_member(member_at("z", "10.9.0.1:7946"));
     second.set_service("z", "web", Some(service("web")));
     let ask = |name: &str, kind| {
-        let seen = status_of_all(&[&first, &second], &question(name, kind, Some(1232)), Transport::Udp);
+        let seen = ask_all(&[&first, &second], &question(name, kind, Some(1232)), Transport::Udp);
         (seen.rcode, seen.answers)
     };
     for (name, answers) in [

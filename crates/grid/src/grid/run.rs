@@ -23,7 +23,6 @@ use super::faults::FaultArgs;
 #[derive(Debug, Args)]
 pub struct RunArgs {
     /// The configuration, in JSON or TOML
-    #[arg(default_value = super::FILE)]
     pub(super) file: PathBuf,
     /// The address of the box to run
     #[arg(value_name = "BOX", value_parser = BoxAddress::read)]

@@ -1,11 +1,11 @@
-//! A counter with a bug, which its scenario has to find.
+//! A counter with a deliberate bug, which the checker must catch.
 
 use ovid::agent::{Agent, Input, Outbox};
 use ovid::time::Time;
 
 use crate::{Counter, Counts};
 
-/// Adds a received count to its own one, although it should take the larger of the two.
+/// Merges counts by adding them instead of taking the maximum.
 pub(crate) struct Adding(pub(crate) Counter);
 
 impl Agent for Adding {

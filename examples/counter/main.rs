@@ -1,4 +1,5 @@
-//! A program that uses ovid as a library and adds its own agent: a counter that gossips. `docs/build/agents.md` explains it line by line.
+//! A program that uses ovid as a library and adds its own agent: a grow-only counter that replicates by
+//! gossip. `docs/build/agents.md` explains it line by line.
 
 mod broken;
 mod scenario;
@@ -11,13 +12,13 @@ use ovid::agent::{Agent, Configure, Input, JsonMessage, Mistake, Outbox, Registr
 use ovid::time::Time;
 use serde::{Deserialize, Serialize};
 
-/// How much was added at each counter: what a counter knows, and what it tells others.
+/// How much was added at each counter, by agent id. This is both the state and the gossip message.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Counts(BTreeMap<String, u32>);
 
 impl JsonMessage for Counts {}
 
-/// The agent `counter`.
+/// The agent type `counter`.
 struct Counter {
     me: String,
     period: Duration,

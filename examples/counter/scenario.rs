@@ -1,4 +1,4 @@
-//! A scenario with counters in the simulated world, and the property that is checked.
+//! Simulation scenarios for the counter, and their checker.
 
 use ovid::agent::{Agent, Attrs, Configure, Peer, Port, Session, Setup};
 use ovid::rng::Rng;
@@ -8,7 +8,7 @@ use ovid::trace::Event;
 use crate::broken::Adding;
 use crate::{Counter, Counts};
 
-/// Counters that are all connected.
+/// A full mesh of counters.
 struct Counters<A> {
     /// Returns the agent under test: the counter itself, or one with a bug.
     wrap: fn(Counter) -> A,
@@ -20,7 +20,7 @@ impl<A: Agent<Msg = Counts>> Service for Counters<A> {
     fn make(&mut self, peer: Peer, seed: u64) -> A {
         let (id, attrs, routes) = (peer.to_string(), Attrs::default(), ["peers".to_owned()]);
         let counter = Counter::configure(&mut Setup::new(&id, &attrs, &routes, seed));
-        (self.wrap)(counter.expect("nothing is missing"))
+        (self.wrap)(counter.expect("the setup is valid"))
     }
 
     fn build(&mut self, world: &mut World<A>, plan: &Plan) {
@@ -44,7 +44,7 @@ impl<A: Agent<Msg = Counts>> Service for Counters<A> {
     }
 }
 
-/// No agent ever counts more than was added, and at the end every agent counts all numbers in the logs.
+/// Safety: no value ever exceeds the total added. Liveness: every value converges to the sum of all logs.
 #[derive(Default)]
 struct Sum {
     added: u64,
@@ -98,7 +98,7 @@ impl Scenario for Right {
     }
 
     fn about(&self) -> &'static str {
-        "counters that gossip, and come to know all that was added"
+        "grow-only counters that converge by gossip"
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -115,7 +115,7 @@ impl Scenario for Broken {
     }
 
     fn about(&self) -> &'static str {
-        "counters that add what they hear to what they know, which is wrong"
+        "counters with a deliberate bug: they merge by addition"
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -135,7 +135,7 @@ mod tests {
             let wire = seed % 2 == 0;
             let plan = Plan { seed, carrier, wire, faults: carrier.faults(), ..Right.default_plan() };
             let replay = replay_command("cargo run --example counter --", &Right, &plan);
-            assert_eq!(run_safely(&Right, &plan, None).violation, None, "see it again: {replay}");
+            assert_eq!(run_safely(&Right, &plan, None).violation, None, "replay: {replay}");
         }
     }
 
@@ -143,7 +143,7 @@ mod tests {
     fn a_counter_that_adds_received_counts_is_found() {
         for carrier in [Carrier::Stream, Carrier::Datagram] {
             let plan = Plan { carrier, faults: carrier.faults(), ..Broken.default_plan() };
-            let violation = run_safely(&Broken, &plan, None).violation.expect("a mistake");
+            let violation = run_safely(&Broken, &plan, None).violation.expect("a violation");
             assert_eq!(violation.checker, "sum");
         }
     }

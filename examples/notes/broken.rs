@@ -1,14 +1,14 @@
-//! Notes with a bug, which their scenario has to find.
+//! A note store with a deliberate bug, which the checker must catch.
 
 use ovid::agent::{Agent, Index, Input, NetworkEvent, NoMessage, Outbox};
 use ovid::time::Time;
 
 use crate::Notes;
 
-/// Carries out and answers a change at once, and only then writes it to the log.
+/// Applies and acknowledges a write before it is committed to the log.
 pub(crate) struct Hasty {
     pub(crate) notes: Notes,
-    /// The last record that it has carried out.
+    /// The index of the last applied record.
     pub(crate) last: Index,
 }
 

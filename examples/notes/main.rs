@@ -1,5 +1,5 @@
-//! A program that uses ovid as a library and adds its own agent: notes that clients read and change over HTTP. `docs/build/agents.md`
-//! explains it.
+//! A program that uses ovid as a library and adds its own agent: a note store with an HTTP API.
+//! `docs/build/agents.md` explains it.
 
 mod broken;
 mod scenario;
@@ -22,7 +22,7 @@ struct Note {
     text: String,
 }
 
-/// The agent `notes`.
+/// The agent type `notes`.
 struct Notes {
     http: SocketAddr,
     notes: BTreeMap<String, Note>,
@@ -47,12 +47,12 @@ impl Agent for Notes {
     }
 }
 
-/// The description of the API, which the macro collects from the functions below.
+/// The API description, which the macro generates from the handlers below.
 #[derive(OpenApi)]
 #[openapi(paths(list, add, read, replace, delete))]
 struct Api;
 
-/// Carries out a request. If it adds a note, that gets the id `new`.
+/// Executes a request. If the request creates a note, the note gets the id `new`.
 fn answer(notes: &mut Notes, request: &HttpRequest, new: &str) -> Result<HttpResponse, HttpResponse> {
     match (&*request.method, &*request.segments()) {
         ("GET", ["openapi.json"]) => Ok(HttpResponse::openapi(&Api::openapi())),
@@ -61,30 +61,30 @@ fn answer(notes: &mut Notes, request: &HttpRequest, new: &str) -> Result<HttpRes
         ("GET", ["notes", id]) => Ok(read(notes, id)),
         ("PUT", ["notes", id]) => Ok(replace(notes, id, request.json()?)),
         ("DELETE", ["notes", id]) => Ok(delete(notes, id)),
-        _ => Err(HttpResponse::error(404, "there is no such page")),
+        _ => Err(HttpResponse::error(404, "no such endpoint")),
     }
 }
 
-/// All notes, by their ids.
+/// Returns all notes, keyed by id.
 #[utoipa::path(get, path = "/notes", responses((status = 200, body = BTreeMap<String, Note>)))]
 fn list(notes: &Notes) -> HttpResponse {
     HttpResponse::json(&notes.notes)
 }
 
-/// Adds a note. The header `location` says where it is.
+/// Creates a note, and returns its path in the `location` header.
 #[utoipa::path(post, path = "/notes", request_body = Note, responses((status = 201), (status = 400)))]
 fn add(notes: &mut Notes, id: &str, note: Note) -> HttpResponse {
     notes.notes.insert(id.to_owned(), note);
     HttpResponse::empty(201).with_header("location", format!("/notes/{id}"))
 }
 
-/// One note.
+/// Returns one note.
 #[utoipa::path(get, path = "/notes/{id}", params(("id" = String, Path)), responses((status = 200, body = Note), (status = 404)))]
 fn read(notes: &Notes, id: &str) -> HttpResponse {
     HttpResponse::found(notes.notes.get(id))
 }
 
-/// Replaces a note, and returns the former one.
+/// Replaces a note, and returns the previous version.
 #[utoipa::path(put, path = "/notes/{id}", params(("id" = String, Path)), request_body = Note, responses((status = 200, body = Note), (status = 404)))]
 fn replace(notes: &mut Notes, id: &str, note: Note) -> HttpResponse {
     HttpResponse::found(notes.notes.get_mut(id).map(|former| std::mem::replace(former, note)))

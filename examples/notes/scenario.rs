@@ -1,4 +1,4 @@
-//! A scenario with notes in the simulated world: clients add, read, change and delete them while servers crash.
+//! Simulation scenarios in which clients create, read, replace and delete notes while servers crash.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +10,11 @@ use ovid::trace::Event;
 use crate::broken::Hasty;
 use crate::{Note, Notes};
 
-/// Servers with notes, each with its own, and their clients.
+/// Independent note servers and their clients.
 struct Clients<A> {
     /// Returns the agent under test: the correct one, or one with a bug.
     wrap: fn(Notes) -> A,
-    /// The notes that clients know: the server and the path of each.
+    /// The server and path of each note whose creation was acknowledged.
     known: Vec<(Peer, String)>,
 }
 
@@ -24,7 +24,7 @@ impl<A: Agent> Service for Clients<A> {
     fn make(&mut self, peer: Peer, seed: u64) -> A {
         let attrs: Attrs = serde_json::from_str(r#"{"http": "127.0.0.1:8080"}"#).expect("an object");
         let notes = Notes::configure(&mut Setup::new(&peer.to_string(), &attrs, &[], seed));
-        (self.wrap)(notes.expect("nothing is missing"))
+        (self.wrap)(notes.expect("the setup is valid"))
     }
 
     fn build(&mut self, world: &mut World<A>, plan: &Plan) {
@@ -63,13 +63,13 @@ impl<A: Agent> Service for Clients<A> {
         vec![Box::new(Kept::default())]
     }
 
-    /// Slow disks, so that more crashes come before a record is written.
+    /// Uses slow disks, so that more crashes happen before a record is durable.
     fn settings(&self, plan: &Plan) -> Settings {
         Settings { syncing: Delay::uniform_ms(0, 50), ..Settings::of(plan) }
     }
 }
 
-/// A note whose client got an answer stays as it was added, until a client wants to change or delete it.
+/// An acknowledged note keeps its text until a client sends a request to replace or delete it.
 #[derive(Default)]
 struct Kept {
     notes: BTreeMap<(Peer, String), Note>,
@@ -103,7 +103,7 @@ impl<A: Agent> Checker<A> for Kept {
 
     fn settled(&mut self, world: &World<A>) -> Result<(), String> {
         match world.open_requests().next() {
-            Some(sent) => Err(format!("{:?} to agent {} is not answered", sent.request, sent.to)),
+            Some(sent) => Err(format!("{:?} to agent {} got no response", sent.request, sent.to)),
             None => Ok(()),
         }
     }
@@ -114,7 +114,7 @@ pub(crate) fn all() -> Vec<Box<dyn Scenario>> {
     vec![Box::new(Right), Box::new(Broken)]
 }
 
-/// The correct notes.
+/// The correct note store.
 struct Right;
 
 impl Scenario for Right {
@@ -123,7 +123,7 @@ impl Scenario for Right {
     }
 
     fn about(&self) -> &'static str {
-        "notes that clients read and change over HTTP"
+        "a note store with an HTTP API"
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -131,7 +131,7 @@ impl Scenario for Right {
     }
 }
 
-/// Notes that are acknowledged before they are in the log.
+/// A note store that acknowledges writes before they are committed.
 struct Broken;
 
 impl Scenario for Broken {
@@ -140,7 +140,7 @@ impl Scenario for Broken {
     }
 
     fn about(&self) -> &'static str {
-        "notes whose server answers before they are in its log, which is wrong"
+        "a note store with a deliberate bug: it replies before the commit"
     }
 
     fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
@@ -165,7 +165,7 @@ mod tests {
         for seed in 0..200 {
             let plan = Plan { seed, ..Right.default_plan() };
             let replay = replay_command("cargo run --example notes --", &Right, &plan);
-            assert_eq!(run_safely(&Right, &plan, None).violation, None, "see it again: {replay}");
+            assert_eq!(run_safely(&Right, &plan, None).violation, None, "replay: {replay}");
         }
     }
 
@@ -173,10 +173,10 @@ mod tests {
     fn an_answer_before_the_record_is_in_the_log_is_found() {
         let violation = (0..200)
             .find_map(|seed| run_safely(&Broken, &Plan { seed, ..Broken.default_plan() }, None).violation);
-        assert_eq!(violation.expect("a mistake").checker, "kept");
+        assert_eq!(violation.expect("a violation").checker, "kept");
     }
 
-    /// The answer of a server with one note, `/notes/1`.
+    /// Returns the response of a server that holds one note, `/notes/1`.
     fn answer(method: &str, path: &str, text: &str) -> HttpResponse {
         let mut world = World::new(Settings::new(1, Carrier::Stream));
         let mut clients = Clients { wrap: |notes| notes, known: Vec::new() };

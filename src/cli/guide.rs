@@ -53,11 +53,8 @@ const GUESSES: [(&[&str], &str); 7] = [
 /// The command line as help pages and completions show it. It is not for parsing: the scripts parse their own
 /// flags.
 pub(super) fn documented() -> Command {
-    let mut command = Cli::command();
-    command.build();
-    let template = overview(&command);
-    command
-        .help_template(template)
+    Cli::command()
+        .help_template(overview())
         .mut_subcommand("grade", with_script_flags)
         .mut_subcommand("master", with_script_flags)
 }
@@ -91,7 +88,10 @@ pub(super) fn explain(mut error: Error) -> Error {
 }
 
 /// The template of `ovid --help`.
-fn overview(root: &Command) -> StyledStr {
+fn overview() -> StyledStr {
+    let mut root = Cli::command();
+    // Building adds the command `help`.
+    root.build();
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let mut page =
         format!("{{about}}\n\n{{usage-heading}} {{usage}}\n\n{header}Start here:{header:#}\n{START}\n");
@@ -113,7 +113,7 @@ fn with_script_flags(original: Command) -> Command {
         .filter_map(|line| <[&str; 5]>::try_from(line.split('\t').collect::<Vec<_>>()).ok());
     let mut rows = rows.filter(|[name, ..]| *name == original.get_name()).peekable();
     let name = rows.peek().expect("the file has the flags of both scripts")[0];
-    let mut command = Command::new(name).about(original.get_about().cloned().unwrap_or_default());
+    let mut command = Command::new(name).disable_version_flag(true).about(original.get_about().cloned().unwrap_or_default());
     for [_, heading, flag, value, help] in rows {
         let argument = match (flag.strip_prefix("--"), flag.strip_prefix('-')) {
             (Some(long), _) => Arg::new(flag).long(long),
@@ -135,7 +135,8 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_group() {
-        let root = documented();
+        let mut root = documented();
+        root.build();
         let grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         let commands: BTreeSet<&str> = root.get_subcommands().map(Command::get_name).collect();
         assert_eq!(grouped.len(), commands.len());

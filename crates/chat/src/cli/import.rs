@@ -38,7 +38,7 @@ pub struct ImportArgs {
     #[arg(long, value_enum, default_value_t = Format::Jsonl, value_name = "FORMAT")]
     format: Format,
     /// The nodes file or the configuration of the running chat. One of its servers has to be on this machine
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
     /// The server to use, by the id of its agent, if a configuration has several clusters
     #[arg(long, value_name = "ID")]

@@ -1,5 +1,5 @@
 //! The command line, with one file for each subcommand. It parses arguments, starts the module that does the
-//! work, and turns errors into one line on standard error and an exit status. It contains no protocol rule.
+//! work, and turns errors into one line on standard error and an exit status. It contains no protocol logic.
 
 #[cfg(feature = "full")]
 mod bench;
@@ -30,8 +30,8 @@ use crate::registry::Registry;
 
 /// The exit status for invalid arguments and for a port that is in use.
 pub const EXIT_USAGE: u8 = 2;
-/// The exit status when the reader of standard output has closed it, as if SIGPIPE had killed the process. It
-/// is not 0, because the command did not finish.
+/// The exit status when the program that reads standard output has closed the pipe. It is the same as if
+/// SIGPIPE had killed the process. It is not 0, because the command did not finish.
 const EXIT_CLOSED_OUTPUT: u8 = 141;
 
 /// A toolkit for teaching, testing and running distributed systems.

@@ -1,10 +1,11 @@
-//! Helps `unsupported` to keep the names that version 0.1 has replaced. `#[deprecated]` has no effect on a
-//! `pub use`, so each is an item of its own. Methods are in the module `deprecated` of the crate that owns
-//! their type.
+//! Support for the old names that `unsupported` keeps from version 0.1. `#[deprecated]` has no effect on a
+//! `pub use`, so each old name is defined as a separate item. Renamed methods are in the module `deprecated`
+//! of the crate that owns their type.
 
 use ovid_server::server::ListenerId;
 
-/// Turns each `Old = New;` into a deprecated type alias, or with `const Old: Type = NEW;` into a constant.
+/// Turns each `Old = New;` into a deprecated type alias, and each `const Old: Type = NEW;` into a deprecated
+/// constant.
 macro_rules! renamed {
     (const $old:ident: $type:ty = $new:ident;) => {
         #[deprecated = concat!("use `", stringify!($new), "`")]

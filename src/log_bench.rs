@@ -1,5 +1,5 @@
-//! The engines of the log benchmark. They are listed here because they include the chat, which the
-//! benchmark's own crate cannot depend on.
+//! The engines (the systems under test) of the log benchmark. They are listed here because they include the
+//! chat, which the benchmark's own crate cannot depend on.
 
 use std::path::PathBuf;
 

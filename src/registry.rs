@@ -1,8 +1,8 @@
 //! The built-in agent types.
 //!
-//! Only this package depends on all systems, and Rust does not allow adding an inherent method to another
-//! crate's type. [`Registry`] therefore wraps the registry that the other crates use, and this module also
-//! wraps the functions that take a registry.
+//! Only this crate depends on every service, so `builtin` has to be defined here. However, Rust does not
+//! allow adding an inherent method to another crate's type. [`Registry`] therefore wraps the registry that
+//! the other crates use, and this module also wraps the functions that take a registry.
 
 use std::fmt;
 use std::ops::Deref;

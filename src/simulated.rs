@@ -49,7 +49,8 @@ trait Adapter: Sync + 'static {
     /// The scenario's name: `maelstrom-` followed by the workload's name.
     const NAME: &'static str;
     const ABOUT: &'static str;
-    /// The scenario that the agents come from. It determines the supported carriers, faults and sizes.
+    /// The scenario that the agents come from. It determines the supported carriers (transports), faults and
+    /// cluster sizes.
     const AGENTS: &'static dyn Scenario;
     /// The default number of servers.
     const SERVERS: u32;

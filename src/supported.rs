@@ -14,15 +14,15 @@ pub mod agent {
     //!    in; random numbers come from the seed in [`Setup`].
     //! 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be
     //!    harmless.
-    //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] are facts. A sent message is queued, not delivered: it is
-    //!    lost if its link goes down first.
-    //! 5. Within one epoch of a link, messages arrive in the order in which they were sent, each at most
-    //!    once. A host may deliberately break this rule (a lossy transport), and then its documentation says
-    //!    so.
+    //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] report changes that have already happened. A sent message
+    //!    is queued, not delivered: it is lost if its link goes down first.
+    //! 5. Between a link's `LinkUp` and its next `LinkDown`, messages arrive in the order in which they were
+    //!    sent, each at most once. A host may deliberately break this rule (a lossy transport), and then its
+    //!    documentation says so.
     //! 6. State that has to survive a crash goes through the log: the agent proposes a record
-    //!    ([`Outbox::propose`]) and changes its state only on [`Input::Committed`]. It withholds everything
-    //!    that depends on the record until then. An agent that implements a log itself writes to its disk by
-    //!    [`Write`], and withholds in the same way until [`Input::Stored`].
+    //!    ([`Outbox::propose`]) and changes its state only on [`Input::Committed`]. It holds back every
+    //!    output that depends on the record until then. An agent that implements a log itself writes to its
+    //!    disk with [`Write`], and likewise holds back dependent outputs until [`Input::Stored`].
 
     #[doc(inline)]
     pub use ovid_agent::{
@@ -50,13 +50,15 @@ pub mod agents {
     #[doc(hidden)]
     pub use crate::unsupported::agents::*;
 
-    /// Runs any agent on an overlay, where it reaches thousands of others with connections to a few.
+    /// Runs any agent on an overlay network, where it can reach thousands of other agents while connecting to
+    /// only a few.
     pub mod overlaid {
         #[doc(inline)]
         pub use ovid_overlay::overlaid::Overlaid;
     }
 
-    /// Divides a service among shards by the keys of its messages, and moves keys while clients use them.
+    /// Partitions a service into shards by the keys of its messages, and moves keys between shards while
+    /// clients use them.
     pub mod shard {
         #[doc(hidden)]
         pub use ovid_log::shard::{
@@ -87,7 +89,7 @@ pub mod sim {
     //!
     //! There are two hosts. [`World`] runs bare agents, thousands of them if need be;
     //! [`servers::ServerWorld`] runs whole servers over simulated byte streams. A [`Scenario`] is a service
-    //! in such a world together with the rules that it must keep.
+    //! in such a world together with the properties that it must satisfy.
 
     // `ovid_sim::explore` would export the module of that name too.
     #[doc(inline)]
@@ -136,8 +138,8 @@ pub mod sim {
 pub mod member {
     //! Membership as a library: a program joins an overlay of thousands, with links to a few neighbours.
     //!
-    //! A member has neighbours, which change, and reaches all others. There is no server and no list of all
-    //! members.
+    //! A member has a changing set of neighbours, through which it can reach all other members. There is no
+    //! server and no list of all members.
     //!
     //! ```no_run
     //! use ovid::member::{MemberEvent, MemberSettings, RunningMember};
@@ -163,10 +165,11 @@ pub mod member {
     //! }
     //! ```
     //!
-    //! A program that is a state machine ([`Application`]) runs on a [`RunningApplication`], and unchanged in
-    //! the simulated world: there [`Participant`] is its agent.
+    //! A program that is a state machine ([`Application`]) runs on a [`RunningApplication`]. It also runs
+    //! unchanged in the simulator, where [`Participant`] wraps it as an agent.
     //!
-    //! Source: the interface of `gen_hypar`, which gives a program `link_up`, `link_down` and `message`.
+    //! The interface follows the Erlang library `gen_hypar`, which gives a program `link_up`, `link_down` and
+    //! `message`.
 
     #[doc(inline)]
     pub use ovid_server::member::{
@@ -176,9 +179,9 @@ pub mod member {
 }
 
 pub mod trace {
-    //! Traces: the events of a run, real or simulated, one JSON object a line. Servers and the simulator
-    //! write them; tools read and draw them. Logical clocks are computed afterwards, since the lab's messages
-    //! have no room for them.
+    //! Traces: the events of a run, real or simulated, with one JSON object per line. Servers and the
+    //! simulator write them; tools read and draw them. Logical clocks are computed afterwards, since the
+    //! message formats of the labs have no room for them.
     //!
     //! A [`Writer`] writes a trace and [`Trace`] reads it. A [`History`] matches sends with receives and
     //! knows which event could have caused which. It can be exported as a page for a browser ([`page`]), as a

@@ -23,7 +23,7 @@ pub(super) struct BenchArgs {
 
 #[derive(Debug, Subcommand)]
 enum Bench {
-    /// Measure throughput: all masters pipeline broadcasts until every server has every message.
+    /// Measure throughput: a client of each server pipelines broadcasts until every server has every message.
     Broadcast(BroadcastArgs),
     /// Measure latency: p50, p90 and p99 of single broadcasts at a steady rate, as seen by another member.
     Latency(LatencyArgs),
@@ -44,15 +44,15 @@ enum Bench {
     /// Measure the gossip daemon, optionally against Serf: joining, failure detection, events and traffic per
     /// member.
     Gossip(GossipArgs),
-    /// Measure Herd, optionally against an IRC server: messages, fetching the history on a new node, and many
-    /// groups.
+    /// Measure Herd, optionally against an IRC server: message delivery, fetching the history on a new node,
+    /// and many groups.
     Herd(HerdArgs),
     /// Measure the chat against the bare replicated log: messages between clients, between clusters and among
     /// many clients.
     Chat(ChatArgs),
     /// Measure the chat's archive in Postgres: its lag, how fast it catches up, and searches.
     Archive(ArchiveArgs),
-    /// Run a baseline server.
+    /// Run a baseline server, which the benchmarks use for comparison.
     #[command(hide = true)]
     Node(NodeArgs),
 }

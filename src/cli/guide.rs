@@ -1,5 +1,6 @@
-//! The parts of the help that clap cannot derive: commands grouped by audience, the flags of the Python
-//! scripts, and tips for commands that users guess.
+//! The parts of the help that clap cannot derive: the grouping of commands by audience, the flags of the
+//! Python scripts behind `ovid grade` and `ovid master`, and tips for users who type a command that does not
+//! exist.
 //!
 //! They are added only after parsing has failed or help was requested, so a normal start does not pay for
 //! them.
@@ -29,7 +30,8 @@ const START: &str =
 /// it is current.
 const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 
-/// Words that users guess, and the commands that they probably want.
+/// Commands that users may try although they do not exist, each with a tip about the command that they
+/// probably want.
 const GUESSES: [(&[&str], &str); 7] = [
     (&["demo"], "`ovid chat demo` starts a replicated chat"),
     (
@@ -50,8 +52,8 @@ const GUESSES: [(&[&str], &str); 7] = [
     ),
 ];
 
-/// The command line as help pages and completions show it. It is not for parsing: the scripts parse their own
-/// flags.
+/// The definition of the command line for help pages and completions. It is not used for parsing, because the
+/// scripts parse their own flags.
 pub(super) fn documented() -> Command {
     Cli::command()
         .help_template(overview())
@@ -59,7 +61,8 @@ pub(super) fn documented() -> Command {
         .mut_subcommand("master", with_script_flags)
 }
 
-/// Replaces a help page by the documented one, and adds a tip to an error where one applies.
+/// Improves a clap error. A help page is replaced by the fuller one from [`documented`], and other errors get
+/// a tip where one applies.
 pub(super) fn explain(mut error: Error) -> Error {
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let first = words.get(1).map_or("", String::as_str);
@@ -106,14 +109,17 @@ fn overview() -> StyledStr {
     format!("{page}\n{header}Options:{header:#}\n{{options}}").into()
 }
 
-/// Replaces a command that passes its arguments to a script by one that describes them.
+/// Takes a command that passes its arguments on to a Python script, and returns a version of it that lists
+/// the script's flags.
 fn with_script_flags(original: Command) -> Command {
     let rows = SCRIPT_FLAGS
         .lines()
         .filter_map(|line| <[&str; 5]>::try_from(line.split('\t').collect::<Vec<_>>()).ok());
     let mut rows = rows.filter(|[name, ..]| *name == original.get_name()).peekable();
     let name = rows.peek().expect("the file has the flags of both scripts")[0];
-    let mut command = Command::new(name).disable_version_flag(true).about(original.get_about().cloned().unwrap_or_default());
+    let mut command = Command::new(name)
+        .disable_version_flag(true)
+        .about(original.get_about().cloned().unwrap_or_default());
     for [_, heading, flag, value, help] in rows {
         let argument = match (flag.strip_prefix("--"), flag.strip_prefix('-')) {
             (Some(long), _) => Arg::new(flag).long(long),

@@ -21,7 +21,7 @@ pub(super) struct SimArgs {
     args: sim::SimArgs,
 }
 
-/// Runs a built-in scenario or one of `more`.
+/// Runs the scenario that `args` names, which is either built in or one of the extra scenarios in `more`.
 pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Result<ExitCode> {
     if args.args.scenario == "gossip" {
         print_note(

@@ -11,7 +11,8 @@ use ovid_sim::Scenario;
 pub(super) use super::guide::explain;
 use super::{bench, chaos, manual, sim};
 
-/// What a program adds to the command line besides its agents.
+/// The additions that a program built on this library can make to the command line, apart from its agent
+/// types.
 #[derive(Default)]
 pub(super) struct Extras {
     /// More scenarios for `ovid sim`.

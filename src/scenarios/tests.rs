@@ -71,13 +71,13 @@ fn a_dropped_message_does_not_arrive_and_earlier_events_are_unchanged() {
         assert_eq!(
             (&again.events, &again.steps),
             (&after.events, &after.steps),
-            "the same edits, the same run"
+            "the same edits must give the same run"
         );
     }
 }
 
 #[test]
-fn a_delayed_message_arrives_later_by_that_much() {
+fn a_delayed_message_arrives_later_by_exactly_the_delay() {
     for carrier in [Carrier::Datagram, Carrier::Stream] {
         let before = run("paxos", carrier, &[]);
         let (id, _, arrival) = some_message(&before);
@@ -121,7 +121,7 @@ fn an_edit_of_an_unknown_message_has_no_effect() {
 }
 
 #[test]
-fn states_belong_to_the_inputs_that_have_changed_them() {
+fn each_state_is_recorded_with_the_input_that_changed_it() {
     for name in ["paxos", "bayou", "kvs", "gossip"] {
         let run = run(name, Carrier::Datagram, &[]);
         let steps = run.steps.expect("steps");

@@ -1,5 +1,5 @@
-//! `broadcast` on the chat servers of the Paxos lab. Each value is a chat message, which every server must
-//! show.
+//! Runs Maelstrom's `broadcast` workload on the chat servers of the Paxos lab. Each value is a chat message,
+//! which every server must show.
 
 use ovid_agent::Peer;
 use ovid_labs::paxos::sim::{ChatServers, PaxosScenario};
@@ -17,7 +17,7 @@ impl Adapter for Broadcast {
 
     const WORKLOAD: &'static str = "broadcast";
     const NAME: &'static str = "maelstrom-broadcast";
-    const ABOUT: &'static str = "Maelstrom's broadcast on the chat servers of paxos: every acknowledged \
+    const ABOUT: &'static str = "Maelstrom's broadcast on the Paxos lab's chat servers: every acknowledged \
                                  value eventually reaches all servers";
     const AGENTS: &'static dyn Scenario = &PaxosScenario;
     const SERVERS: u32 = 5;

@@ -1,4 +1,4 @@
-//! `g-counter` on the counters of the `gossip` scenario, which gossip their counts.
+//! Runs Maelstrom's `g-counter` workload on the replicated counters of the `gossip` scenario.
 
 use ovid_agent::Peer;
 use ovid_maelstrom::codes::Code;
@@ -18,7 +18,7 @@ impl Adapter for GCounter {
     const WORKLOAD: &'static str = "g-counter";
     const NAME: &'static str = "maelstrom-g-counter";
     const ABOUT: &'static str =
-        "Maelstrom's g-counter on the counters of gossip: all converge to the sum of the additions";
+        "Maelstrom's g-counter on the gossip scenario's counters: all converge to the sum of the additions";
     const AGENTS: &'static dyn Scenario = &GossipScenario;
     const SERVERS: u32 = 5;
 
@@ -43,8 +43,8 @@ impl Adapter for GCounter {
     }
 
     fn reply(_: &Body, line: &str) -> Option<Reply> {
-        // Any other line is a disk error. It is indeterminate, because the record may reappear after a
-        // restart.
+        // Any other line is a disk error. The outcome of the request is then unknown, because its record may
+        // reappear after a restart.
         Some(line.parse().map_err(|_| Code::Crash).map(|value: u64| body(json!({ "value": value }))))
     }
 }

@@ -1,5 +1,6 @@
-//! `lin-kv` on the replicated key-value store. The nodes are the store's client agents, which normally run
-//! next to the application. The store does not support `cas`, so those requests are rejected.
+//! Runs Maelstrom's `lin-kv` workload on the replicated key-value store. The nodes are the store's client
+//! agents, which normally run next to the application. The store does not support `cas`, so those requests
+//! are rejected.
 
 use ovid_agent::Peer;
 use ovid_kvs::KvsMessage;
@@ -24,8 +25,7 @@ impl Adapter for Kvs {
 
     const WORKLOAD: &'static str = "lin-kv";
     const NAME: &'static str = "maelstrom-lin-kv";
-    const ABOUT: &'static str =
-        "Maelstrom's lin-kv, without cas, on the stores and clients of kvs-replicated: linearizable";
+    const ABOUT: &'static str = "Maelstrom's lin-kv, without cas, on the stores and clients of kvs-replicated: the history is linearizable";
     const AGENTS: &'static dyn Scenario = &ReplicatedKvsScenario;
     const SERVERS: u32 = 7;
     /// One reader and one writer.

@@ -17,7 +17,7 @@ use super::lin_kv::Kvs;
 use super::txn_list_append::ListAppend;
 use super::*;
 
-/// Plans with all faults on each carrier.
+/// Simulation plans with all faults enabled, for each carrier (transport) that the scenario supports.
 fn plans(scenario: &dyn Scenario, seeds: u64) -> impl Iterator<Item = Plan> {
     let plan = move |seed: u64, carrier| {
         let failure_model = if seed.is_multiple_of(2) { FailureModel::Rst } else { FailureModel::Send };

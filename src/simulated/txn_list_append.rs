@@ -1,5 +1,5 @@
-//! `txn-list-append` on the replicated log. Each record is a transaction, which the service [`Lists`]
-//! executes.
+//! Runs Maelstrom's `txn-list-append` workload on the replicated log. Each record is a transaction, which the
+//! service [`Lists`] executes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,8 +25,7 @@ impl Adapter for ListAppend {
 
     const WORKLOAD: &'static str = "txn-list-append";
     const NAME: &'static str = "maelstrom-txn-list-append";
-    const ABOUT: &'static str =
-        "Maelstrom's txn-list-append on a log replicated by three servers: strictly serializable";
+    const ABOUT: &'static str = "Maelstrom's txn-list-append on a log replicated by three servers: the history is strictly serializable";
     const AGENTS: &'static dyn Scenario = &ReplicatedKvsScenario;
     const SERVERS: u32 = 3;
 

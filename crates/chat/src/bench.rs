@@ -1,10 +1,13 @@
-//! Benchmarks the chat: message delivery between two clients, across clusters and among many concurrent
-//! clients, and the overhead over the bare replicated log.
+//! Benchmarks the chat. It measures message delivery between two clients, across clusters and among many
+//! concurrent clients. It also measures the chat's overhead over the *bare log*, which is the replicated log
+//! without the chat on top.
 //!
-//! Each run uses a fresh cluster. It measures messages from one client to another ([`transfer`]), many
-//! clients that each send one message per second ([`crowd`]), and memory use with many stored messages
-//! ([`stored`]). It then measures several clusters ([`clusters`]), and reuses the log benchmark to compare a
-//! chat client with a client of the bare log.
+//! Each run starts a fresh cluster and goes through these phases:
+//! 1. One client sends messages to another ([`transfer`]).
+//! 2. Many clients each send one message per second ([`crowd`]).
+//! 3. Many messages are stored, and the servers' memory use is measured ([`stored`]).
+//! 4. One client sends messages to users in several other clusters ([`clusters`]).
+//! 5. The load generator of the log benchmark measures the throughput of the chat and of the bare log.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -40,25 +43,25 @@ pub struct Options {
     pub servers: usize,
     /// How many times each measurement is repeated.
     pub repeats: usize,
-    /// The length of each message.
+    /// The length of each message, in bytes.
     pub bytes: usize,
-    /// How many messages go from one client to another, one phase for each number.
+    /// The message counts for the client-to-client phase, which runs once with each count.
     pub messages: Vec<u64>,
     /// How many messages a sending client has in flight.
     pub in_flight: usize,
-    /// How many other clusters there are; 0 skips them.
+    /// The number of remote clusters in the cross-cluster phase; 0 skips this phase.
     pub clusters: usize,
-    /// How many servers each of the other clusters has.
+    /// The number of servers in each remote cluster.
     pub cluster_servers: usize,
-    /// How many messages are sent to one client in each of the other clusters.
+    /// The number of messages sent to each remote cluster, where one client receives them.
     pub cluster_messages: u64,
     /// How many clients each send one message per second; 0 skips this phase.
     pub crowd: usize,
-    /// How long these clients send, in seconds.
+    /// How long the `crowd` clients keep sending, in seconds.
     pub crowd_seconds: f64,
     /// How many messages are stored before memory is measured; 0 skips this.
     pub stored: u64,
-    /// How long a client sends for the comparison with the bare log, in seconds; 0 skips it.
+    /// The duration of the comparison between the chat and the bare log, in seconds; 0 skips this phase.
     pub seconds: f64,
     /// The folder for the servers' data.
     pub data: PathBuf,
@@ -87,13 +90,13 @@ pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     if let (Some(bare), Some(chat)) = (figures.values(BARE), figures.values(SENDING)) {
         let ratio = median(chat) / median(bare);
         report.table.push(vec![
-            "a sending client to the bare log: ratio of the medians".into(),
+            "median chat throughput divided by median bare log throughput".into(),
             format!("{ratio:.2}"),
         ]);
     }
     report.note(format!(
-        "{} runs; {}-byte messages; {} servers; servers and load on this machine; \
-         every acknowledgement after a majority's fdatasync",
+        "{} runs; {}-byte messages; {} servers; the servers and the load generator run on this machine; \
+         a message is acknowledged only after a majority of servers have synced it to disk (fdatasync)",
         options.repeats, options.bytes, options.servers
     ));
     (report, outcome)
@@ -127,36 +130,47 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn measure(&self, figures: &mut Figures, say: &dyn Fn(&str)) -> anyhow::Result<()> {
-        say("start");
+        say("starting the cluster");
         let cluster = self.start(&Engine::from(Chat::default()), self.options.servers, 0)?;
         for &count in &self.options.messages {
             say(&format!("{count} messages from one client to another"));
             let took =
                 transfer::measure(&cluster, count, self.options).map_err(|error| cluster.explain(error))?;
             figures.add(
-                format!("{count} messages from one client to another, s until all are sent"),
+                format!("{count} messages between two clients: time until all are accepted (s)"),
                 3,
                 took.sent,
             );
-            figures.add(format!("{count} messages: s until all are received, too"), 3, took.received);
-            figures.add(format!("{count} messages: s until all are acknowledged, too"), 3, took.acknowledged);
+            figures.add(
+                format!("{count} messages between two clients: time until all are received (s)"),
+                3,
+                took.received,
+            );
+            figures.add(
+                format!("{count} messages between two clients: time until all are marked as read (s)"),
+                3,
+                took.acknowledged,
+            );
         }
         if self.options.crowd > 0 {
             say("many clients, one message per second each");
             let crowd = crowd::measure(&cluster, self.options).map_err(|error| cluster.explain(error))?;
-            let name =
-                |what: &str| format!("{} clients, a message a second each: {what}", self.options.crowd);
-            figures.add(name("p50 ms from send to push"), 2, crowd.p50_ms);
-            figures.add(name("p99 ms from send to push"), 2, crowd.p99_ms);
-            figures.add(name("messages/s"), 0, crowd.messages_per_s);
-            figures.add(name("servers' processor time, % of a core"), 0, crowd.servers_percent);
+            let name = |what: &str| {
+                format!("{} clients, each sending one message per second: {what}", self.options.crowd)
+            };
+            figures.add(name("p50 delivery latency (ms)"), 2, crowd.p50_ms);
+            figures.add(name("p99 delivery latency (ms)"), 2, crowd.p99_ms);
+            figures.add(name("throughput (messages/s)"), 0, crowd.messages_per_s);
+            figures.add(name("CPU use of the servers (% of one core)"), 0, crowd.servers_percent);
         }
         if self.options.stored > 0 {
-            say("many messages stored");
+            say("storing many messages");
             stored::fill(&cluster, self.options).map_err(|error| cluster.explain(error))?;
         }
-        let what =
-            format!("most resident MiB of a server after all these, {} messages stored", self.options.stored);
+        let what = format!(
+            "peak resident memory of any server after storing {} messages (MiB)",
+            self.options.stored
+        );
         figures.add(what, 0, cluster.resident_mib_max());
         drop(cluster);
         if self.options.clusters > 0 {
@@ -165,7 +179,7 @@ impl Run<'_> {
         if self.options.seconds > 0.0 { self.compare_with_bare_log(figures, say) } else { Ok(()) }
     }
 
-    /// Starts a cluster. Its index `place` selects the port range.
+    /// Starts a cluster. `place` is the cluster's index, which selects its port range.
     fn start(&self, engine: &Engine, servers: usize, place: usize) -> anyhow::Result<Cluster> {
         let shift = u16::try_from(place * CLUSTER_PORTS)?;
         let ports =
@@ -197,8 +211,8 @@ impl Run<'_> {
                 self.options.cluster_messages
             )
         };
-        figures.add(name("s until all are received"), 3, took.received);
-        figures.add(name("s until all are acknowledged where they were sent"), 3, took.acknowledged);
+        figures.add(name("time until all are received (s)"), 3, took.received);
+        figures.add(name("time until the sender's cluster marks all as read (s)"), 3, took.acknowledged);
         Ok(())
     }
 
@@ -220,7 +234,7 @@ impl Run<'_> {
     }
 }
 
-/// A message text of this length that contains its number.
+/// A message text that consists of `number`, padded with zeros to a length of `bytes`.
 fn numbered(number: u64, bytes: usize) -> String {
     let digits = number.to_string();
     let mut text = "0".repeat(bytes.saturating_sub(digits.len()));
@@ -228,12 +242,12 @@ fn numbered(number: u64, bytes: usize) -> String {
     text
 }
 
-/// The group tag of one of several clusters.
+/// The tag (name) of the cluster with index `place`.
 fn tag(place: usize) -> String {
     format!("cluster-{place}")
 }
 
 /// The distance between the first ports of two clusters.
 const CLUSTER_PORTS: usize = 10;
-const BARE: &str = "one client of the bare log, records/s";
-const SENDING: &str = "one client that sends, messages/s";
+const BARE: &str = "bare log with one client (records/s)";
+const SENDING: &str = "chat with one sending client (messages/s)";

@@ -1,8 +1,8 @@
 //! A blocking chat client for ovid's own tools, which reconnects when servers fail.
 //!
-//! The protocol logic is in the sans-io [`Client`]. [`BlockingClient`] adds the socket: it dials, reads and
-//! writes as the client requests, and returns the client's events. [`Line`] is a bare framed connection, for
-//! load generators that implement the rest themselves.
+//! The protocol logic is in the sans-io [`Client`]. [`BlockingClient`] adds the socket: it connects, reads
+//! and writes when the `Client` asks it to, and returns the `Client`'s events. [`Line`] is a plain connection
+//! that only handles framing, for load generators that implement the protocol themselves.
 //!
 //! This module may use sockets and a clock, but must not depend on its callers.
 
@@ -33,7 +33,7 @@ pub struct BlockingClient {
     begun: Instant,
     /// The timeout for a new connection.
     dial: Duration,
-    /// The connection and its dial number.
+    /// The open connection, with the number that the `Client` gave to the connection attempt.
     line: Option<(u64, Line)>,
     events: VecDeque<ClientEvent>,
     trust: Option<Trust>,
@@ -41,7 +41,7 @@ pub struct BlockingClient {
 
 impl BlockingClient {
     /// Creates a client that starts connecting once events are requested. `rng` must be seeded differently
-    /// each time, because it identifies this client instance.
+    /// each time, because the id of this client instance is drawn from it.
     pub fn new(options: ClientOptions, rng: Rng) -> Self {
         let dial = options.dial;
         let mut client = Client::new(options, rng);

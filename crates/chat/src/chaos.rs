@@ -72,7 +72,7 @@ fn run_with_faults(
         TAGS.iter().try_for_each(|tag| nats.host_chat(&options.folder.join(format!("{tag}.json")), tag))?;
     }
     clusters.start_all()?;
-    progress(Duration::ZERO, "users are registered");
+    progress(Duration::ZERO, "registering the users");
     let plan = Plan::new(options.clients);
     let plan = Arc::new(if shards.is_some() { plan.in_one_cluster() } else { plan });
     let shared = Arc::new(SharedState::new(plan, clusters.clients_at.clone(), options.rate));
@@ -91,7 +91,7 @@ fn run_with_faults(
     let faults = engine.inject_faults_during(options, &note, || inject_faults(&mut clusters, options, &note));
     shared.set(Phase::Fetch);
     if faults.is_ok() {
-        progress(options.duration, "all servers run again; users fetch their messages");
+        progress(options.duration, "all servers are running again; users are fetching their messages");
         wait_for_messages(&shared);
     }
     shared.set(Phase::End);
@@ -218,8 +218,8 @@ fn inject_faults(
     Ok(counts)
 }
 
-/// Waits until no message is missing, or until the time limit. The limit is shorter if a violation was found
-/// already.
+/// Waits until every message has been delivered, or until a timeout. The timeout is shorter if a violation
+/// has already been found.
 fn wait_for_messages(shared: &SharedState) {
     let begun = Instant::now();
     let limit = || if shared.history().is_clean() { FETCH_TIMEOUT } else { FETCH_TIMEOUT / 20 };

@@ -19,7 +19,7 @@
 //! - A conversation's messages are numbered from 1 without gaps. A session receives them in that order, at
 //!   least once, starting after the last one that the client has. The client drops duplicates.
 //! - A client instance's messages are accepted exactly once, in the order of their numbers.
-//! - Read marks never decrease, and advance only when a client acknowledges. (The 2017 class's client never
+//! - Read marks never decrease, and advance only when a client acknowledges. (The legacy 2017 client never
 //!   acknowledges, so messages pushed before its next request count as read.)
 //! - The log holds only hashes of passwords. Passwords, tokens and secrets never appear in log output, traces
 //!   or errors.
@@ -77,15 +77,16 @@ pub use self::state::{
 use self::state::{EMAIL_BYTES_MAX, TIMESTAMP_BYTES_MAX};
 use crate::proto::Welcome;
 
-/// Appears in a server's status line if it serves the 2017 class's client.
+/// Appears in a server's status line if it serves the legacy 2017 client. `ovid chat add` and related
+/// commands parse this text.
 pub const CLASS_CLIENT_SERVED: &str = ", serves the class's client";
 /// Precedes the IRC address in a server's status line.
 pub const IRC_SERVED: &str = ", clients of IRC to ";
 /// Precedes the web page's address in a server's status line.
 pub const PAGE_SERVED: &str = ", browsers to ";
 
-/// The agent `messenger`: one chat server. It needs a log that stores rows. If the log is replicated, every
-/// chat server is a member of it.
+/// The agent `messenger`: one chat server. It needs a log that can store rows (an incremental snapshot). If
+/// the log is replicated, every chat server is a member of it.
 #[derive(Debug)]
 pub struct Messenger {
     settings: Arc<Settings>,
@@ -274,8 +275,9 @@ impl Messenger {
         }
     }
 
-    /// False if rows are damaged, or if a sharded chat was started without its shards. The archive must not
-    /// run then, because it would delete the missing data from the database.
+    /// False if the stored rows are damaged, or if a sharded chat was started without its shards. The
+    /// Postgres archive must not be written then, because the data missing here would be deleted from the
+    /// database too.
     fn has_whole_state(&self) -> bool {
         self.rows_decoded && (self.state.is_view() || self.state.shards().is_none())
     }
@@ -492,17 +494,17 @@ impl Messenger {
     fn command(&self, line: &str) -> String {
         match (line.trim(), self.listening) {
             ("clients", Some(at)) => format!("ok {at}"),
-            ("clients", None) => "error closed clients cannot connect".to_owned(),
+            ("clients", None) => "error closed the client port is not open".to_owned(),
             ("page", _) => match self.interfaces.page() {
                 Some(address) => format!("ok {address}"),
-                None => "error closed there is no page".to_owned(),
+                None => "error closed this server does not serve the web page".to_owned(),
             },
             ("servers", _) => {
                 let servers = self.front.servers().map(|(at, sessions)| format!("{at} sessions={sessions}"));
                 format!("ok {}", servers.collect::<Vec<_>>().join(", "))
             }
             ("help", _) => format!("ok commands: {HELP}"),
-            (other, _) => format!("error usage unknown command {other:?}; known are {HELP}"),
+            (other, _) => format!("error usage unknown command {other:?}; the commands are {HELP}"),
         }
     }
 
@@ -519,5 +521,5 @@ fn servers(front: &Front) -> Vec<ServerLoad> {
 /// The maximum number of servers of this cluster that are announced to another one.
 const SERVERS_ANNOUNCED_MAX: usize = 16;
 /// The help text for control port commands.
-const HELP: &str = "clients (where they connect), page (its address), \
-    servers (that are alive, with their sessions), log help";
+const HELP: &str = "clients (the client address), page (the web address), \
+    servers (live servers and their session counts), log help";

@@ -2,6 +2,9 @@
 //! read, disconnect and return. Meanwhile servers and users crash and pause, connections and links break,
 //! disk writes are torn, and the network is partitioned.
 //!
+//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
+//! never acknowledges messages.
+//!
 //! The seed selects one or two clusters. With two, users log in to both and move between them, and the
 //! clusters are sometimes partitioned. At the end one cluster may be permanently unreachable, with all users
 //! in the other.
@@ -105,7 +108,7 @@ struct Setting {
     open_bytes_max: u64,
     on_the_way_bytes_max: usize,
     drifts: Vec<i32>,
-    /// The percentage of steps in which a user writes something.
+    /// The percentage of steps in which a user sends a message.
     writes: u32,
     clusters: usize,
     /// The percentage of steps in which a user moves to another cluster.
@@ -118,7 +121,7 @@ struct Setting {
     leaves_groups: bool,
     /// Whether one of the users is sometimes deleted.
     deletes: bool,
-    /// Whether servers use the protocol variant that the class's client needs.
+    /// Whether servers use the protocol variant that class clients need.
     quirks: bool,
     /// Whether IRC clients are served.
     irc: bool,
@@ -219,8 +222,8 @@ fn address(peer: Peer) -> SocketAddr {
     SocketAddr::from(([10, high, middle, low], CLIENTS_PORT))
 }
 
-/// The devices of a plan: two for the first user, and one for each other user. Every third device runs a
-/// class client, and some users are in a group.
+/// The users' devices in a run: two for the first user, and one for each other user. Every third device runs
+/// a class client, and some users are in a group.
 fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
     let clusters = setting.clusters;
     let servers: Vec<Vec<SocketAddr>> =
@@ -471,8 +474,8 @@ impl Service for Chat {
         }
         let unix_ms = UNIX_MS + world.now().as_nanos() / 1_000_000;
         self.journal.borrow_mut().push(Observation::Calendars { unix_ms });
-        // Lose a cluster only if every user has logged in to both, because a guest's first log-in needs the
-        // home cluster.
+        // Make a cluster permanently unreachable only if every user has logged in to both, because a guest's
+        // first log-in needs the home cluster.
         let lost = self.setting.lost.filter(|_| self.are_all_users_known());
         if let Some(cluster) = lost {
             let is_lost = |peer: &Peer| servers_of(cluster).any(|server| server == *peer);

@@ -28,10 +28,11 @@ pub(crate) struct LogArgs {
     /// The length of a record, in bytes.
     #[arg(long, default_value_t = 200)]
     bytes: usize,
-    /// The number of records in flight, with one phase for each number.
+    /// The numbers of records to keep in flight; the benchmark runs one phase with each number.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 256, 1024], value_name = "LIST")]
     in_flight: Vec<usize>,
-    /// The number of records in flight in the phase that spreads them over all servers; 0 skips this phase.
+    /// The number of records in flight in the phase that sends to all servers instead of only the leader; 0
+    /// skips this phase.
     #[arg(long, default_value_t = 1024, value_name = "COUNT")]
     spread: usize,
     /// The number of connections to the leader.
@@ -123,7 +124,7 @@ impl LogArgs {
         let peers = self.peer.iter().map(|&peer| Ok((peer, peer.engine(self.program(peer)?))));
         let peers = peers.collect::<anyhow::Result<Vec<(Peer, Engine)>>>()?;
         let Some(names) = &self.systems else {
-            // The peers store their records, so the system that they are compared with must do so too.
+            // etcd and NATS store their records, so the baseline for the comparison must do so too.
             return Ok([Engine::Rows, Engine::Ours]
                 .into_iter()
                 .chain(peers.into_iter().map(|(_, engine)| engine))

@@ -1,5 +1,5 @@
-//! Benchmarks the archive: the lag between a message's acknowledgement and its visibility in Postgres, the
-//! throughput when writing a backlog, and search latency.
+//! Benchmarks the chat's archive in Postgres. It measures the lag from a message's acknowledgement until the
+//! message is visible in the database, the throughput when a backlog is written, and the latency of searches.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -26,13 +26,14 @@ use crate::proto::{Route, SearchRequest, route};
 pub struct Options {
     /// Messages per second while the lag is measured.
     pub rate: u32,
-    /// How long the lag is measured.
+    /// How long the lag is measured, in seconds.
     pub seconds: u32,
-    /// How many messages are then sent at full speed.
+    /// How many messages are sent at full speed after the lag has been measured.
     pub burst: u32,
 }
 
-/// Measures a chat of three servers with its archive at `url`, and deletes its rows afterwards.
+/// Measures a chat of three servers that archives to the database at `url`. Afterwards, deletes the rows that
+/// the run added to the database.
 pub fn run(url: &str, options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup = Setup { systems: Vec::new(), servers: vec![SERVERS], repeats: 1, ports };
     let mut report = Report::new("archive", &setup, json!(options), &["figure", "value"]);
@@ -85,14 +86,19 @@ fn measure(
         seen_at.saturating_duration_since(at).as_secs_f64() * 1e3
     };
     let lags = sorted(&(before + 1..).zip(acknowledged).map(lag_ms).collect::<Vec<_>>());
-    let lag = |(name, percent)| (format!("lag at {rate} messages/s: {name} ms"), percentile(&lags, percent));
-    let mut figures = Vec::from([("p50", 50.0), ("p99", 99.0), ("largest", 100.0)].map(lag));
+    let lag = |(name, percent)| {
+        (format!("archive lag at {rate} messages/s: {name} (ms)"), percentile(&lags, percent))
+    };
+    let mut figures = Vec::from([("p50", 50.0), ("p99", 99.0), ("maximum", 100.0)].map(lag));
     progress.step();
 
     progress.say("a burst".to_owned());
     let begin = Instant::now();
     let speed = |what| {
-        (format!("{burst} messages at once: {what}/s"), f64::from(burst) / begin.elapsed().as_secs_f64())
+        (
+            format!("burst of {burst} messages: messages {what} per second"),
+            f64::from(burst) / begin.elapsed().as_secs_f64(),
+        )
     };
     sender.send(burst.into(), f64::MAX)?;
     figures.push(speed("acknowledged"));
@@ -103,8 +109,10 @@ fn measure(
     progress.say("searches".to_owned());
     for (name, words) in [("the oldest", "number1x"), ("each", "writer")] {
         let times = (0..5).map(|_| sender.search_ms(words)).collect::<anyhow::Result<Vec<_>>>()?;
-        figures
-            .push((format!("search for a word in {name} of {} messages: ms", sender.posted), median(&times)));
+        figures.push((
+            format!("time to search for a word that occurs in {name} of {} messages (ms)", sender.posted),
+            median(&times),
+        ));
     }
     progress.step();
     Ok(figures)
@@ -179,8 +187,8 @@ impl Observer {
         Ok(self.connection.run(&transaction)?.concat())
     }
 
-    /// Waits until the first `count` messages are archived. Returns samples of the archived prefix length
-    /// over time.
+    /// Waits until the first `count` messages are archived. Returns samples, each with the number of messages
+    /// archived without a gap and the time at which that number was seen.
     fn watch(&mut self, count: u64) -> anyhow::Result<Vec<(u64, Instant)>> {
         let mut seen = vec![(0, Instant::now())];
         while let Some(&(before, at)) = seen.last().filter(|(upto, _)| *upto < count) {

@@ -12,7 +12,7 @@ use super::{Options, numbered};
 #[derive(Debug)]
 pub(super) struct ClusterTimes {
     pub(super) received: f64,
-    /// Until the first cluster knows that all messages were read.
+    /// The time until the sender's cluster knows that all messages were read.
     pub(super) acknowledged: f64,
 }
 

@@ -1,5 +1,5 @@
-//! The chat as a target of the log benchmark: each box runs one `messenger` agent. Appending a record means
-//! sending a message to a user who never reads it.
+//! The chat as a target of the log benchmark: each server process runs one `messenger` agent, which is a chat
+//! server. Appending a record means sending a message to a user who never reads it.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -23,7 +23,7 @@ use crate::proto::{self, Login, Route, put_frame, route};
 /// One cluster of the chat, and the other clusters that it knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chat {
-    /// Its group tag.
+    /// The cluster's tag (its name).
     pub tag: String,
     /// The client addresses of the other clusters, by tag.
     pub others: BTreeMap<String, Vec<String>>,
@@ -195,7 +195,7 @@ const PASSWORD: &str = "the password of a bench";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONTROL_OFFSET: u16 = 100;
-/// More messages than any benchmark sends.
+/// The limit on unread and stored messages, set higher than the number that any benchmark sends.
 const MESSAGES_MAX: u64 = 1_000_000_000;
 
 #[cfg(test)]

@@ -177,7 +177,8 @@ pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     }
 }
 
-/// The number of the accepted message, or `None` if the frame is not a response. A rejection is an error.
+/// The request id of the message that this frame accepts, or `None` if the frame is not a response. Returns
+/// an error if the message was rejected.
 pub(super) fn accepted(route: &Route) -> anyhow::Result<Option<i64>> {
     match &route.payload {
         Some(route::Payload::Response(response)) if response.success == Some(true) => Ok(Some(route.id)),

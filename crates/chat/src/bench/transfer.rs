@@ -13,7 +13,7 @@ use super::{Options, numbered};
 pub(super) struct Transfer {
     pub(super) sent: f64,
     pub(super) received: f64,
-    /// Until the cluster knows that the recipient has read all messages.
+    /// The time until the cluster knows that the recipient has read all messages.
     pub(super) acknowledged: f64,
 }
 

@@ -94,8 +94,8 @@ impl Line {
     }
 }
 
-/// Rejects an oversized length prefix, after which the connection is unusable. A TLS server's records look
-/// like such a prefix.
+/// Rejects an oversized length prefix, after which the connection is unusable. This happens when a client
+/// without TLS reads the first bytes from a TLS server.
 fn check_length(front: [u8; LENGTH_BYTES]) -> Result<(), FrameTooLong> {
     LengthFrames::split(&front, FRAME_BYTES_MAX).map(|_| ())
 }

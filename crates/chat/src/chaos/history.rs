@@ -1,5 +1,7 @@
 //! Records what the chat's users sent and received, and checks that history.
 //!
+//! A *read mark* is the last message that a user has read in a conversation.
+//!
 //! A request is recorded before it is sent and an event after it is received, so the recorded order is
 //! consistent with real time. Most properties are checked immediately. [`History::missing`] can only be
 //! checked at the end, when all servers are running and all users have had time to fetch their messages.
@@ -48,7 +50,7 @@ pub struct History {
     /// The time at which the last message was accepted, by cluster.
     accepted_at: [Option<Duration>; 2],
     counts: Counts,
-    /// Response latencies, followed by the times that clients took to reconnect, in seconds.
+    /// Response latencies, in seconds. `absences` holds the times that clients took to reconnect.
     answers: Vec<f64>,
     absences: Vec<f64>,
     silence: Silence,
@@ -63,8 +65,8 @@ struct SentMessage {
     bytes: usize,
     at: Duration,
     outcome: Outcome,
-    /// The message's places: one in its own cluster (`None`), and one for each user who fetched it into the
-    /// other cluster.
+    /// The message's places: one in its own cluster (keyed by `None`), and one for each user who fetched it
+    /// into the other cluster (keyed by that user).
     places: Vec<(Option<usize>, Place)>,
     /// A bit set of the users who have received the message.
     received: u64,
@@ -121,7 +123,7 @@ impl History {
         }
     }
 
-    /// A user starts a new client instance.
+    /// Records that a user started a new client instance, and returns its id.
     pub fn start_client(&mut self, user: usize, cluster: usize) -> InstanceId {
         let (received, read_marks) = (BTreeMap::new(), BTreeMap::new());
         let (disconnected_at, left_at) = (None, Duration::ZERO);
@@ -209,7 +211,7 @@ impl History {
         }
     }
 
-    /// A client has logged in to a server.
+    /// Records that a client logged in to a server.
     pub fn logged_in(&mut self, at: Duration, instance: InstanceId) {
         self.counts.log_ins += 1;
         let instance = &mut self.instances[instance];
@@ -231,8 +233,8 @@ impl History {
         *(if moves { &mut self.counts.moves } else { &mut self.counts.leaves }) += 1;
     }
 
-    /// Records a delivery. The client considers the message newer than all it has received in that
-    /// conversation.
+    /// Records that a client delivered a message to its user as new, that is, as later than every message it
+    /// had received in that conversation.
     pub fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let name = self.plan.users[user].name.clone();
@@ -243,7 +245,7 @@ impl History {
         let SentMessage { cluster: of, bytes, outcome, received, instance: writer, .. } = *self.message(id);
         self.counts.received += 1;
         if message.payload != text(id, bytes) {
-            self.add_message_violation(id, &format!("reached {name} altered"));
+            self.add_message_violation(id, &format!("reached {name} with altered text"));
         }
         let tag = (of != cluster).then_some(TAGS[of]);
         if !self.has_right_names(id, message) || message.cluster.as_deref() != tag {
@@ -267,7 +269,7 @@ impl History {
         }
     }
 
-    /// A client has received the read mark of another user.
+    /// Records that a client received the read mark of another user.
     pub fn received_read_mark(&mut self, instance: InstanceId, user: &str, upto: Place) {
         let read_marks =
             self.instances[instance].read_marks.entry((user.to_owned(), upto.conversation)).or_default();
@@ -295,7 +297,7 @@ impl History {
         }
     }
 
-    /// A user who was registered during the run has logged in again.
+    /// Records that a user who was registered during the run has logged in again.
     pub fn guest_returned(&mut self) {
         self.counts.guests += 1;
     }
@@ -324,8 +326,8 @@ impl History {
         is_open
     }
 
-    /// Checks that a message has only one place in its own cluster (`seen_by` is `None`), or for the user
-    /// `seen_by` who fetched it into the other cluster.
+    /// Checks that a message has only one place. If `seen_by` is `None`, the check applies to the message's
+    /// own cluster. Otherwise it applies to the copy that this user fetched into the other cluster.
     fn check_place(&mut self, id: MessageId, cluster: usize, seen_by: Option<usize>, place: Place) {
         let sent = &mut self.sent[id.0][id.1];
         match sent.places.iter().find(|(by, _)| *by == seen_by).map(|(_, known)| *known) {
@@ -353,7 +355,7 @@ impl History {
         let earlier = received.last.insert(writer, id.1).filter(|earlier| *earlier >= id.1);
         let reader = &self.plan.users[user].name;
         if let Some(before) = before.filter(|before| *before >= place.sequence) {
-            let what = format!("reached {reader} at {} after {}", at(cluster, place), before.0);
+            let what = format!("reached {reader} at {} after position {}", at(cluster, place), before.0);
             self.add_message_violation(id, &what);
         } else if let Some(earlier) = earlier {
             let what = format!("reached {reader} at {} after {}", at(cluster, place), name((id.0, earlier)));
@@ -400,7 +402,7 @@ impl History {
     fn add_message_violation(&mut self, id: MessageId, what: &str) {
         let sent = self.message(id);
         let what = format!(
-            "{} of {} to {} in {}, sent at {:.3} s, {what}",
+            "{} from {} to {} in {}, sent at {:.3} s, {what}",
             name(id),
             self.plan.users[id.0].name,
             self.plan.name(sent.to),
@@ -430,7 +432,7 @@ fn id_of(text: &str) -> Option<MessageId> {
 }
 
 fn at(cluster: usize, place: Place) -> String {
-    format!("{}, {}", conversation(cluster, place.conversation), place.sequence.0)
+    format!("{}, position {}", conversation(cluster, place.conversation), place.sequence.0)
 }
 
 fn conversation(cluster: usize, id: ConversationId) -> String {

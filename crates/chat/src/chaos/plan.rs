@@ -1,5 +1,5 @@
-//! The users and groups of two clusters. They are fixed for the whole run, so the recipients of every message
-//! are known.
+//! The users and groups of a chaos run (a fault injection test) with two chat clusters. Users and groups do
+//! not change during the run, so the checker knows who must receive each message.
 
 use crate::proto::ErrorCode;
 
@@ -21,7 +21,8 @@ pub struct Plan {
 pub struct Person {
     /// The user's name, which is the same in all clusters.
     pub name: String,
-    /// The clusters in which the user is registered. Users of both clusters move between them.
+    /// The clusters in which the user is registered. A user who is registered in both moves back and forth
+    /// between them.
     pub clusters: Vec<usize>,
     /// Whether the user acknowledges messages only occasionally instead of immediately.
     pub is_lazy: bool,
@@ -45,8 +46,8 @@ pub enum To {
 }
 
 impl Plan {
-    /// A plan for this many users. One in four is registered in both clusters. Each cluster has two groups,
-    /// neither of which contains all users.
+    /// Creates a plan with `users` users. Every fourth user is registered in both clusters. Each cluster has
+    /// two groups, and each group leaves out some of the cluster's users.
     pub fn new(users: usize) -> Self {
         let person = |number: usize| {
             let home = if number % 4 == 3 { number / 4 % 2 } else { number % 2 };
@@ -68,7 +69,7 @@ impl Plan {
         Self { users, groups }
     }
 
-    /// The same users and groups, all in the first cluster.
+    /// Changes the plan so that all users and groups are in the first cluster.
     #[must_use]
     pub fn in_one_cluster(mut self) -> Self {
         self.users.iter_mut().for_each(|user| user.clusters = vec![0]);
@@ -85,7 +86,8 @@ impl Plan {
         }
     }
 
-    /// A bit set of the users who must receive a message, excluding the sender.
+    /// The users who must receive a message that user `by` sends to `to`, as a bit set. The sender is not
+    /// included.
     pub fn receivers(&self, by: usize, to: To) -> u64 {
         let all = match to {
             To::User(user) => bit(user),
@@ -95,13 +97,14 @@ impl Plan {
         all & !bit(by)
     }
 
-    /// Whether the recipient is registered only in the other cluster. A message to such a user is accepted
-    /// only if that cluster is reachable and confirms that the user exists.
+    /// Whether `to` is a user who is not registered in `cluster`, but only in the other cluster. A message to
+    /// such a user is accepted only if the other cluster is reachable and confirms that the user exists.
     pub fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
         matches!(to, To::User(user) if !self.users[user].clusters.contains(&cluster))
     }
 
-    /// The error with which servers must reject this message, if any.
+    /// The error with which `cluster` must reject a message of `bytes` bytes from user `by` to `to`, or
+    /// `None` if the message is valid.
     pub fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
         if bytes > MESSAGE_BYTES_MAX {
             return Some(ErrorCode::TooLong);
@@ -131,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_cluster_has_its_own_users_shared_users_and_groups_without_some_users() {
+    fn each_cluster_has_local_and_shared_users_and_no_group_contains_everyone() {
         for users in [4, 16, 64] {
             let plan = Plan::new(users);
             for cluster in 0..TAGS.len() {

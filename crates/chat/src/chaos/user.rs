@@ -20,7 +20,8 @@ use crate::service::{ConversationId, Place, Sequence};
 pub struct SharedState {
     history: Mutex<History>,
     phase: AtomicU8,
-    /// The number of users who have stopped sending and whose guests have all logged in again.
+    /// The number of users who have stopped sending and whose guests have all logged in again. A guest is an
+    /// extra account that a user registered during the run.
     fetching: AtomicUsize,
     begun: Instant,
     /// The addresses that the clients of each cluster connect to.
@@ -59,7 +60,7 @@ impl SharedState {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
-    /// Whether all users have stopped writing, and no message is missing.
+    /// Whether all users have stopped sending and every message has been delivered.
     pub fn is_complete(&self) -> bool {
         self.fetching.load(Ordering::SeqCst) == self.plan.users.len() && self.history().missing(1).is_empty()
     }
@@ -207,7 +208,7 @@ impl User {
         }
     }
 
-    /// Logs out and returns on another server, in another cluster, or with a new client instance.
+    /// Logs the user out and back in: on another server, in another cluster, or with a new client instance.
     fn leave(&mut self) {
         let shared = Arc::clone(&self.shared);
         let what = self.rng.below(10);

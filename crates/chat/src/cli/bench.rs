@@ -16,35 +16,35 @@ pub struct ChatArgs {
     /// The length of a message, in bytes.
     #[arg(long, default_value_t = 200)]
     bytes: usize,
-    /// The number of messages from one client to another, with one phase for each number.
+    /// The message counts for the client-to-client phase, which runs once with each count.
     #[arg(long, value_delimiter = ',', default_values_t = [10_000, 100_000], value_name = "LIST")]
     messages: Vec<u64>,
     /// The number of messages that a sending client keeps in flight.
     #[arg(long, default_value_t = 1024, value_name = "COUNT")]
     in_flight: usize,
-    /// The number of other clusters; 0 skips this phase.
+    /// The number of remote clusters in the cross-cluster phase; 0 skips this phase.
     #[arg(long, default_value_t = 5, value_name = "COUNT")]
     clusters: usize,
-    /// The number of servers in each of the other clusters.
+    /// The number of servers in each remote cluster.
     #[arg(long, default_value_t = 1, value_name = "COUNT")]
     cluster_servers: usize,
-    /// The number of messages to one client in each of the other clusters.
+    /// The number of messages sent to each remote cluster, where one client receives them.
     #[arg(long, default_value_t = 2_000, value_name = "COUNT")]
     cluster_messages: u64,
     /// The number of clients that each send one message per second; 0 skips this phase.
     #[arg(long, default_value_t = 1_000, value_name = "COUNT")]
     crowd: usize,
-    /// How long these clients send, in seconds, after a warm-up of 2 s.
+    /// How long the --crowd clients keep sending, in seconds, after a warm-up of 2 s.
     #[arg(long, default_value_t = 10.0, value_name = "SECONDS")]
     crowd_seconds: f64,
     /// The number of messages that are stored before memory is measured; 0 skips this phase.
     #[arg(long, default_value_t = 1_000_000, value_name = "COUNT")]
     stored: u64,
-    /// The duration of the comparison with the bare log, in seconds, after a warm-up of 0.5 s; 0 skips this
-    /// phase.
+    /// How long the chat is compared with the bare replicated log, in seconds, after a warm-up of 0.5 s; 0
+    /// skips this phase.
     #[arg(long, default_value_t = 3.0)]
     seconds: f64,
-    /// How often each measurement is repeated.
+    /// The number of times that each measurement is repeated.
     #[arg(long, default_value_t = 3, value_name = "COUNT")]
     repeats: usize,
     /// The data folder of the servers [default: the system's temporary folder].

@@ -18,7 +18,7 @@ pub struct ArchiveArgs {
     /// How long the lag is measured, in seconds.
     #[arg(long, default_value_t = 15)]
     seconds: u32,
-    /// The number of messages that are then sent at full speed.
+    /// The number of messages that are sent at full speed after the lag has been measured.
     #[arg(long, default_value_t = 200_000, value_name = "COUNT")]
     burst: u32,
     #[command(flatten)]

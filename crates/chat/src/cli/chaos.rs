@@ -85,15 +85,18 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             counts.refused,
             counts.unknown
         ),
-        format!("{} received by clients, {} of them new to their user", counts.received, counts.first),
+        format!(
+            "{} deliveries to clients, of which {} were the user's first copy of the message",
+            counts.received, counts.first
+        ),
         format!(
             "{} log-ins; users logged out {} times, moved {} times, and their clients crashed {} times; {} new users",
             counts.log_ins, counts.leaves, counts.moves, counts.crashes, counts.guests
         ),
-        format!("answered after {}", spread(*answers)),
-        format!("clients that lost their server had another one after {}", spread(*absences)),
+        format!("response time: {}", spread(*answers)),
+        format!("time to reconnect after losing a server: {}", spread(*absences)),
         format!(
-            "the longest time without an accepted message in a cluster: {} ms, in {} from {:.3} s on",
+            "the longest time without an accepted message in a cluster: {} ms, in {}, starting at {:.3} s",
             ms(silence.lasts),
             TAGS[silence.cluster],
             silence.from.as_secs_f64()

@@ -25,7 +25,8 @@ use crate::proto::message::Type;
 
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// The first of 18 ports: for servers, then for clients, then for discovery (UDP)
+    /// The first of 18 consecutive ports, which are used for links between servers, for clients and for
+    /// discovery (UDP)
     #[arg(long, default_value_t = 4700, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=55_000))]
     base_port: u16,
     /// Keep configuration, logs and data in this folder [default: a temporary folder, removed on exit]
@@ -132,7 +133,7 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
         "alice answers messages in east, bob in west; kill a server to see them reconnect; Ctrl-C ends the demonstration",
     )?;
     for (name, group) in &servers {
-        say(&format!("kill -9 {} ends {name}", group.pgid()))?;
+        say(&format!("kill -9 {} stops {name}", group.pgid()))?;
     }
     run_until_signal(clients, &servers)
 }
@@ -216,7 +217,7 @@ fn log_in(
             _ => {}
         }
     }
-    bail!("{name} finds no server of {} that accepts the log-in", cluster.tag)
+    bail!("no server accepts the log-in of {name} in {}", cluster.tag)
 }
 
 /// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages
@@ -356,7 +357,9 @@ fn auto_reply(who: &str, mut client: BlockingClient, lines: &Sender<String>) {
 fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
     for (name, group) in servers {
         if let Some(end) = group.leader_end() {
-            bail!("the server {name} {end} by itself; its log says why (--dir keeps it)");
+            bail!(
+                "the server {name} {end} unexpectedly; see its log for the reason (use --dir to keep the logs)"
+            );
         }
     }
     Ok(())

@@ -40,7 +40,7 @@ pub struct ImportArgs {
     /// The nodes file or the configuration of the running chat. One of its servers has to be on this machine
     #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
     nodes: PathBuf,
-    /// The server to use, by the id of its agent, if a configuration has several clusters
+    /// The agent id of the server to import through; needed if the configuration has several clusters
     #[arg(long, value_name = "ID")]
     agent: Option<String>,
     /// Write each new user's initial password to this file. Passwords already in the file are reused

@@ -45,7 +45,7 @@ pub struct ChangeArgs {
 pub struct ReplaceArgs {
     /// The id of the server to replace
     old: String,
-    /// The id of the new server; the same id if the server has moved or lost its disk
+    /// The id of the new server; repeat the old id if the server has moved or lost its disk
     new: String,
     /// The nodes file, which lists the servers of the cluster, in JSON or TOML
     #[arg(long, value_name = "FILE", default_value = super::NODES_FILE)]
@@ -58,7 +58,7 @@ struct Cluster {
     nodes: NodesFile,
     configuration: Configuration,
     asked: BTreeMap<BoxAddress, Result<Status, ControlError>>,
-    /// The members of the log, as one of the reachable servers reports them.
+    /// The members of the replicated log, as one of the reachable servers reports them.
     members: Vec<Member>,
 }
 
@@ -106,7 +106,7 @@ pub(super) fn replace(args: &ReplaceArgs, registry: &Registry) -> anyhow::Result
     );
     if old == new {
         return succeed(&format!(
-            "the servers know the address of server {}; it gets the missing data as soon as it runs",
+            "the servers know the address of server {}; it will catch up as soon as it is running",
             args.new
         ));
     }
@@ -114,7 +114,10 @@ pub(super) fn replace(args: &ReplaceArgs, registry: &Registry) -> anyhow::Result
     voters.push(new);
     cluster.announce_new_server(&args.new)?;
     cluster.change(&voters)?;
-    succeed(&format!("server {} has replaced server {}; stop the old one if it runs", args.new, args.old))
+    succeed(&format!(
+        "server {} has replaced server {}; stop the old one if it is still running",
+        args.new, args.old
+    ))
 }
 
 pub(super) fn remove(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
@@ -135,7 +138,7 @@ pub(super) fn remove(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<E
     } else {
         cluster.reload()?;
     }
-    succeed(&format!("server {} is no longer a member of the chat; stop it if it runs", args.id))
+    succeed(&format!("server {} is no longer a member of the chat; stop it if it is still running", args.id))
 }
 
 fn print_line(line: &str) -> anyhow::Result<()> {
@@ -174,7 +177,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The agents and boxes of the reachable servers, active log members first.
+    /// The agent id and address of each reachable server. Active members of the replicated log come first.
     fn running(&self) -> impl Iterator<Item = (AgentId, BoxAddress)> {
         let mut running: Vec<(bool, AgentId, BoxAddress)> = Vec::new();
         for (on, asked) in &self.asked {
@@ -215,11 +218,11 @@ impl Cluster {
     fn announce_new_server(&self, id: &str) -> anyhow::Result<()> {
         let agent = Nodes::agent(id);
         if self.running().any(|(running, _)| running.as_str() == agent) {
-            return print_line(&format!("server {id} copies the data of the others"));
+            return print_line(&format!("server {id} is copying the data from the other servers"));
         }
         let file = shell_quote(&self.file);
         print_line(&format!(
-            "waits for server {id}; start it on its machine: ovid chat serve --nodes {file} --id {id}"
+            "waiting for server {id}; start it on its machine: ovid chat serve --nodes {file} --id {id}"
         ))
     }
 

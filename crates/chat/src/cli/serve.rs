@@ -25,8 +25,8 @@ pub struct ServeArgs {
     /// The folder for persistent data [default: ovid-data]
     #[arg(long, value_name = "DIR")]
     data: Option<String>,
-    /// Also serve the 2017 class's client, which has no passwords: anyone with that client can use any name
-    /// registered through it
+    /// Also serve the legacy client of the 2017 chat, which has no passwords: anyone with that client can use
+    /// any name registered through it
     #[arg(long)]
     class_client_quirks: bool,
     /// Also serve IRC clients on this port of 127.0.0.1, or on this address
@@ -39,7 +39,8 @@ pub struct ServeArgs {
     /// nodes file has to set "tls"
     #[arg(long)]
     plain: bool,
-    /// Log more to standard error: -v agents and boxes, -vv each message, -vvv bytes; `RUST_LOG` overrides it
+    /// Log more to standard error: -v logs agents and boxes, -vv each message, -vvv raw bytes; `RUST_LOG`
+    /// overrides it
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
     /// Exit when standard input, a pipe from the parent process, is closed

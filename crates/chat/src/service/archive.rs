@@ -1,22 +1,24 @@
-//! The archive: a copy of the chat in Postgres, written by the log's leader. With [shards](super::shards),
-//! one front writes it from its view of the whole chat.
+//! The archive: a copy of the chat in Postgres, written by the leader of the replicated log. In a [sharded
+//! chat](super::shards), one of the client-facing agents (*fronts*) writes it from its *view*, the merged
+//! state of all shards.
 //!
 //! **Problem.** The database may be down, slow, wiped or restored from a backup. Leaders change, and a
 //! deposed leader may not know it. The chat must never wait for the database.
 //!
-//! **How it works.** The archive copies the state, not the records, so nothing is queued while the database
-//! is down. The log's row in the database holds a random fencing *token*. Each transaction does a
-//! compare-and-swap on it: it fails unless the token is the one that the writer last saw, and sets a new one.
-//! A writer starts in three steps: it reads the token, passes a log barrier, and compares the database with
-//! its state ([`copier`]). After any failure it starts over.
+//! **How it works.** The archive copies the chat's state, not the log records, so nothing is queued while the
+//! database is down. Each chat has a row in the table `logs` that holds a random fencing *token*. Each
+//! transaction does a compare-and-swap on it: the transaction fails unless the token is the one that the
+//! writer last saw, and it sets a new one. A writer starts in three steps. It reads the token, waits on a log
+//! barrier until it has applied everything committed so far, and compares the database with its state
+//! ([`copier`]). After any failure it starts over.
 //!
 //! **Invariants.**
 //! - A transaction commits only directly after the last transaction that its writer knows about, so each
 //!   message is inserted once.
 //! - The barrier follows the token read, so a writer's state is at least as new as the database. Rows are
 //!   never rolled back, and a deposed leader is fenced off by its successor's first transaction.
-//! - If the database is still ahead, the chat was restored from a backup. The existing rows are then
-//!   *retired*: they are kept, and the chat is copied again from scratch.
+//! - If the database is ahead of the state even after the barrier, the chat was restored from a backup. The
+//!   existing rows are then *retired*: they are kept, and the chat is copied again from scratch.
 
 mod batch;
 mod cache;
@@ -174,7 +176,8 @@ impl Archive {
         }
     }
 
-    /// Takes the pending read for messages that the view lacks, with the token for [`Self::on_read`].
+    /// Takes the pending request to read messages from a shard, since a view holds no messages. Also returns
+    /// the token to pass to [`Self::on_read`].
     pub(super) fn take_read(&mut self) -> Option<(u64, ReadRequest)> {
         self.read.take().map(|wanted| (self.token, wanted))
     }

@@ -66,7 +66,8 @@ pub struct ClientOptions {
     pub acknowledges: bool,
     /// The maximum number of messages in flight. Servers also enforce their own limit.
     pub window: usize,
-    /// How long a server may be silent before it is pinged. After the same time again, the client fails over.
+    /// How long a server may be silent before it is pinged. If it stays silent for twice this time, the
+    /// client fails over.
     pub silence: Duration,
     /// The timeout for a connection attempt.
     pub dial: Duration,
@@ -254,7 +255,7 @@ impl Client {
             // Reject it locally, since every server would. A server might close the connection instead of
             // responding, which would cause endless retransmission.
             let (ticket, code) = (self.send_queue.ticket(), ErrorCode::TooLong);
-            let why = format!("a message has at most {PAYLOAD_BYTES_LIMIT} bytes");
+            let why = format!("a message is limited to {PAYLOAD_BYTES_LIMIT} bytes");
             self.emit(ClientEvent::Refused { ticket, code, why });
             return ticket;
         }

@@ -37,8 +37,8 @@
 //! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
 //! - Each subscription has a limit on messages in flight.
 //!
-//! **Difference** from the 2017 class's design: there a message was deleted as soon as it was pulled, whether
-//! or not it arrived.
+//! **Difference** from the 2017 chat, on which this one is modelled: it deleted a message as soon as it was
+//! pulled, whether or not it arrived.
 
 mod accounts;
 mod feed;
@@ -199,7 +199,7 @@ impl Clusters {
     }
 
     /// Takes over a client-port connection whose peer requests a user's messages without identifying itself,
-    /// as the 2017 class's servers do. The peer is accepted if its IP address belongs to a known cluster.
+    /// as the servers of the 2017 chat do. The peer is accepted if its IP address belongs to a known cluster.
     pub fn adopt_class(&mut self, conn: Conn, peer: SocketAddr) -> bool {
         let ip = peer.ip().to_canonical();
         let is_there =
@@ -319,8 +319,8 @@ impl Clusters {
         self.subscriber.reach_all(now, &self.known, out);
     }
 
-    /// Called when the state is being replaced and no user is online. Closes outgoing connections, and
-    /// forgets incoming ones, which the front is closing anyway.
+    /// Called when the state is being replaced and no user is online. Closes outgoing connections. Incoming
+    /// ones are only forgotten, because the client-facing part of the server closes them.
     pub fn reset<M>(&mut self, out: &mut Outbox<M>) {
         self.subscriber.reset(out);
         self.publisher.reset();
@@ -352,7 +352,8 @@ impl Clusters {
     }
 }
 
-/// The first range scan and barrier token of this part. Other parts of the server use lower tokens.
+/// The lowest token that this module uses for range scans and barriers. Other parts of the server use lower
+/// tokens.
 pub const CLUSTER_TOKENS_FROM: u64 = 1 << 63;
 
 /// The limits on a subscription's messages in flight, by count and by bytes.

@@ -1,4 +1,5 @@
-//! Server discovery over UDP, using the protocol that the 2017 class agreed on.
+//! Server discovery over UDP, using the protocol that the teams of a university class agreed on in 2017 (see
+//! "The 2017 chat" in `docs/compatibility.md`).
 //!
 //! **Problem.** A client or another cluster knows a discovery address and a secret, but no live server.
 //!
@@ -142,7 +143,7 @@ impl Discovery {
     }
 
     /// Handles a network event, ignoring events for other ports. `servers` lists the live servers in a stable
-    /// order. Returns any news about another cluster.
+    /// order. Returns an event if a server of another cluster has appeared or left.
     pub fn outside<M>(
         &mut self,
         now: Time,
@@ -262,7 +263,7 @@ impl Discovery {
         found
     }
 
-    /// The news that a packet carries about another cluster.
+    /// Extracts what a packet reports about a server of another cluster.
     fn cluster_event(
         &self,
         mode: Mode,

@@ -3,7 +3,8 @@
 //! The command splits an export into [`Part`]s and sends them to one server's control port. Each part becomes
 //! one log record. The client port has no such request, so users cannot impersonate each other.
 //!
-//! In a sharded chat a front receives the parts and sends them all to the first shard.
+//! In a sharded chat a front (a client-facing agent) receives the parts and sends them all to the first
+//! shard.
 //!
 //! Every user and conversation in a file has a [`SourceKey`]. The state records the import progress for each
 //! key, so applying a part is idempotent.
@@ -44,7 +45,7 @@ pub struct Account {
     pub hash: Option<String>,
 }
 
-/// A conversation without its messages. All message numbers refer to the file.
+/// A conversation without its messages. All message numbers are those used in the export file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub key: SourceKey,

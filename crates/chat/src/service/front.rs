@@ -1,6 +1,11 @@
 //! The client-facing part of a chat server: connections, sessions, pending requests and outgoing
 //! notifications.
 //!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A *barrier*
+//! completes once this server has applied everything committed to the log so far. *Class clients* and *class
+//! servers* are the legacy programs that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
+//!
 //! **How it works.** A client's `Route` is answered immediately, when its proposal is committed, or after
 //! other work such as hashing a password or scanning rows. For each session, a conversation is either *live*
 //! or *behind*. In a live conversation, each message is pushed as it is applied. Otherwise messages are read
@@ -10,7 +15,8 @@
 //! - Each request gets exactly one response in bounded time. If the log does not respond within
 //!   [`REQUEST_TIMEOUT`], the response is "unknown".
 //! - A client's requests take effect in the order in which it sent them.
-//! - Output is batched per turn, so a client with many new messages gets them in few frames.
+//! - Output is batched per *turn* (the handling of one input), so a client with many new messages gets them
+//!   in few frames.
 //! - If the state is replaced while the server runs, all connections are closed, because their clients may be
 //!   ahead of or behind the new state.
 
@@ -117,7 +123,7 @@ pub(super) struct Front {
     presence_changes: Vec<(UserId, Arc<str>, bool)>,
     /// Handshakes from other clusters' servers, waiting for `Clusters` to take over the connections.
     cluster_handshakes: Vec<(Conn, i64, NetworkDiscoveryPacket)>,
-    /// Requests for a user's messages on connections without a log-in, as sent by the 2017 class's servers.
+    /// Requests for a user's messages on connections without a log-in, as sent by class servers.
     pulls: Vec<(Conn, Route)>,
     /// Queued account queries for other clusters.
     account_queries: Vec<AccountQuery>,
@@ -341,7 +347,7 @@ impl Front {
                     turn,
                     waiter,
                     ErrorCode::Unknown,
-                    "the servers do not agree at the moment",
+                    "the servers cannot reach consensus at the moment",
                 );
             }
         }
@@ -512,7 +518,7 @@ impl Front {
                     self.counts.posted += 1;
                     let place = super::Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
-                    // The class's client fails if a `recv` ends in the middle of a frame, so send it as few
+                    // A class client fails if a `recv` ends in the middle of a frame, so send it as few
                     // frames as possible.
                     if let Some(client) = self.answering(turn.now, conn)
                         && client.shows_messages_only.is_none()

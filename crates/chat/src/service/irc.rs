@@ -10,8 +10,8 @@
 //! - Leaving a channel only hides the group in that client. Its messages stay unread, and are delivered when
 //!   the client rejoins.
 //!
-//! Web clients differ in three ways: they see names unescaped ([`names`]), they fetch the messages that they
-//! display instead of being pushed all unread ones, and leaving a channel removes the user from the group.
+//! Web clients differ in three ways. They see names unescaped ([`names`]). They fetch the messages that they
+//! display, so unread messages are not pushed to them. And leaving a channel removes the user from the group.
 
 mod names;
 mod requests;
@@ -182,7 +182,8 @@ impl Interfaces {
         true
     }
 
-    /// Relays the front's output to these clients until none is left.
+    /// Relays the output of the server's client-facing part (`Front`) to the IRC and web clients, until none
+    /// is left.
     pub(super) fn relay(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
         let at = moment(turn);
         loop {

@@ -94,7 +94,8 @@ pub enum Command {
     },
     /// Imports users, conversations and messages from a file. Only an operator can propose this.
     ImportPart { part: Part },
-    /// Another cluster vouches for one of its users, who becomes a guest here.
+    /// Registers a user of another cluster as a guest here, after that cluster has confirmed that the user
+    /// exists.
     Vouch {
         name: String,
         /// The user's id in the other cluster.

@@ -16,7 +16,8 @@ pub(super) struct Search {
     /// The search words, in lower case. A message matches if each occurs in its text or its sender's name.
     pub words: Vec<String>,
     limit: usize,
-    /// The ranges still to read. Maps the time and place of each range's last message to its first message.
+    /// The ranges still to read. Each key is the time and position of a range's last message, and the value
+    /// is the sequence number of its first message.
     ranges: BTreeMap<(u64, Place), Sequence>,
     found: BTreeMap<(u64, Place), Stored>,
     found_bytes: usize,
@@ -35,7 +36,7 @@ impl Search {
         limit: Option<u32>,
     ) -> Result<Self, &'static str> {
         if text.len() > TEXT_BYTES_MAX || !(1..=WORDS_MAX).contains(&text.split_whitespace().count()) {
-            return Err("a search has 1 to 10 words, and at most 1024 bytes");
+            return Err("a search must have 1 to 10 words, and is limited to 1024 bytes");
         }
         let ranges =
             state.conversations_of(user).filter(|id| only.is_none_or(|only| only == *id)).filter_map(|id| {

@@ -18,7 +18,7 @@ pub(super) struct Settings {
     pub advertise: Option<String>,
     pub clusters: ClusterSettings,
     pub archive: Option<ArchiveSettings>,
-    /// Whether to stay compatible with the 2017 class's clients.
+    /// Whether to stay compatible with the legacy clients of the 2017 chat (see `docs/compatibility.md`).
     pub quirks: bool,
     /// The address for IRC clients, if any.
     pub irc: Option<SocketAddr>,
@@ -29,7 +29,7 @@ pub(super) struct Settings {
     pub password: PasswordCost,
     /// The key that the cluster gets if it has none yet.
     pub key: ClusterKey,
-    /// The limits of the replicated state. Those of the leader apply to all servers.
+    /// The limits of the replicated state. The leader's limits apply to all servers.
     pub limits: Limits,
     /// The maximum number of client connections to this server.
     pub connections_max: usize,
@@ -112,7 +112,7 @@ impl Settings {
     }
 }
 
-/// Fails unless the agent has a log that stores rows.
+/// Fails unless the agent's log can store rows (the key-value pairs of an incremental snapshot).
 pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
     let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a single server";
     if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
@@ -150,7 +150,7 @@ impl LimitsAttr {
             self.in_flight_max,
         ];
         if all.contains(&0) || self.unread_max == 0 || self.history_max == 0 {
-            return Err(Mistake::in_attr("limits", "expected at least 1 of each"));
+            return Err(Mistake::in_attr("limits", "every limit must be at least 1"));
         }
         Ok(limits)
     }

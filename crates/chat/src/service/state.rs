@@ -408,7 +408,7 @@ pub fn is_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Limits both the members considered per conversation and the total at which the search for acquaintances
-/// stops.
+/// The search for acquaintances considers at most this many members per conversation, and stops once it has
+/// found this many users.
 pub(super) const ACQUAINTANCES_MAX: usize = 1000;
 const NAME_BYTES_MAX: usize = 64;

@@ -1,4 +1,7 @@
 //! The ordered journal of everything that the simulated chat's users do and observe. The checkers read it.
+//!
+//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
+//! never acknowledges messages.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -29,7 +32,7 @@ pub(super) type CurrentClients = Rc<RefCell<BTreeMap<Peer, u64>>>;
 /// An action or an observation of a user's client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Observation {
-    /// A user has written a message that will be sent.
+    /// A user has handed a message to their client for sending.
     Wrote {
         /// The unique text with which the message begins.
         text: String,

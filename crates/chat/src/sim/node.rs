@@ -1,4 +1,4 @@
-//! Wraps servers and users in one agent type, because a world hosts only one type.
+//! Wraps servers and users in one agent type, because a simulated world hosts agents of only one type.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, NoMessage, Outbox, Output};

@@ -1,8 +1,9 @@
 //! The scenario `messenger-sharded`: the users and checkers of `messenger`, on a sharded chat.
 //!
-//! The first three agents are fronts, followed by the users and then three members per shard. The chat starts
-//! with one to three shards, and grows to three during the run as its servers load the new configuration one
-//! by one. With one shard it starts as an unsharded chat, whose servers serve the clients themselves.
+//! The first three agents are fronts (the servers that clients connect to), followed by the users and then
+//! three members per shard. The chat starts with one to three shards, and grows to three during the run as
+//! its servers load the new configuration one by one. With one shard it starts as an unsharded chat, whose
+//! servers serve the clients themselves.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -97,13 +97,13 @@ fn a_server_that_does_not_keep_the_order_is_caught() {
 }
 
 #[test]
-fn a_server_that_forgets_the_numbers_of_clients_with_the_log_is_caught() {
+fn a_server_that_omits_message_numbers_from_snapshots_is_caught() {
     let checker = caught!(FailsTo::KeepNumbers, CRASHES);
     assert!(["remembered", "once"].contains(&checker), "{checker}");
 }
 
 #[test]
-fn a_server_that_forgets_messages_with_the_log_is_caught() {
+fn a_server_that_omits_messages_from_snapshots_is_caught() {
     let checker = caught!(FailsTo::KeepMessages, CRASHES);
     // A message may get the position of a forgotten one, and then counts as read.
     assert!(["delivered", "history", "marks"].contains(&checker), "{checker}");
@@ -191,7 +191,7 @@ fn a_server_that_does_not_delete_users_is_caught() {
 }
 
 #[test]
-fn a_server_that_reads_the_calendar_only_once_is_caught() {
+fn a_server_that_reads_the_wall_clock_only_once_is_caught() {
     let chat = |plan: &Plan, setting| {
         let setting = Setting { calendars: CalendarSetting { sets: 20, reads_once: true }, ..setting };
         Chat::new(plan, setting, |messenger| messenger)

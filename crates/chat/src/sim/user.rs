@@ -2,9 +2,9 @@
 //! between clusters on command.
 //!
 //! There are two kinds of clients. A *native* client is ovid's
-//! [`client::Client`](crate::service::client::Client). A *class* client imitates the 2017 class's client,
-//! which neither numbers nor acknowledges messages. It abandons messages that get no response, and the
-//! messages that it has received count as read with its next request.
+//! [`client::Client`](crate::service::client::Client). A *class* client imitates the legacy client that a
+//! university class wrote in 2017, which neither numbers nor acknowledges messages. It abandons messages that
+//! get no response, and the messages that it has received count as read with its next request.
 
 mod class;
 mod native;

@@ -40,7 +40,7 @@ pub struct Counts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Silence {
     pub cluster: usize,
-    /// The start, on the clock of `strikes.log`.
+    /// When the span began, measured from the start of the run like the times in the fault log `strikes.log`.
     pub from: Duration,
     pub lasts: Duration,
 }
@@ -128,8 +128,8 @@ impl History {
         })
     }
 
-    /// Describes a client's gaps (messages missing after the first one it received in a conversation) and the
-    /// received messages that its read mark does not cover.
+    /// Describes two kinds of problem at one client: messages that it lacks although it received an earlier
+    /// one of the same conversation, and received messages that are not marked as read.
     fn missing_at<'a>(&'a self, instance: &'a ClientInstance) -> impl Iterator<Item = String> + 'a {
         let user = &self.plan.users[instance.user].name;
         instance.received.iter().flat_map(move |(&id, received)| {

@@ -77,7 +77,7 @@ impl Fixture {
     /// Asserts that the first violation contains `what`.
     fn assert_violation(self, what: &str) {
         let violation = self.first_violation();
-        assert!(violation.contains(what), "{violation:?} does not say {what:?}");
+        assert!(violation.contains(what), "{violation:?} does not contain {what:?}");
     }
 }
 
@@ -129,7 +129,7 @@ fn an_accepted_message_that_does_not_arrive_is_found() {
     let mut fixture = Fixture::new();
     fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.assert_violation(
-        "message 1.0, accepted, sent at 1.000 s, stored at conversation 1 of east, 1, never reached user-3",
+        "message 1.0, accepted, sent at 1.000 s, stored at conversation 1 of east, position 1, never reached user-3",
     );
 }
 
@@ -161,7 +161,7 @@ fn a_gap_is_found_even_if_another_client_of_the_user_had_the_message() {
     fixture.instances[BEN][EAST] = Some(fixture.history.start_client(BEN, EAST));
     fixture.receives(BEN, EAST, place(1, 1), &first);
     fixture.receives(BEN, EAST, place(1, 3), &third);
-    fixture.assert_violation("a client of user-3 lacks message 1.1 at conversation 1 of east, 2");
+    fixture.assert_violation("a client of user-3 lacks message 1.1 at conversation 1 of east, position 2");
 }
 
 #[test]
@@ -170,20 +170,24 @@ fn a_duplicate_message_or_place_is_found() {
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &message);
     fixture.receives(BEN, EAST, place(1, 1), &message);
-    fixture.assert_violation("reached user-3 at conversation 1 of east, 1 after 1");
+    fixture.assert_violation("reached user-3 at conversation 1 of east, position 1 after position 1");
 
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &message);
     fixture.receives(BEN, EAST, place(1, 2), &message);
-    fixture.assert_violation("appears at conversation 1 of east, 1 and at conversation 1 of east, 2");
+    fixture.assert_violation(
+        "appears at conversation 1 of east, position 1 and at conversation 1 of east, position 2",
+    );
 
     // A fetched message has one place in the other cluster for each user who has fetched it.
     let mut fixture = Fixture::new();
     let (_, message) = fixture.accepted_message(ANN, To::User(TRAVELLER), 1);
     fixture.receives(TRAVELLER, WEST, place(9, 1), &fetched(&message));
     fixture.receives(TRAVELLER, WEST, place(9, 2), &fetched(&message));
-    fixture.assert_violation("appears at conversation 9 of west, 1 and at conversation 9 of west, 2");
+    fixture.assert_violation(
+        "appears at conversation 9 of west, position 1 and at conversation 9 of west, position 2",
+    );
 }
 
 #[test]
@@ -191,7 +195,7 @@ fn two_messages_in_one_place_are_found() {
     let mut fixture = Fixture::new();
     fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.accepted_message(BEN, To::User(ANN), 1);
-    fixture.assert_violation("appears at conversation 1 of east, 1, as does message 1.0");
+    fixture.assert_violation("appears at conversation 1 of east, position 1, as does message 1.0");
 }
 
 #[test]
@@ -201,7 +205,7 @@ fn messages_that_arrive_out_of_order_are_found() {
     let (_, second) = fixture.accepted_message(ANN, To::User(BEN), 1);
     fixture.receives(BEN, EAST, place(1, 1), &second);
     fixture.receives(BEN, EAST, place(1, 2), &first);
-    fixture.assert_violation("reached user-3 at conversation 1 of east, 2 after message 1.1");
+    fixture.assert_violation("reached user-3 at conversation 1 of east, position 2 after message 1.1");
 }
 
 #[test]
@@ -231,7 +235,7 @@ fn wrong_receivers_senders_and_texts_are_found() {
     let (_, message) = fixture.accepted_message(ANN, To::User(BEN), 1);
     let payload = message.payload.clone() + "a";
     fixture.receives(BEN, EAST, place(1, 1), &Message { payload, ..message });
-    fixture.assert_violation("reached user-3 altered");
+    fixture.assert_violation("reached user-3 with altered text");
 }
 
 #[test]

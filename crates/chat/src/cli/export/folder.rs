@@ -32,7 +32,8 @@ impl StoppedChat {
         Ok(chat)
     }
 
-    /// Like [`Self::open_log`], for the first shard's log, which holds the users.
+    /// Like [`Self::open_log`], but for the log that holds the users. In a sharded chat, this is the first
+    /// shard's log.
     pub(super) fn open_first(log: &Path) -> anyhow::Result<Self> {
         let mut chat = Self::open_log(log)?;
         if chat.state.key().is_none() {
@@ -42,7 +43,7 @@ impl StoppedChat {
         Ok(chat)
     }
 
-    /// Reads messages. Continue with [`Messages::next`].
+    /// Reads one batch of messages. [`Messages::next`] says where the next batch starts.
     pub(super) fn read(&mut self, request: &ReadRequest) -> anyhow::Result<Messages> {
         if let Some(shard) = self.shards.get_mut(&self.state.shard_of(request.conversation)) {
             return shard.read(request);
@@ -121,7 +122,7 @@ impl StoppedChat {
 pub(super) fn open_store(log: &Path) -> anyhow::Result<StoppedStore> {
     StoppedStore::open(log).map_err(|error| match error {
         StoreError::InUse(_) => anyhow::anyhow!(
-            "a server uses {}: stop it first, or use the folder of a stopped server; the other servers can keep running",
+            "a running server is using {}: stop it first, or use the folder of a stopped server; the other servers can keep running",
             log.display()
         ),
         error => error.into(),

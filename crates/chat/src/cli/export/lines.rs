@@ -49,7 +49,7 @@ pub(in crate::cli) struct UserLine {
     pub name: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub email: Option<String>,
-    /// For a guest, the tag of the cluster that holds the account.
+    /// For a guest (a user whose account is in another cluster), the tag of that cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub home: Option<String>,
 }
@@ -117,8 +117,9 @@ pub(in crate::cli) struct End {
 }
 
 impl ConversationLine {
-    /// Reduces the line to what the member `user` may see, and lists that member first. Hides other members'
-    /// read marks, and whether the other participant of a direct conversation still exists.
+    /// Reduces the line to what the member `user` may see, and lists that member first. This hides how far
+    /// other members have read. It also hides whether the other participant of a direct conversation still
+    /// exists.
     pub(in crate::cli) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);
         if self.kind == Kind::Direct {

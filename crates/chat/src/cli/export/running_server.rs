@@ -23,7 +23,7 @@ pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Res
         let take = |message| out.line(&Line::Message(message_line(entry.conversation, message)));
         if !session.messages(entry, take)? {
             notes.push(format!(
-                "{name} has left {} during the export, which has only the messages read until then",
+                "{name} left {} during the export, so only the messages fetched before that are included",
                 entry.name
             ));
         }

@@ -127,7 +127,8 @@ impl Session {
         Ok(true)
     }
 
-    /// A part of a conversation's history. `None` if the user is no longer in that conversation.
+    /// Fetches a part of a conversation's history. Returns `None` if the user is no longer in that
+    /// conversation.
     fn history(
         &mut self,
         of: &conversations::Entry,
@@ -154,7 +155,7 @@ impl Session {
             })?;
             match refusal(&answer) {
                 Some((ErrorCode::NotFound, _)) => {}
-                Some((_, why)) => bail!("the server refuses the messages of {name}: {why}"),
+                Some((_, why)) => bail!("the server refuses to return the messages of {name}: {why}"),
                 None => return Ok(Some(answer)),
             }
         }

@@ -1,4 +1,4 @@
-//! Reads a sharded chat from the data folders of stopped boxes.
+//! Reads a sharded chat from the data folders of stopped boxes (server processes).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,8 +44,9 @@ impl StoppedChat {
     }
 }
 
-/// The log with the most recent snapshot. The snapshot decides because later entries may never have been
-/// committed. Empty logs are ignored: a box has an empty log for every shard that it does not replicate.
+/// Picks the log with the most recent snapshot. Snapshots are compared instead of last entries, because the
+/// entries after a snapshot may never have been committed. Empty logs are ignored: a box has an empty log for
+/// every shard that it does not replicate.
 fn most_complete<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
     let ends =
         logs.iter().map(|log| open_store(log).map(|it| (it.applied().index, it.last(), log.as_path())));
@@ -53,7 +54,8 @@ fn most_complete<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
     Ok(ends.into_iter().filter(|(_, last, _)| last.0 > 0).max().map(|(.., log)| log))
 }
 
-/// The service of a log and its shard, counted from 1: `chat` and 3 for `chat-2.s3.store`.
+/// The service and the shard number (counted from 1) that a log belongs to. For `chat-2.s3.store`, these are
+/// `chat` and 3.
 fn service_and_shard(log: &Path) -> (&str, usize) {
     let member = log.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
     let (service, place) = member.rsplit_once('-').unwrap_or((member, ""));

@@ -35,7 +35,7 @@ pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<(
         lost += export_conversation(&mut chat, id, only, &mut out)?;
     }
     if lost > 0 {
-        let log = "`ovid log verify` says what is damaged, and other servers may have them";
+        let log = "run `ovid log verify` to see what is damaged; other servers may still have these messages";
         chat.notes.push(format!("{lost} messages cannot be read: {log}"));
     }
     finish(out, args, &chat.notes)
@@ -75,7 +75,7 @@ fn export_conversation(
     Ok((last.0 + 1).saturating_sub(first.0).saturating_sub(written))
 }
 
-/// The line of a conversation whose first exported message is `first`.
+/// Builds the export line that describes a conversation. `first` is its first exported message.
 fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyhow::Result<ConversationLine> {
     let conversation = state.conversation(id).context("there is no such conversation")?;
     let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();

@@ -19,8 +19,8 @@ pub(super) struct Missing {
 struct Merged<'p> {
     name: &'p str,
     conversations: usize,
-    /// The message counts, by name, of the user's existing conversations that imported ones may be merged
-    /// into.
+    /// The number of messages in each of the user's existing conversations, by conversation name. Imported
+    /// conversations may be merged into these.
     messages: BTreeMap<String, u64>,
 }
 

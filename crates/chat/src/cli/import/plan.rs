@@ -76,7 +76,7 @@ pub(super) struct Conversation {
 }
 
 impl Conversation {
-    /// Whether one of the first `joined` members left and rejoined after message `upto`. The destination
+    /// Whether one of the first `joined` members left and rejoined after message `upto`. The destination chat
     /// still lists that user as a member, and would show them the messages sent while they were away.
     pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
         let next = upto.max(self.header.start) + 1;
@@ -119,8 +119,13 @@ impl Plan {
         match end {
             None => errors.add(last, "the line `end` is missing, so the export is not complete"),
             Some(counts) if counts != plan.counts && errors.is_empty() => {
-                errors
-                    .add(last, &format!("the file has {}, and this line says otherwise", json!(plan.counts)));
+                errors.add(
+                    last,
+                    &format!(
+                        "the file has {}, which does not match the counts on this line",
+                        json!(plan.counts)
+                    ),
+                );
             }
             Some(_) => {}
         }
@@ -191,7 +196,7 @@ impl Plan {
         // Add the user even if the line is invalid, to avoid follow-up errors on lines that mention the user.
         self.by_name.insert(name.clone(), self.users.len());
         self.users.push(User { line, name: name.clone(), account, conversations: 0 });
-        ensure!(is_short, "an email address has at most {EMAIL_BYTES_MAX} bytes");
+        ensure!(is_short, "an email address is limited to {EMAIL_BYTES_MAX} bytes");
         self.take_name(&name).map(drop)
     }
 
@@ -212,8 +217,10 @@ impl Plan {
         line.members.sort_by(|one, other| (one.first, &one.name).cmp(&(other.first, &other.name)));
         let (mut members, mut seen) = (Vec::new(), BTreeSet::new());
         for MemberLine { name, read, .. } in &line.members {
-            let place =
-                self.by_name.get(name).with_context(|| format!("no earlier line has the user {name:?}"))?;
+            let place = self
+                .by_name
+                .get(name)
+                .with_context(|| format!("no earlier line defines the user {name:?}"))?;
             ensure!(seen.insert(name), "{name:?} is a member twice");
             let user = &mut self.users[*place];
             user.conversations += 1;
@@ -310,7 +317,7 @@ impl Plan {
         let text = self.text(&self.conversations[&id], line)?;
         ensure!(
             text.timestamp.len() <= TIMESTAMP_BYTES_MAX,
-            "`client_time` has at most {TIMESTAMP_BYTES_MAX} bytes"
+            "`client_time` is limited to {TIMESTAMP_BYTES_MAX} bytes"
         );
         within(text.payload.len(), to.payload_bytes_max, "payload_bytes_max")
     }
@@ -336,7 +343,7 @@ impl Plan {
 
     fn take_name(&mut self, name: &str) -> anyhow::Result<String> {
         let new = self.new_name(name);
-        ensure!(is_name(&new), "{new:?}: {}; --rename gives another one", Refused::BadName);
+        ensure!(is_name(&new), "{new:?}: {}; choose another name with --rename", Refused::BadName);
         ensure!(self.names.insert(new.clone()), "an earlier user or group has the name {new}");
         Ok(new)
     }
@@ -345,7 +352,8 @@ impl Plan {
         self.by_name.get(name).map(|place| self.users[*place].account.key)
     }
 
-    /// Keys are stored, so this derivation must never change. Each single-user import has its own key space.
+    /// Derives the key by which the chat recognises an imported user or conversation. Keys are stored, so
+    /// this derivation must never change. Each single-user import has its own key space.
     fn key(&self, what: &Value) -> SourceKey {
         let only = self.choices.user.as_ref().map(|name| [name.clone(), self.new_name(name)]);
         let hash = Sha256::digest(json!([self.source, only, what]).to_string());

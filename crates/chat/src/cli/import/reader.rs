@@ -35,7 +35,10 @@ impl<R: Read> Lines<R> {
             self.number += 1;
             if bytes.len() as u64 == LINE_BYTES_MAX && !bytes.ends_with(b"\n") {
                 self.from.skip_until(b'\n')?;
-                return Ok(Some((self.number, Err(format!("a line has at most {LINE_BYTES_MAX} bytes")))));
+                return Ok(Some((
+                    self.number,
+                    Err(format!("the line is longer than the limit of {LINE_BYTES_MAX} bytes")),
+                )));
             }
             if !bytes.trim_ascii().is_empty() {
                 return Ok(Some((self.number, parse(bytes.trim_ascii_end()))));

@@ -1,4 +1,5 @@
-//! Splits an export into parts that each fit into one log record.
+//! Splits an export into parts that each fit into one log record. A part is a list of *steps*, each of which
+//! imports one user or a piece of one conversation.
 
 use std::io::Read;
 use std::mem::take;

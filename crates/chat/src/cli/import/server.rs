@@ -70,7 +70,7 @@ impl Server {
         self.status()
     }
 
-    /// Waits until all members of the log have confirmed that they support imports.
+    /// Waits until all servers that replicate the chat's log have confirmed that they support imports.
     fn await_capable(&mut self) -> anyhow::Result<()> {
         let limit = Instant::now() + CONFIRM_TIMEOUT;
         loop {
@@ -156,6 +156,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const INVALID_RESPONSE: &str = "cannot parse the server's response";
 
-/// The agent types of a chat server and of a sharded chat's front.
+/// The agent types that accept imports: a chat server, and the front (client-facing agent) of a sharded chat.
 const CHAT: &str = "messenger";
 const CHAT_FRONT: &str = "messenger/front";

@@ -171,7 +171,7 @@ fn an_import_can_be_repeated_if_a_member_joined_after_the_last_message() {
 }
 
 #[test]
-fn limits_count_what_merged_users_have_already() {
+fn limits_include_the_existing_data_of_merged_users() {
     let mut state = chat_with("ann");
     state.apply(1, Command::Register { name: "bob".to_owned(), email: None, hash: "own".to_owned() });
     let (from, to) = (UserId(1), Target::User(UserId(2)));
@@ -235,13 +235,13 @@ fn bad_lines_are_named() {
     for (good, bad, wanted) in [
         ("\"version\":1", "\"version\":2", "file:1: this program reads version 1"),
         ("\"name\":\"bob\"", "\"name\":\"ann\"", "file:3: an earlier user or group"),
-        ("\"name\":\"bob\"", "\"name\":\"rob\"", "file:4: no earlier line has the user \"bob\""),
+        ("\"name\":\"bob\"", "\"name\":\"rob\"", "file:4: no earlier line defines the user \"bob\""),
         ("\"from\":\"bob\"", "\"from\":\"eve\"", "file:5: \"eve\" is not in this conversation"),
         ("10:00:00.000Z", "10:00:00", "file:5: expected a time"),
         ("café?", &"x".repeat(65_537), "file:5: this needs payload_bytes_max to be at least 65537"),
         ("\"text\"", "\"txt\"", "file:5: missing field `text`"),
         ("\"number\":2", "\"number\":1", "file:6: expected a number above 1"),
-        ("\"tea\"", "\"green tea\"", "file:7: \"green tea\": a name has"),
+        ("\"tea\"", "\"green tea\"", "file:7: \"green tea\": a name must have"),
         ("\"conversation\":2", "\"conversation\":1", "file:8: this message does not follow"),
         ("\"welcome\"}", "\"wel", "file:9: expected one JSON object per line"),
         ("\"message\"", "\"mesage\"", "file:18: the file has"),
@@ -253,7 +253,7 @@ fn bad_lines_are_named() {
 }
 
 #[test]
-fn a_gap_between_numbers_gets_a_note() {
+fn a_gap_in_the_message_numbers_is_reported() {
     let notes = |text: &str| {
         let plan = Plan::read(text.as_bytes(), "file", &Choices::default(), &destination())
             .expect("the file is valid");

@@ -22,8 +22,8 @@ pub(super) struct Batch {
     pub deleted_conversations: Vec<i64>,
     /// Members who have left, as parallel arrays of conversation ids and user ids.
     pub left: (Vec<i64>, Vec<i64>),
-    /// Conversations to reconcile: the batch has their full member lists, and requests their last archived
-    /// message.
+    /// The conversations that are compared with the database. The batch contains their full member lists, and
+    /// asks the database for their last archived message.
     pub compared: Vec<i64>,
     /// The range of archived ids to request.
     pub sweep: Sweep,
@@ -146,7 +146,7 @@ pub(super) fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') { text.replace('\0', "\u{fffd}").into() } else { text.into() }
 }
 
-/// Beyond either limit, no more conversations are added to a transaction. This bounds how long it blocks the
-/// event loop.
+/// Once a transaction exceeds either limit, no more conversations are added to it. This bounds how long
+/// building it blocks the event loop.
 const ROWS_MAX: usize = 4000;
 const BYTES_MAX: usize = 1024 * 1024;

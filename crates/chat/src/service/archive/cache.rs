@@ -1,6 +1,7 @@
-//! A cache of the messages that a front has seen since their conversation was last copied. A front's view
-//! holds no messages, and reading them from the shards would cost one round trip per conversation and
-//! transaction.
+//! A message cache for the archive writer of a sharded chat. That writer runs on a front (a client-facing
+//! agent), whose state holds no messages. Reading them from the shards would cost one round trip per
+//! conversation and transaction, so the front caches the messages that arrived since their conversation was
+//! last archived.
 
 use std::collections::BTreeMap;
 

@@ -19,14 +19,15 @@ use super::cache::MessageCache;
 use super::sql::Reply;
 use super::sweep::{Item, PART_IDS, Sweep};
 
-/// The state of one writer, from its barrier until its first failure.
+/// The state of one archive writer, from the time it starts copying until its first failure.
 #[derive(Debug)]
 pub(super) struct Copier {
     queue: VecDeque<Item>,
     queued: BTreeMap<Item, Change>,
     ends: BTreeMap<ConversationId, End>,
     sweep: Sweep,
-    /// When this writer started. Items found by the sweep count as changed at this time.
+    /// When this writer started. Items found by the sweep (the initial pass over all ids) count as changed at
+    /// this time.
     begun_at: Time,
     batch: Batch,
     current: Current,
@@ -39,7 +40,7 @@ pub(super) struct Copier {
 /// What the writer does next.
 pub(super) enum Next {
     Scan(RangeScan),
-    /// The state is a front's view, so the messages must be read from the conversation's shard.
+    /// The chat is sharded, so the messages must be read from the conversation's shard.
     Read(ReadRequest),
     Write(Box<Batch>),
     /// The database has a message that the chat does not have.
@@ -97,7 +98,7 @@ impl Copier {
         self.reading.is_some()
     }
 
-    /// The time of the oldest change that is not committed.
+    /// The time of the oldest change that is not yet committed to the database.
     pub(super) fn behind_since(&self) -> Option<Time> {
         if !self.sweep.is_done() {
             return Some(self.begun_at);

@@ -23,8 +23,9 @@ pub(in crate::service) struct Candidates {
 }
 
 impl Candidates {
-    /// Builds the query for messages that contain `words`, starting in each conversation at its place in
-    /// `firsts`. Returns `None` if the index cannot help, for example if the words are only punctuation.
+    /// Builds the query for messages that contain `words`. `firsts` gives the first message to consider in
+    /// each conversation. Returns `None` if the index cannot help, for example if the words are only
+    /// punctuation.
     pub(in crate::service) fn request(
         settings: &ArchiveSettings,
         state: &State,
@@ -103,7 +104,8 @@ const HITS_MAX: u16 = 1000;
 const TERM_LETTERS_MAX: usize = 40;
 const QUERY_TERMS_MAX: usize = 32;
 
-/// A single statement, so that the conversation ends and the hits come from the same snapshot.
+/// A single statement, so that the hits and each conversation's last indexed message come from the same
+/// snapshot.
 const SEARCH: &str = "
     WITH own AS (SELECT id FROM ovid_chat.logs WHERE cluster = $1 AND retired_at IS NULL)
     SELECT 'end', c.id, (

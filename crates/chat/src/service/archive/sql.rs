@@ -10,14 +10,15 @@ use super::ArchiveSettings;
 use super::batch::{Batch, without_nul};
 use super::sweep::PART_IDS;
 
-/// The log's row as this writer last saw it. A lease is valid for one transaction.
+/// The chat's row in the table `logs`, as this writer last saw it. A lease is valid for one transaction.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
     pub log: i64,
     /// How many records the last writer had applied.
     pub records: u64,
     token: String,
-    /// The tables' file nodes. They reveal a `TRUNCATE`, which may leave the log's row unchanged.
+    /// The tables' Postgres file node numbers. A change reveals a `TRUNCATE`, which may leave the chat's row
+    /// unchanged.
     files: String,
 }
 
@@ -119,7 +120,8 @@ fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
         SqlStatement::new(YIELD, []),
         SqlStatement::new(LOCK, []),
         SqlStatement::new(FILES, [Text(lease.files.clone())]).or_fail("a table was emptied or rewritten"),
-        SqlStatement::new(RENEW, renewal).or_fail("another server has written, or the database was set back"),
+        SqlStatement::new(RENEW, renewal)
+            .or_fail("another server has written, or the database was restored to an earlier state"),
     ]
 }
 
@@ -147,8 +149,9 @@ const RENEW: &str = "
     WHERE id = $1 AND token = $2 AND retired_at IS NULL
     RETURNING 'lease', id, records, token";
 
-/// Retires a log at most once per hour. Otherwise a chat and a running clone of it would fill the database by
-/// retiring each other's rows.
+/// Retires the chat's archived rows, so that the chat is copied again from scratch. This is allowed at most
+/// once per hour. Otherwise a chat and a running clone of it would fill the database by retiring each other's
+/// rows.
 const RETIRE: &str = "
     UPDATE ovid_chat.logs l SET retired_at = now() WHERE id = $1 AND NOT EXISTS (
         SELECT FROM ovid_chat.logs

@@ -1,5 +1,6 @@
-//! An incremental pass over all user and conversation ids. The state's ids find rows that the database may
-//! lack, and the database's ids find rows that must be deleted.
+//! An incremental pass over all user and conversation ids, which reconciles the archive with the chat.
+//! Walking the ids in the chat's state finds rows that the database may lack. Walking the ids in the database
+//! finds rows that must be deleted.
 
 use super::super::{ConversationId, State, UserId};
 
@@ -10,7 +11,8 @@ pub(super) enum Item {
     Conversation(ConversationId),
 }
 
-/// A cursor for each of the four id lists. A cursor is `None` once its list is exhausted.
+/// A cursor for each of the four id lists: users and conversations, in the state and in the database. A
+/// cursor is `None` once its list is exhausted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sweep {
     users: Option<UserId>,

@@ -77,7 +77,7 @@ impl Client {
         if !servers.is_empty() && servers != self.servers {
             self.servers = servers.to_vec();
             self.next_server = 0;
-            // The token and this instance's message numbers may be invalid there.
+            // The token and this instance's message numbers may be invalid on the new servers.
             self.token = None;
         }
         self.must_register = self.options.register;

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::super::{ConversationId, Place, Sequence};
 use crate::proto::{Message, Position};
 
-/// The position of a message. A [`Place`] is valid only within its cluster.
+/// The location of a message. A [`Place`] (a conversation id and a sequence number) is valid only within one
+/// cluster, so the location also names the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageLocation {
     /// The identity of the cluster that delivered the message. Empty if the cluster does not report one.
@@ -27,8 +28,9 @@ pub(super) struct Places {
     /// The current cluster, once it is known.
     current: Option<Bytes>,
     clusters: BTreeMap<Bytes, BTreeMap<ConversationId, Progress>>,
-    /// Redeliveries of unread messages by a second cluster, keyed by the cluster and conversation of origin
-    /// and sorted by their sequence number there. They are marked as read when the original is.
+    /// Unread messages that a second cluster has delivered again. They are keyed by their original cluster
+    /// and conversation, and sorted by their original sequence number. A duplicate is marked as read when its
+    /// original is.
     duplicates: BTreeMap<(Bytes, ConversationId), Vec<Duplicate>>,
     /// Conversations whose read mark has to be acknowledged to the current cluster.
     unacknowledged: BTreeSet<ConversationId>,
@@ -145,8 +147,8 @@ impl Places {
         self.clusters.get(cluster)?.get(&conversation)
     }
 
-    /// The progress in a conversation. Returns `None` for a new cluster, other than the current one, if too
-    /// many are already tracked.
+    /// The client's progress in a conversation. Returns `None` if the cluster is not tracked yet and the
+    /// limit on tracked clusters is reached. The current cluster is exempt from the limit.
     fn progress_mut(&mut self, cluster: &Bytes, conversation: ConversationId) -> Option<&mut Progress> {
         if !self.clusters.contains_key(cluster) {
             let is_here = self.current.as_ref().is_none_or(|here| here == cluster);

@@ -1,5 +1,5 @@
-//! Account queries: asks other clusters whether they are the home of a user who is not registered here, and
-//! whether a password is correct.
+//! Account queries, which are sent to other clusters about a user who is not registered here. A query asks
+//! whether that cluster holds the user's account (is the user's *home*), or whether a password is correct.
 
 use crate::proto::{Account, Route, route};
 use crate::service::{Home, Origin};

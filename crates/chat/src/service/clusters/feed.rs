@@ -1,4 +1,6 @@
 //! The sending side of a subscription: streams one user's messages to one other cluster.
+//!
+//! A message's *place* is its conversation and its sequence number there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

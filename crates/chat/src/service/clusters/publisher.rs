@@ -1,5 +1,10 @@
 //! Serves incoming connections from other clusters: tracks their subscriptions, and how far each user's
 //! messages have been sent and acknowledged.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A *barrier*
+//! completes once this server has applied everything committed to the log so far. A *class server* is a
+//! server of the legacy chat that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -43,8 +48,8 @@ struct Session {
     absent: BTreeMap<String, i64>,
     /// The connection is being closed.
     is_closing: bool,
-    /// Set if the peer is a 2017 class server, which pulls instead of subscribing and never acknowledges.
-    /// Tracks what was sent to it.
+    /// Set if the peer is a class server, which pulls instead of subscribing and never acknowledges. Tracks
+    /// what was sent to it.
     pulled: Option<ClassPull>,
 }
 
@@ -115,7 +120,7 @@ impl Publisher {
         true
     }
 
-    /// Takes over a connection from a 2017 class server. Such a server sends no handshake, and is recognised
+    /// Takes over a connection from a class server. Such a server sends no handshake, and is recognised
     /// by its address.
     pub(super) fn adopt_class(&mut self, conn: Conn, tag: String) -> bool {
         let has_room = self.sessions.len() < SESSIONS_MAX;
@@ -276,7 +281,8 @@ impl Publisher {
         out.outside(NetworkRequest::Frames { conn, bytes });
     }
 
-    /// Notifies the clusters that requested this user's name earlier that they can subscribe now.
+    /// Notifies the clusters that tried to subscribe to this name before it was registered, so that they can
+    /// subscribe now.
     pub(super) fn registered<M>(&mut self, user: UserId, state: &State, out: &mut Outbox<M>) {
         let Some(user) = state.user(user) else { return };
         for (conn, session) in &mut self.sessions {

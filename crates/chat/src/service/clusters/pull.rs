@@ -1,4 +1,6 @@
 //! The receiving side of a subscription: queues one user's messages from one other cluster.
+//!
+//! A message's *place* is its conversation and its sequence number there.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -46,8 +48,8 @@ impl Pull {
         Self { id, queue: VecDeque::new(), queue_bytes: 0, batch: BatchState::Nothing }
     }
 
-    /// Queues messages. `progress` returns a conversation's import progress. Messages that are already
-    /// imported are skipped, and the progress of their conversations is returned.
+    /// Queues messages. `progress` looks up how far a conversation has been imported. Messages that are
+    /// already imported are skipped, and the function returns the import progress of their conversations.
     pub(super) fn take(
         &mut self,
         messages: Vec<Message>,

@@ -51,8 +51,8 @@ pub struct ClusterSettings {
     pub group_tag: String,
     /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
     pub secret: Option<SharedSecret>,
-    /// The secret that other clusters need. It allows fetching the messages of any user, so it can differ
-    /// from the secret of the clients.
+    /// The secret that other clusters must present. It lets them fetch any user's messages, so it can be set
+    /// separately from the secret that clients know.
     pub between: Option<SharedSecret>,
     /// The UDP address on which the leader answers discovery requests from clients and clusters.
     pub discovery: Option<SocketAddr>,
@@ -80,7 +80,7 @@ impl ClusterSettings {
         for (tag, texts) in setup.attr_or::<BTreeMap<String, Vec<String>>>("clusters", BTreeMap::new())? {
             check_tag(&tag).map_err(|what| Mistake::in_attr("clusters", what))?;
             if tag == group_tag {
-                let what = format!("{tag:?} is this cluster itself; name others only");
+                let what = format!("{tag:?} is this cluster itself; list only other clusters");
                 return Err(Mistake::in_attr("clusters", what));
             }
             let addresses = addresses("clusters", &texts)?;
@@ -119,7 +119,8 @@ impl ClusterSettings {
 fn secret(setup: &mut Setup<'_>, name: &str) -> Result<Option<SharedSecret>, Mistake> {
     let secret: Option<String> = setup.attr(name)?;
     if secret.as_deref().is_some_and(|secret| secret.is_empty() || secret.len() > SECRET_BYTES_MAX) {
-        let what = format!("a secret has 1 to {SECRET_BYTES_MAX} bytes; leave it out to have none");
+        let what =
+            format!("a secret must have 1 to {SECRET_BYTES_MAX} bytes; omit the attribute to use no secret");
         return Err(Mistake::in_attr(name, what));
     }
     Ok(secret.map(SharedSecret::new))
@@ -131,7 +132,7 @@ pub(in crate::service) fn check_tag(tag: &str) -> Result<(), String> {
     if (1..=TAG_BYTES_MAX).contains(&tag.len()) && plain {
         return Ok(());
     }
-    Err(format!("the tag of a cluster has 1 to {TAG_BYTES_MAX} bytes, none of them control characters"))
+    Err(format!("the tag of a cluster must have 1 to {TAG_BYTES_MAX} bytes, none of them control characters"))
 }
 
 fn addresses(name: &str, texts: &[String]) -> Result<Vec<SocketAddr>, Mistake> {
@@ -201,9 +202,9 @@ mod tests {
     #[test]
     fn errors_say_what_is_expected() {
         for (attrs, what) in [
-            (r#"{"group_tag": ""}"#, "attrs.group_tag: the tag of a cluster has 1 to 64 bytes"),
-            (r#"{"cluster_secret": ""}"#, "attrs.cluster_secret: a secret has 1 to 256 bytes"),
-            (r#"{"secret": ""}"#, "attrs.secret: a secret has 1 to 256 bytes"),
+            (r#"{"group_tag": ""}"#, "attrs.group_tag: the tag of a cluster must have 1 to 64 bytes"),
+            (r#"{"cluster_secret": ""}"#, "attrs.cluster_secret: a secret must have 1 to 256 bytes"),
+            (r#"{"secret": ""}"#, "attrs.secret: a secret must have 1 to 256 bytes"),
             (r#"{"discovery": "127.0.0.1:8888"}"#, "attrs.discovery: needs the attribute \"secret\""),
             (r#"{"secret": "s", "discovery": "here"}"#, "attrs.discovery: expected an address and a port"),
             (r#"{"secret": "s", "clusters": {"chat": ["127.0.0.1:1"]}}"#, "\"chat\" is this cluster itself"),

@@ -448,5 +448,6 @@ const OFFLINE_GRACE: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// After this timeout a proposal's outcome counts as unknown. The log responds much sooner or not at all.
+/// After this timeout a proposal's outcome counts as unknown. If the log responds at all, it does so much
+/// sooner.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(6);

@@ -99,7 +99,7 @@ fn unread_imports_are_not_fetched_again_and_later_reads_are_reported() {
 }
 
 #[test]
-fn messages_are_fetched_once_and_in_order_whatever_breaks() {
+fn messages_are_fetched_once_and_in_order_despite_faults() {
     for seed in 0..40 {
         let (mut net, ann, bob) = pair(seed);
         net.fault_rate = Probability::percent(8);
@@ -136,7 +136,7 @@ fn messages_are_fetched_once_and_in_order_whatever_breaks() {
             let state = &net.groups[group].state;
             let conversation = state.direct(user, other).expect("the entry exists");
             let read = state.mark(user, conversation);
-            assert_eq!(read, Some(Sequence(120)), "seed {seed}: what is read here is read there");
+            assert_eq!(read, Some(Sequence(120)), "seed {seed}: both clusters have the same read mark");
         }
     }
 }
@@ -241,7 +241,7 @@ fn deleted_groups_with_messages_in_flight_do_not_block_others() {
 }
 
 #[test]
-fn messages_are_marked_as_read_there_only_after_they_are_read_here() {
+fn the_source_cluster_marks_messages_as_read_only_after_the_user_reads_them() {
     for seed in 0..20 {
         let (mut net, ann, bob) = pair(seed);
         net.fault_rate = Probability::percent(20);
@@ -254,7 +254,10 @@ fn messages_are_marked_as_read_there_only_after_they_are_read_here() {
                 let here = state.foreign(ann[0], "west", "bob", false);
                 let here = here.and_then(|here| state.mark(ann[0], here)).unwrap_or_default();
                 let there = read_in_west(&net, ann[1], bob[1]);
-                assert!(there <= here, "seed {seed}: {there:?} is read there, and {here:?} here");
+                assert!(
+                    there <= here,
+                    "seed {seed}: the read mark is {there:?} in the source cluster, but {here:?} locally"
+                );
             }
             net.read(EAST, ann[0], false);
         }

@@ -1,4 +1,6 @@
 //! Builds and parses the Routes used between clusters and for discovery.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol.
 
 use std::net::{IpAddr, SocketAddr};
 

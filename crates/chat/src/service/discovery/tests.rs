@@ -130,7 +130,8 @@ fn clients_are_sent_to_the_servers_round_robin() {
     for _ in 0..6 {
         let (found, answers) = open.ask(Time::ZERO, discovery_request(Sender::EndUserClient));
         assert_eq!(found, None, "a client is not a cluster");
-        // The response goes to the port where the class's programs listen, and to the datagram's source.
+        // The response goes to the port where the programs of the 2017 chat listen, and to the datagram's
+        // source.
         let to: Vec<SocketAddr> = answers.iter().map(|(to, _)| *to).collect();
         assert_eq!(to, [at("10.9.9.9:8888"), at("10.1.1.1:50000")]);
         assert_eq!(answers[0].1, answers[1].1);

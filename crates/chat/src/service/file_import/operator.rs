@@ -16,7 +16,7 @@ pub(in crate::service) struct Operator {
     id: String,
     settings: Arc<Settings>,
     is_alone: bool,
-    /// An incarnation number that distinguishes this process's records from all others.
+    /// A random number that identifies this run of the process, so that it can recognise its own log records.
     life: u64,
     proposed: u64,
     /// The commands waiting for their records to commit, by record number.
@@ -31,7 +31,8 @@ impl Operator {
             id: setup.id().to_owned(),
             settings,
             is_alone: setup.log() == LogKeeper::Disk,
-            // Inverted, because the front draws its incarnation number from the same seed.
+            // Inverted, because `Front` draws its own identifying number from the same seed, and the two must
+            // differ.
             life: !setup.rng().number(),
             proposed: 0,
             waiting: BTreeMap::new(),
@@ -57,7 +58,7 @@ impl Operator {
             (Some("status"), _) => self.status(turn, links),
             (Some("check"), Some(part)) => format!("ok {}", json!(turn.state.check_part(&part))),
             (Some("apply"), Some(part)) => return self.propose(turn, part, request),
-            _ => "error usage imports are made with `ovid chat import`".to_owned(),
+            _ => "error usage to import a file, run `ovid chat import`".to_owned(),
         };
         turn.out.reply(request, answer);
     }
@@ -133,7 +134,7 @@ impl Operator {
         if self.waiting.len() >= WAITING_MAX
             && let Some((_, oldest)) = self.waiting.pop_first()
         {
-            turn.out.reply(oldest, "error unknown the servers do not agree at the moment");
+            turn.out.reply(oldest, "error unknown (the servers cannot reach consensus at the moment)");
         }
         self.proposed += 1;
         self.waiting.insert(self.proposed, request);

@@ -1,4 +1,5 @@
-//! Passwordless log-in for the 2017 class's client. Only servers with `quirks` accept it.
+//! Passwordless log-in for the *class's client*, the legacy client that a university class wrote in 2017 (see
+//! "The 2017 chat" in `docs/compatibility.md`). Only servers with the attribute `quirks` accept such log-ins.
 //!
 //! That client registers without a password every time it connects, ignores responses, and displays only
 //! messages. A name registered without a password is therefore open to every client that logs in this way.

@@ -1,4 +1,7 @@
 //! One client's connection, and the session of the user who is logged in on it.
+//!
+//! A *turn* is the handling of one input. A *class client* is a legacy client that a university class wrote
+//! in 2017; see "The 2017 chat" in `docs/compatibility.md`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -17,7 +20,8 @@ use crate::proto::{
 pub(super) struct Client {
     pub(super) peer: SocketAddr,
     pub(super) identity: Identity,
-    /// Whether a step is in progress, during which the client's further requests are queued in `held`.
+    /// Whether a step (an asynchronous operation such as a password check) is in progress. Meanwhile the
+    /// client's further requests are queued in `held`.
     pub(super) is_on_hold: bool,
     pub(super) held: HeldRequests,
     /// The current step, if it is waiting for a timer, the log or a computation.
@@ -34,7 +38,7 @@ pub(super) struct Client {
     pub(super) is_touched: bool,
     /// How the client's program numbers the fields of a `Route`.
     pub(super) numbering: Numbering,
-    /// The user's name if this is the class's client, which has no passwords and displays only messages.
+    /// The user's name, set only for a class client that has no passwords and displays only messages.
     pub(super) shows_messages_only: Option<String>,
     /// Whether this is an internal client, acting for an IRC or HTTP user.
     pub(super) is_internal: bool,
@@ -74,7 +78,7 @@ pub(super) struct Session {
     pub(super) name: Arc<str>,
     /// The client instance, if the client numbers its messages.
     pub(super) instance: Option<ClientInstance>,
-    /// Whether the client supports the protocol's extensions, such as acknowledgements. The 2017 class's
+    /// Whether the client supports the protocol's extensions, such as acknowledgements. Class
     /// clients do not.
     pub(super) has_extensions: bool,
     /// Whether the session receives messages that its own user sends from other clients.
@@ -138,9 +142,9 @@ impl Client {
         self.held.bytes + bytes <= bytes_max
     }
 
-    /// Whether a user is logged in with a 2017 class client. Such a client neither waits nor retries, so its
-    /// excess requests are held instead of rejected, and a message gets a response only once its outcome is
-    /// known.
+    /// Whether a user is logged in with a class client. Such a client neither waits for responses nor
+    /// retries. Its excess requests are therefore held instead of rejected, and its messages get a response
+    /// only once their outcome is known.
     pub(super) fn is_class_client(&self) -> bool {
         self.session().is_some_and(|session| !session.has_extensions)
     }
@@ -328,7 +332,7 @@ impl Session {
 /// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// Pushing pauses while this many bytes are pending. Must be at least [`ovid_agent::DRAINED_BYTES`], because
-/// the host reports a drained buffer only from that size on.
+/// the host reports that a buffer has drained only if it held at least that much.
 const CONGESTED_BYTES: usize = 256 * 1024;
 /// The limits on the bytes of held requests, after and before log-in.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -1,4 +1,7 @@
 //! Client connections: accepting, reading frames, responding and closing.
+//!
+//! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
 
 use std::net::SocketAddr;
 
@@ -65,7 +68,7 @@ impl Front {
     /// Rejects an oversized frame and closes the connection. The request's id cannot be read, so the response
     /// has id 0.
     pub(in crate::service) fn frame_too_long(&mut self, turn: &mut Turn<'_>, conn: Conn, bytes_max: usize) {
-        let why = format!("a request may have at most {bytes_max} bytes");
+        let why = format!("a request is limited to {bytes_max} bytes");
         self.answer(turn.now, conn, &wire::failed(0, ErrorCode::TooLong, &why));
         self.hang_up(turn, conn);
     }
@@ -136,7 +139,7 @@ impl Front {
         }
     }
 
-    /// Responds to a request whose outcome this server will never learn. The 2017 class's clients understand
+    /// Responds to a request whose outcome this server will never learn. Class clients understand
     /// only success and failure, and would wait forever, so their connection is closed as if the server had
     /// crashed.
     pub(super) fn answer_unknown(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, why: &str) {

@@ -62,8 +62,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// Announces a new group member to the connected members, and sends it their presence. The cost is
-    /// proportional to the connected members, not to their acquaintances.
+    /// Announces a new group member to the connected members, and sends their presence to the new member. The
+    /// cost is proportional to the number of connected members, not to the number of their acquaintances.
     pub(super) fn joined(&mut self, turn: &Turn<'_>, group: ConversationId, user: UserId) {
         let Some((name, joined)) = names(turn.state, group, user) else { return };
         let online = self.is_online(user);
@@ -131,7 +131,7 @@ impl Front {
     }
 }
 
-/// Other servers.
+/// Communication with the other servers of this cluster.
 impl Front {
     /// The announcement of this server's address, sessions and online users. Unless `answer` is set, it asks
     /// the peer for its own announcement.

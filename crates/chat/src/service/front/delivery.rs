@@ -1,4 +1,6 @@
 //! Delivery of messages and notifications to sessions.
+//!
+//! A *read mark* is the last message that a user has read in a conversation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,10 +1,12 @@
 //! Guests: users whose account is in another cluster.
 //!
+//! A *step* is an asynchronous operation, such as a password check, that blocks a client's later requests.
+//!
 //! **Log-in.** A name that is unknown here may belong to a user of another cluster, so the known clusters are
 //! queried for it. The user's home cluster responds with its password hashing parameters. This server hashes
 //! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
 //! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
-//! those, a token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home cluster is
+//! those, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home cluster is
 //! unreachable, the last password that it confirmed is accepted.
 //!
 //! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. They
@@ -204,7 +206,7 @@ impl Front {
         self.retry_request(turn, conn, route);
     }
 
-    /// Handles a request again after its user was looked up.
+    /// Retries a request after the user that it names has been looked up.
     pub(super) fn retry_request(&mut self, turn: &mut Turn<'_>, conn: Conn, route: Route) {
         self.unhold(conn);
         self.request(turn, conn, route, true);

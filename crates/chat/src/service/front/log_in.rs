@@ -1,8 +1,11 @@
 //! Registration and log-in.
 //!
-//! A log-in first waits for a barrier, so that a user who has just registered on another server is known. A
-//! host thread then checks the password. An unknown name takes as long as a known one. Wrong passwords
-//! throttle further attempts, both by name and by address.
+//! A *step* is an asynchronous operation, such as a password check, that blocks a client's later requests.
+//!
+//! A log-in first waits on a log barrier until this server has applied everything committed so far, so that a
+//! user who has just registered on another server is known. A host thread then checks the password. The check
+//! takes as long for an unknown name as for a known one. Wrong passwords throttle further attempts, both by
+//! name and by address.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -90,7 +93,7 @@ impl Front {
         } else if let Err(why) = passwords::check_new(&password) {
             Some((ErrorCode::Invalid, why))
         } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX) {
-            Some((ErrorCode::Invalid, format!("an email address has at most {EMAIL_BYTES_MAX} bytes")))
+            Some((ErrorCode::Invalid, format!("an email address is limited to {EMAIL_BYTES_MAX} bytes")))
         } else if self.computing >= COMPUTING_MAX {
             Some((ErrorCode::Busy, "too many password checks are in progress".to_owned()))
         } else {

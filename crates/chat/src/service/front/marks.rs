@@ -1,4 +1,5 @@
-//! Batches users' read marks, so that one log record holds many of them.
+//! Batches users' read marks, so that one log record holds many of them. A read mark is the last message that
+//! a user has read in a conversation.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

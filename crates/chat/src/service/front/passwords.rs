@@ -72,7 +72,7 @@ impl Front {
 /// Validates a new password.
 pub(super) fn check_new(password: &str) -> Result<(), String> {
     if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
-        return Err(format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes"));
+        return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes"));
     }
     if password.chars().any(char::is_control) {
         return Err("a password must not contain control characters, such as a tab or a newline".to_owned());
@@ -86,8 +86,8 @@ pub(super) fn prepared(password: &str) -> Secret {
     secret(&spaced.nfc().collect::<String>())
 }
 
-/// The forms in which a password may have been hashed, most likely last. Earlier versions hashed passwords
-/// without normalising them.
+/// The Unicode forms in which a password may have been hashed, with the most likely form last. There can be
+/// several because earlier versions hashed passwords without normalising them.
 pub(super) fn forms(password: &str) -> Vec<Secret> {
     let mut forms = Vec::new();
     if !password.is_ascii() {
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_that_was_hashed_unprepared_is_among_its_forms() {
+    fn the_unnormalised_password_is_among_the_forms_that_are_tried() {
         assert_eq!(texts(&forms("sesame")), ["sesame"], "an ASCII password needs one hash");
         assert_eq!(texts(&forms("")), [""; 0]);
         let (composed, decomposed) = ("caf\u{e9}", "cafe\u{301}");

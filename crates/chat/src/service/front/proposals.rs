@@ -1,4 +1,5 @@
-//! Tracks this server's outstanding proposals and the waiter for each.
+//! Tracks the records that this server has proposed to the replicated log, and who is waiting for the outcome
+//! of each.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub(in crate::service) enum Waiter {
     Marks(Vec<(UserId, Place)>),
     /// `Clusters`, with its token for the proposal.
     Clusters(u64),
-    /// The leader's settings, which are proposed again if the proposal fails and they still differ.
+    /// The leader's settings. If the proposal fails and the replicated state still has other settings, they
+    /// are proposed again.
     Settings,
 }
 
@@ -61,7 +63,7 @@ pub(in crate::service) enum OnCommit {
     Retry(Box<crate::proto::Route>),
     /// Log the newly registered client in.
     LogIn(Box<crate::proto::Login>),
-    /// Log in a newly registered 2017 class client, which sends no `Login`.
+    /// Log in a newly registered client of the legacy 2017 chat, which sends no `Login`.
     LogInClassClient,
     /// Log in after a passwordless registration, even if another client registered the name first.
     LogInWithoutPassword(String),

@@ -1,20 +1,25 @@
-//! Frame padding that works around a framing bug in the 2017 class's clients.
+//! Frame padding that works around a framing bug in the legacy clients that a university class wrote in 2017
+//! (see "The 2017 chat" in `docs/compatibility.md`).
 //!
-//! Such a client passes everything that `recv` returns to its protobuf parser, including the length prefixes.
-//! The parser skips unknown fields, so the four length bytes b0 b1 b2 b3 must parse as two harmless fields:
-//! b0 b1 as field 0 with a one-byte varint, and b2 b3 as a varint in the field that b2 names.
+//! A frame is a four-byte big-endian length followed by a protobuf message, the `Route`. A legacy client does
+//! not strip the length: it passes everything that `recv` returns to its protobuf parser. That parser skips
+//! unknown fields, so the frame is still readable if the four length bytes b0, b1, b2 and b3 happen to parse
+//! as two harmless fields:
+//! - b0 is the tag of field 0, and b1 is its one-byte varint value.
+//! - b2 is the tag of another varint field, and b3 is its value.
 //!
-//! This holds if b0 = 0, b1, b2, b3 < 128, and b2 is divisible by 8 (the varint wire type). If the parser
-//! knows that field with another type, it drops the value. If the field is the `Route`'s id or path, the real
-//! value follows and overwrites it.
+//! This is the case if b0 is 0, the other three bytes are below 128, and b2 is divisible by 8 (which selects
+//! the varint wire type). Such a length is called *skipped* here. The second field is harmless even if the
+//! schema defines it. If the schema gives it another type, the parser drops the value. If it is the `Route`'s
+//! id or path, the real value follows and overwrites it.
 //!
-//! A frame with any other length is padded with an unknown field.
+//! A frame of any other length is padded with an unknown field until it has a skipped length.
 
 /// Frames of this size or more are not padded by [`pad`].
 pub(super) const FRAME_BYTES_MAX: usize = 0x80_0000 - PAD_BYTES_MAX;
 
-/// Pads the encoded `Route` that begins at `start` until its length parses as fields that are skipped. A
-/// frame of [`FRAME_BYTES_MAX`] or more is left unchanged.
+/// Pads the encoded `Route` that begins at `start` until legacy clients skip its length prefix. A frame of
+/// [`FRAME_BYTES_MAX`] or more is left unchanged.
 pub(super) fn pad(bytes: &mut Vec<u8>, start: usize) {
     let length = bytes.len() - start;
     if is_skipped(length) || length >= FRAME_BYTES_MAX {
@@ -32,9 +37,13 @@ fn put_filler(bytes: &mut Vec<u8>, filler: usize) {
     bytes.resize(bytes.len() + filler, 0);
 }
 
-/// Hides the encoded `Route` at `start` from the class's parser, where a response would otherwise overwrite
-/// messages from the same `recv`. The end of the length prefix then parses as a field 0 that contains the
-/// whole `Route`, and the rest as an unknown field. Returns `false` if the `Route` is too long to hide.
+/// Pads the encoded `Route` at `start` so that a legacy client ignores it entirely. This is used for
+/// responses, because the client's parser would let a response overwrite chat messages that arrived in the
+/// same `recv`.
+///
+/// After padding, the last two bytes of the length prefix parse as the start of a length-delimited field 0,
+/// whose content is the whole `Route`. The padding parses as an unknown field. Returns `false` if the `Route`
+/// is too long to hide.
 pub(super) fn hide(bytes: &mut Vec<u8>, start: usize) -> bool {
     let length = bytes.len() - start;
     if length >= 0x80 {
@@ -44,13 +53,13 @@ pub(super) fn hide(bytes: &mut Vec<u8>, start: usize) -> bool {
     true
 }
 
-/// Whether the class's parser skips the four bytes of this length.
+/// Whether a legacy client's parser skips the four-byte prefix that encodes this length.
 fn is_skipped(length: usize) -> bool {
     let [b0, b1, b2, b3] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
     b0 == 0 && b1 < 128 && b2 < 128 && b2 % 8 == 0 && b3 < 128
 }
 
-/// The smallest skipped length that is at least `length`.
+/// The smallest length that is at least `length` and whose prefix legacy clients skip.
 fn next_skipped(length: usize) -> usize {
     let mut length = length;
     if length & 0x80 != 0 {
@@ -74,7 +83,7 @@ const TAG: [u8; 4] = [0x82, 0xa4, 0xe8, 0x03];
 const HEAD_BYTES: usize = TAG.len() + 3;
 /// Adding this many bytes makes the length prefix parse as a field 0 that contains the `Route`.
 const HIDDEN_BYTES: usize = 0x200;
-/// The longest padding spans the gap from 0x7f.. to the next multiple of 64 KiB.
+/// An upper bound on the padding. In the worst case, a frame is padded up to the next multiple of 64 KiB.
 const PAD_BYTES_MAX: usize = 0x1_0000;
 
 #[cfg(test)]
@@ -113,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_frame_is_one_field_and_the_filler() {
+    fn a_hidden_frame_parses_as_one_field_followed_by_padding() {
         let route = Route { id: 7, path: 8, ..Route::default() };
         let mut bytes = vec![9, 9];
         route.encode(&mut bytes).expect("writing to a vector cannot fail");
@@ -121,7 +130,7 @@ mod tests {
         assert!(hide(&mut bytes, 2));
         assert_eq!(Route::decode(&bytes[2..]), Ok(route));
         let length = u32::try_from(bytes.len() - 2).expect("the length is within the limit").to_be_bytes();
-        assert_eq!(length, [0, 0, 2, low_byte(plain)], "field 0, which holds as many bytes as the Route has");
+        assert_eq!(length, [0, 0, 2, low_byte(plain)], "the prefix starts a field 0 that spans the Route");
         let mut long = vec![0; 128];
         assert!(!hide(&mut long, 0));
         assert_eq!(long.len(), 128);
@@ -137,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tag_is_that_of_field_1_000_000() {
+    fn the_padding_tag_encodes_field_1_000_000() {
         let mut tag = Vec::new();
         prost::encoding::encode_key(1_000_000, prost::encoding::WireType::LengthDelimited, &mut tag);
         assert_eq!(tag, TAG);

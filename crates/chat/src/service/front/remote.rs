@@ -1,5 +1,5 @@
-//! Support for a sharded chat, where the front's state is only a view and the messages are stored in the
-//! [shards](super::super::shards).
+//! Support for a sharded chat. There, the server that clients connect to holds only a *view* of the state,
+//! without messages, and reads the messages from the [shards](super::super::shards).
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::service::{Messages, Outcome, ReadRequest, ReadResult, Refused};
 
 /// The error that clients get from a server configured with too few shards.
 pub(in crate::service) const TOO_FEW_SHARDS: &str =
-    "the chat has more shards than the configuration of this server";
+    "the chat has more shards than the configuration of this server specifies";
 
 #[derive(Debug, Default)]
 pub(super) struct Remote {
@@ -75,7 +75,7 @@ impl Front {
         }
     }
 
-    /// Completes a proposal whose outcome was decided without a record of its own.
+    /// Completes a proposal whose outcome is known although no record was applied for it.
     pub(in crate::service) fn decided(&mut self, turn: &mut Turn<'_>, number: u64, outcome: &Outcome) {
         let conn = self.proposer(number);
         self.applied(turn, (self.life(), number), outcome);

@@ -1,4 +1,8 @@
 //! Client requests: flow control, ordering and dispatch.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A *barrier*
+//! completes once this server has applied everything committed to the log so far. A *class client* is a
+//! legacy client that a university class wrote in 2017; see "The 2017 chat" in `docs/compatibility.md`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,7 +136,7 @@ impl Front {
             user::Action::Access => self.log_in(turn, conn, id, user, login),
             user::Action::Delete => match self.session(conn).map(|session| (session.user, &session.name)) {
                 None => {
-                    let why = "a user is deleted on a connection on which it has logged in";
+                    let why = "log in before deleting the account";
                     self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
                 }
                 Some((_, name)) if **name != *user.uname => {
@@ -296,9 +300,9 @@ impl Front {
         }
     }
 
-    /// Records how far a client has read: the positions it acknowledges or, if it never acknowledges, the
-    /// messages sent before this request. If an acknowledgement does not advance the mark, only this session
-    /// is sent the current mark.
+    /// Records how far a client has read. This is given by the positions that it acknowledges. For a client
+    /// that never acknowledges, all messages sent to it before this request count as read. If an
+    /// acknowledgement does not advance the read mark, the current mark is sent to this session only.
     fn record_read_marks(&mut self, turn: &mut Turn<'_>, conn: Conn, acknowledged: &[Position]) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let (is_overloaded, mut is_notified) = (client.is_overloaded(), false);

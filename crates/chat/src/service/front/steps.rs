@@ -1,5 +1,7 @@
 //! Steps: asynchronous operations that block a client's later requests. A step waits for a barrier, a
 //! password computation, another cluster, or a throttling delay.
+//!
+//! A *barrier* completes once this server has applied everything committed to the log so far.
 
 use std::time::Duration;
 
@@ -25,7 +27,8 @@ pub(super) enum StepKind {
     Throttled(Credentials),
     /// Waiting for a barrier before a password or token is checked.
     CheckCredentials(Credentials),
-    /// Comparing a password. Without a stored password the check fails, but takes just as long.
+    /// Comparing a password. If the user has no stored password, the check fails, but takes as long as a real
+    /// comparison.
     ComparePassword(Credentials, Option<StoredPassword>),
     /// Hashing a new user's password.
     Register(Registration),
@@ -295,6 +298,6 @@ impl Credentials {
     }
 }
 
-const NO_CONSENSUS: &str = "the servers do not agree at the moment";
+const NO_CONSENSUS: &str = "the servers cannot reach consensus at the moment";
 /// The delay before a request is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(20);

@@ -136,8 +136,8 @@ impl TestCluster {
         self.restart_from_rows(server, "{}");
     }
 
-    /// Replaces a running server's state with another server's rows. It misses the other servers' messages
-    /// during the restore.
+    /// Replaces a running server's state with another server's snapshot rows. During the restore, the server
+    /// misses the messages that other servers send to it.
     pub(super) fn replace(&mut self, server: usize, by: usize) {
         self.write_rows(by);
         let rows = self.servers[by].rows.rows();

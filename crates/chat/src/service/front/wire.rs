@@ -1,5 +1,8 @@
 //! Encodes the `Route` frames sent to clients. The most frequent frames, message pushes and acceptances, are
 //! encoded by hand for speed; tests check that they decode correctly.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A *class client*
+//! is a legacy client that a university class wrote in 2017; see "The 2017 chat" in `docs/compatibility.md`.
 
 use prost::Message as _;
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -10,8 +13,8 @@ use crate::proto::{
     ErrorCode, HistoryEnd, Message, MessagesResponse, Posted, Response, Route, messages_request, route,
 };
 
-/// Appends a frame. With `quirks`, the frame is padded so that a 2017 class client can parse it, or skips it
-/// if it is a response.
+/// Appends a frame. With `quirks`, the frame is padded so that a class client can parse it. A response is
+/// instead padded so that such a client skips it.
 pub(super) fn put_route(route: &Route, quirks: bool, bytes: &mut Vec<u8>) {
     let start = begin(bytes);
     route.encode(bytes).expect("writing to a vector cannot fail");
@@ -55,7 +58,7 @@ pub(super) fn unknown(id: i64, why: impl Into<String>) -> Route {
     }
 }
 
-/// Appends a message from the server itself, for the class's client, which displays only messages.
+/// Appends a message from the server itself, for a class client, which displays only messages.
 pub(super) fn put_note(to: &str, text: &str, quirks: bool, bytes: &mut Vec<u8>) {
     let message = Message {
         // No user can have this name.

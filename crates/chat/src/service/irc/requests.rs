@@ -22,7 +22,8 @@ use crate::proto::{
 const REGISTER: &str = "register:";
 const NO_ACCOUNT: &str =
     "Log in by SASL or with a server password. For a new user, put register: before the password";
-/// The error for a remote nickname whose bare name belongs to a different local user.
+/// The error for a nickname such as `ann[west]`, if the name without the cluster tag belongs to a different,
+/// local user.
 const OTHER_USER: &str = "This name belongs to another user here";
 
 impl Chat<'_, '_> {
@@ -154,8 +155,8 @@ impl Chat<'_, '_> {
         self.ask(client, Route { path: route::Path::User.into(), payload, login, ..Route::default() }, then);
     }
 
-    /// The last position in each of a user's conversations. Web clients fetch what they display, so their
-    /// log-in claims these positions to suppress the backlog.
+    /// The last position in each of a user's conversations. Web clients fetch what they display, so at log-in
+    /// they report these positions as already received, and the server pushes no backlog.
     fn newest(&self, name: &str) -> Vec<ProtoPosition> {
         let state = self.turn.state;
         let conversations = state.find_user(name).into_iter().flat_map(|user| state.conversations_of(user));

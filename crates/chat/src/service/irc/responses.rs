@@ -1,4 +1,6 @@
 //! Translates the chat's responses and pushes into events for IRC and web clients.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol.
 
 use std::sync::Arc;
 
@@ -114,7 +116,7 @@ impl Chat<'_, '_> {
         events.reply(Event::LoggedIn { account: name, source });
     }
 
-    /// Greets a logged-in client, and delivers the Routes held until then.
+    /// Sends the IRC welcome to a logged-in client, and delivers the Routes that were held back until then.
     pub(super) fn greet(&mut self, client: Conn, events: &mut Events) {
         let Some(own) = self.user(client).and_then(|user| self.person(client, user)) else {
             return events.reply(Event::Rejected("The user was deleted".to_owned()));
@@ -159,8 +161,8 @@ impl Chat<'_, '_> {
         if let (Some(place), Some(session)) = (place, self.sessions.get_mut(&client)) {
             session.posted(place);
             let has_all = session.has_all_upto(place);
-            // The previous read mark may still have been in flight, in which case the message was not marked
-            // as read on acceptance.
+            // The client's previous acknowledgement may still have been in flight when the message was
+            // accepted. In that case the message was not marked as read.
             let mark = self.user(client).and_then(|user| self.turn.state.mark(user, place.conversation));
             if has_all && mark < Some(place.sequence) {
                 self.acknowledge(client, vec![place]);

@@ -1,4 +1,7 @@
 //! The gateway's state for one IRC or web client.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A message's
+//! *place* is its conversation and its sequence number there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,9 +16,9 @@ use crate::proto::{ErrorCode, Message, MessagesResponse, Route, route};
 pub(super) struct Session {
     /// The user, once logged in.
     pub(super) user: Option<(UserId, Arc<str>)>,
-    /// Whether the client has been greeted. Until then it gets no messages.
+    /// Whether the client has been sent the IRC welcome. Until then it gets no messages.
     pub(super) is_greeted: bool,
-    /// Routes that arrived before the greeting.
+    /// Routes that arrived before the welcome was sent.
     pub(super) held: Vec<Route>,
     /// The pending request and its id.
     pub(super) pending: Option<(i64, Pending)>,
@@ -24,12 +27,13 @@ pub(super) struct Session {
     pub(super) hidden: BTreeSet<ConversationId>,
     /// The last message sent to the client in each conversation. The client has all earlier ones.
     sent: BTreeMap<ConversationId, Sequence>,
-    /// For each conversation, the last message from another user that was sent to the client, and the last
-    /// one that it confirmed.
+    /// For each conversation, two messages from other users: the last one sent to the client, and the last
+    /// one that the client confirmed.
     others: BTreeMap<ConversationId, (Sequence, Sequence)>,
     /// Message numbering, for web clients only.
     pub(super) numbers: Option<Numbers>,
-    /// This client's accepted messages that follow other messages which it has not been sent yet.
+    /// The client's own accepted messages that are preceded by messages which have not been sent to the
+    /// client yet.
     own: BTreeSet<(ConversationId, Sequence)>,
 }
 
@@ -40,7 +44,7 @@ pub(super) enum Pending {
     LogIn,
     /// A new account.
     Register,
-    /// A log-in by `PASS`, after which the client is greeted.
+    /// A log-in by `PASS`, after which the client is sent the welcome.
     Enter,
     /// A registration by `PASS`. If the user already exists, the name and password are used to log in.
     EnterNew {
@@ -97,8 +101,8 @@ impl Numbers {
         Self { next: 1, in_doubt: None }
     }
 
-    /// Assigns a number to a message. While an earlier message is in doubt, a retry of it keeps its number
-    /// and all other messages are sent unnumbered.
+    /// Assigns a number to a message. While the outcome of an earlier message is unknown, a retry of that
+    /// message keeps its number, and all other messages are sent unnumbered.
     pub(super) fn number(&self, message: &mut Message) -> Option<Box<Numbered>> {
         message.number = match &self.in_doubt {
             None => Some(self.next),
@@ -240,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_gets_each_message_once_and_its_own_ones_not_again() {
+    fn a_client_gets_each_message_once_and_no_echo_of_its_own() {
         let mut session = Session::default();
         assert!(session.receives(place(3)) && !session.receives(place(3)) && !session.receives(place(2)));
         session.posted(place(4));

@@ -1,4 +1,7 @@
-//! A front's connection to one shard: the member in use, and the records received but not yet applied.
+//! The connection from a front (a client-facing agent) to one shard. It tracks which member of the shard is
+//! in use, and holds the records that were received but not yet applied.
+//!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
 //! All members are probed on each tick. A reply shows that the member reaches a majority and is up to date,
 //! so the same probes both select the member and serve as read barriers. Requests without a reply are resent
@@ -44,7 +47,8 @@ pub(super) enum Stage {
     /// Downloading the summary (the shard's state without messages): the bytes so far, and when the last part
     /// arrived.
     Loading(Vec<u8>, Time),
-    /// The summary is complete, but waits until the view has this directory version.
+    /// The summary is complete, but cannot be merged until the view has reached this version of the
+    /// directory.
     Loaded(Box<State>, u64),
     Following,
 }

@@ -1,6 +1,8 @@
 //! The agent that serves the clients of a sharded chat. It stands in for the log of an inner [`Messenger`]:
 //! it forwards the proposals, barriers and reads to the shards, and keeps the inner state up to date.
 //!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
+//!
 //! **Routes.** `1/<shard>.<rank>` leads to one member of a shard; both numbers start at 1. All other routes
 //! lead to other fronts, which exchange presence.
 
@@ -143,7 +145,7 @@ impl Agent for ShardFront {
             return Some(format!("{TOO_FEW_SHARDS}: it needs \"shards\": {divided}"));
         }
         let mut parts = vec![self.chat.about()?];
-        parts.extend((!self.is_loaded).then(|| "catches up with the shards".to_owned()));
+        parts.extend((!self.is_loaded).then(|| "is catching up with the shards".to_owned()));
         parts.extend(self.silent.iter().map(|shard| format!("shard {shard} does not answer")));
         Some(parts.join(", "))
     }
@@ -199,8 +201,8 @@ impl ShardFront {
         }
     }
 
-    /// Starts or stops writing the archive. A partial view must not be archived, because the rest would be
-    /// deleted.
+    /// Starts or stops writing the archive. A view that lacks some shards must not be archived, because their
+    /// data would be deleted from the database.
     fn follow_archiver(&mut self, now: Time) {
         let should = self.is_loaded && now < self.archives_until;
         if let Some(archive) = self.chat.archive.as_mut().filter(|archive| archive.is_leading() != should) {
@@ -457,12 +459,12 @@ impl ShardFront {
 
 /// The attributes that require an unsharded chat, each with the feature that it enables.
 const UNSUPPORTED: [(&str, &str); 6] = [
-    ("clusters", "know other clusters"),
-    ("ask", "know other clusters"),
-    ("cluster_secret", "know other clusters"),
+    ("clusters", "connect to other clusters"),
+    ("ask", "connect to other clusters"),
+    ("cluster_secret", "connect to other clusters"),
     ("discovery", "be found by discovery"),
-    ("secret", "be found by discovery or know other clusters"),
-    ("quirks", "serve the client of the class of 2017"),
+    ("secret", "be found by discovery or connect to other clusters"),
+    ("quirks", "serve the legacy 2017 client"),
 ];
 const TICK: Duration = Duration::from_millis(500);
 const TICK_LOADING: Duration = Duration::from_millis(100);

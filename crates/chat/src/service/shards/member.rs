@@ -1,4 +1,7 @@
-//! A member of one shard's replicated log. It has no clients, and serves the requests of fronts.
+//! A member of one shard's replicated log. It has no clients of its own, and serves the requests of fronts
+//! (the client-facing agents).
+//!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -129,7 +132,7 @@ impl Agent for Member {
                 }
             }
             Input::Commands { commands } => commands.obey(out, |_, _| {
-                Some("error usage a member of a shard has only the commands of `log help`".to_owned())
+                Some("error usage a shard member accepts only the commands that `log help` lists".to_owned())
             }),
             _ => {}
         }
@@ -153,7 +156,7 @@ impl Agent for Member {
     }
 
     fn about(&self) -> Option<String> {
-        self.failure.as_ref().map(|why| format!("serves no front: {why}"))
+        self.failure.as_ref().map(|why| format!("cannot serve requests: {why}"))
     }
 }
 
@@ -301,7 +304,8 @@ impl Member {
         self.ask_barrier(out);
     }
 
-    /// If this member leads the directory, the front that should write the archive: the nearest live one.
+    /// The front that should write the archive, which is the nearest live one. `None` unless this member
+    /// leads the directory.
     fn archiver(&self, now: Time) -> Option<Peer> {
         let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_LEASE);
         let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();

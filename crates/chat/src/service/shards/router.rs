@@ -1,5 +1,7 @@
 //! Routes a front's client proposals to their shards, preserving the order within each connection.
 //!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
+//!
 //! The proposals of one connection form a *lane*. Consecutive proposals for the same log are pipelined. A
 //! proposal for a different log waits until all earlier ones have an outcome.
 
@@ -153,8 +155,8 @@ impl Router {
         self.sent.values().all(|sent| sent.shard != shard)
     }
 
-    /// Shortens the deadlines of the proposals sent to an abandoned member. Those that reached the log will
-    /// appear soon, and the rest are lost.
+    /// Shortens the deadlines of the proposals sent to a member that is no longer in use. Proposals that
+    /// reached the log will be applied soon, and the others are lost.
     pub(super) fn member_lost(&mut self, now: Time, shard: usize) {
         for sent in self.sent.values_mut().filter(|sent| sent.shard == shard) {
             sent.until = sent.until.min(now + MEMBER_LOST_TIMEOUT);

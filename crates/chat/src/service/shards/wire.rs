@@ -1,5 +1,7 @@
 //! The messages between a sharded chat's fronts and its shard members. Any of them may be lost.
 //!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
+//!
 //! A *position* is a count of the records that one shard has applied.
 
 use std::fmt;

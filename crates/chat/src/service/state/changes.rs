@@ -1,5 +1,7 @@
 //! Change tracking and id iteration for the archive. Changes are recorded wherever rows are marked dirty, so
 //! no command can miss them. They are not part of the replicated state.
+//!
+//! *Rows* are the key-value pairs in which the state is stored on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,8 +69,8 @@ impl State {
 }
 
 impl Conversation {
-    /// The last message that a member has read. Unlike [`State::mark`], it does not advance when messages
-    /// become too old.
+    /// The last message that a member has read. Unlike [`State::mark`], it does not skip messages that have
+    /// become too old to count as unread.
     pub(in crate::service) fn read_upto(&self, user: UserId) -> Option<Sequence> {
         self.member(user).map(|member| member.mark)
     }

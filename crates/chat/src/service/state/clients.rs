@@ -1,4 +1,5 @@
-//! Deduplication: each client instance's messages are accepted exactly once, in the order of their numbers.
+//! Deduplication of messages. A *client instance* is one run of a client, and it numbers its messages
+//! consecutively. Each instance's messages are accepted exactly once, in the order of their numbers.
 //!
 //! A permanently rejected message still consumes its number, so a delayed copy of it cannot displace another
 //! message.
@@ -24,8 +25,8 @@ pub(super) struct Clients {
 pub(super) struct Client {
     /// The next expected message number.
     next: u64,
-    /// The record that last used this instance, or an earlier one if no other instance was used in between.
-    /// In a shard this is a Lamport timestamp.
+    /// The number of the log record that last used this instance. It is not updated while no other instance
+    /// is used in between. In a shard this is a Lamport timestamp.
     used: u64,
     /// The most recent permanently rejected messages, in ascending order, so that a retransmission is not
     /// reported as accepted.

@@ -1,4 +1,7 @@
 //! One conversation: its members, their read marks, and the index of its pages.
+//!
+//! A *read mark* is the last message that a user has read in a conversation. A *page* is a run of consecutive
+//! messages that is stored on disk as one row.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

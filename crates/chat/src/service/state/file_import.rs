@@ -1,5 +1,7 @@
 //! Applies the parts of a file import.
 //!
+//! The *directory* is the first shard, which holds all users and conversations.
+//!
 //! Import progress is kept forever, so repeating an import does not bring back deleted users and groups, or
 //! members who have left.
 //!

@@ -1,5 +1,8 @@
 //! Imports messages from other clusters. Each message is imported once, and local read marks are mapped back
 //! to places in the source cluster.
+//!
+//! A message's *place* is its conversation and its sequence number there. A *read mark* is the last message
+//! that a user has read in a conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,8 +32,8 @@ pub(super) struct Source {
 pub struct Progress {
     /// The last imported message, or 0 if there is none.
     pub upto: Sequence,
-    /// The user has read, or need not read, all messages up to this one, and possibly a few more. Equals
-    /// `upto` once everything is read.
+    /// The user has read, or need not read, all messages up to this one. The value may lag slightly behind
+    /// what the user has really read, but equals `upto` once everything is read.
     pub read: Sequence,
 }
 
@@ -226,8 +229,9 @@ impl State {
         })
     }
 
-    /// Checks whether a batch can be imported; batches are all or nothing. An inbox with room for one message
-    /// takes the whole batch, unless that would evict unread messages from the history.
+    /// Checks whether a batch can be imported. A batch is imported completely or not at all. If the inbox has
+    /// room for one message, it accepts the whole batch, unless that would evict unread messages from the
+    /// history.
     fn check_import(&self, source: &Source, user: UserId, messages: &[Imported]) -> Result<(), Refused> {
         let (mut begun, mut counted, mut coming) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         for message in messages {

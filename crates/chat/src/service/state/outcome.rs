@@ -74,7 +74,7 @@ pub enum Refused {
     #[error("the name is taken")]
     NameTaken,
     /// The name is not valid.
-    #[error("a name has 1 to 64 letters (a to z, A to Z), digits, '.', '_' or '-'")]
+    #[error("a name must have 1 to 64 letters (a to z, A to Z), digits, '.', '_' or '-'")]
     BadName,
     /// The user does not exist or was deleted.
     #[error("there is no such user")]
@@ -83,7 +83,7 @@ pub enum Refused {
     #[error("there is no such group")]
     NoGroup,
     /// The user has no permission.
-    #[error("only members may do that, and some things only the maker of a group")]
+    #[error("only members of the group may do that, and some changes are reserved for its creator")]
     Forbidden,
     /// The recipient has too many unread messages. The message number is not consumed, so the message can be
     /// retried.

@@ -1,5 +1,5 @@
-//! Manages pages, the rows that hold messages. Messages are grouped into pages because one row per message
-//! would cost more than replicating the message.
+//! Manages pages, the snapshot rows (key-value pairs on disk) that hold messages. Messages are grouped into
+//! pages because writing one row per message would cost more than replicating the message.
 //!
 //! A page holds consecutive messages of one conversation, up to [`PAGE_MESSAGES_MAX`] messages or
 //! [`PAGE_BYTES_MAX`] bytes; a longer message gets its own page. A conversation's last page stays *open* in

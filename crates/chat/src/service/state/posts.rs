@@ -1,4 +1,7 @@
 //! Posts messages and advances read marks.
+//!
+//! A *read mark* is the last message that a user has read in a conversation. A message's *place* is its
+//! conversation and its sequence number there.
 
 use std::sync::Arc;
 

@@ -1,4 +1,6 @@
 //! Reads messages, either directly from memory or from disk with a range scan.
+//!
+//! On disk, consecutive messages are grouped into *pages*, each stored as one key-value row.
 
 use bytes::Bytes;
 use ovid_agent::{RangeScan, Row};
@@ -130,8 +132,9 @@ impl<'a> RangeReader<'a> {
         let pages = &conversation.pages;
         let mut first = wanted.from.max(Sequence(since.0 + 1)).max(conversation.first());
         let mut last = wanted.upto.min(conversation.last);
-        // The first message in the time range may be in the page before the first page that starts in it.
-        // Pages are scanned linearly, because a wrong clock can leave them out of time order.
+        // The first message of the time range may be on the page just before the first page that starts
+        // within the range. Pages are scanned linearly, because a wrong clock can leave them out of time
+        // order.
         let later = pages.iter().position(|page| page.time_ms >= wanted.since_ms).unwrap_or(pages.len());
         let begin = pages.iter().take(later).max_by_key(|page| page.time_ms).or(pages.front())?;
         first = first.max(begin.first);

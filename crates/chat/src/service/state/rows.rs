@@ -1,6 +1,7 @@
-//! Encodes the state as rows, and restores it from them.
+//! Encodes the state as rows (the key-value pairs of an incremental snapshot), and restores it from them.
 //!
-//! Each key is a prefix followed by ids. The rows, as key: value, are:
+//! Each key is a prefix followed by ids. Each item below gives the parts of a key and, after the colon, the
+//! value:
 //! - `F`, source key: the user or conversation created by a file import, and its import progress.
 //! - `Sc`, conversation: in shards other than the first, the version of the conversation's copy.
 //! - `Sn`: in the first shard, the number of shards and the directory's version.
@@ -308,7 +309,11 @@ impl State {
             // A shard that holds copies has no users.
             for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
                 let user = self.users.get_mut(&member.user);
-                user.ok_or_else(|| WireError::new("a member who is not a user"))?.conversations.insert(*id);
+                user.ok_or_else(|| {
+                    WireError::new("a conversation has a member who is not a registered user")
+                })?
+                .conversations
+                .insert(*id);
             }
             match &conversation.kind {
                 Kind::Direct(one, other) => drop(self.direct.insert((*one, *other), *id)),

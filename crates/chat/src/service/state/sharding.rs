@@ -36,8 +36,9 @@ pub enum ShardCommand {
         from: UserId,
         to: UserId,
     },
-    /// In the directory: makes fronts apply `shard` up to `position` before the directory's next record, so
-    /// that a group's last messages are delivered before its deletion.
+    /// In the directory: makes fronts (the client-facing agents) apply the records of `shard` up to
+    /// `position` before the directory's next record. This ensures that a group's last messages are delivered
+    /// before its deletion.
     After {
         shard: usize,
         position: u64,
@@ -142,8 +143,8 @@ impl State {
         self.sharding.rosters.get(&conversation).map_or(0, |roster| roster.shard)
     }
 
-    /// Whether this directory lacks a change that `shard` has already copied from it. No front could follow
-    /// both logs then.
+    /// Whether this directory lacks a change that `shard` has already copied from it. In that case no front
+    /// could apply both logs consistently.
     pub(crate) fn is_behind(&self, shard: &Self) -> bool {
         self.lacks_directory(shard.newest_copy())
     }

@@ -1,4 +1,6 @@
 //! Tests the state against a simple in-memory model, and against a copy restored from its rows.
+//!
+//! *Rows* are the key-value pairs in which the state is stored on disk.
 
 mod abuse;
 mod calendar;

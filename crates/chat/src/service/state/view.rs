@@ -1,4 +1,7 @@
-//! A front's *view*: one [`State`] for the whole chat, merged from all shards, without the messages.
+//! The *view* of a front (a client-facing agent of a sharded chat): one [`State`] for the whole chat, merged
+//! from all shards, without the messages.
+//!
+//! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
 //! A view starts from a summary of each shard, and then follows their logs. Directory records are applied
 //! exactly as in the directory. Only a message's shard can decide whether it is accepted, so its record comes
@@ -30,7 +33,8 @@ pub(super) struct View {
     clients: BTreeMap<usize, Clients>,
     /// The conversations whose copies lag behind the directory, by shard.
     stale: BTreeSet<(usize, ConversationId)>,
-    /// The closing versions of conversations that the directory has closed but whose copies are still open.
+    /// For each conversation that the directory has closed but whose copy is still open, the directory
+    /// version in which it was closed.
     closing: BTreeSet<u64>,
 }
 
@@ -293,8 +297,8 @@ impl State {
         Stored { sequence, sender: from, sender_name: name, time_ms, timestamp, payload, there: None }
     }
 
-    /// [`State::append`] for a view that is following an import. If the directory trims old messages
-    /// meanwhile, the view still counts them until the next post.
+    /// The equivalent of [`State::append`] for a view that is applying a file import. If the directory trims
+    /// old messages meanwhile, the view still counts them until the next message is posted.
     pub(super) fn append_to_view(
         &mut self,
         id: ConversationId,

@@ -1,4 +1,7 @@
 //! Checks that acknowledged messages are delivered, and that every message eventually gets a response.
+//!
+//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
+//! never acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -188,7 +191,7 @@ impl Rule for Delivered {
 pub(in crate::sim) struct Answered {
     open: BTreeMap<String, ClientId>,
     known: BTreeSet<(usize, String)>,
-    /// The messages written after all faults have ended, to users who are known in the cluster.
+    /// The messages sent after all faults have ended, to users who are known in the cluster.
     last: BTreeSet<String>,
     /// The names of users who may have been deleted.
     deleted: BTreeSet<String>,
@@ -219,7 +222,7 @@ impl Rule for Answered {
             Observation::Acknowledged { text, .. } => {
                 let was_open = self.open.remove(text).is_some();
                 if !was_open {
-                    return Err(format!("{text} is answered twice, or was never written"));
+                    return Err(format!("{text} got two responses, or was never sent"));
                 }
             }
             Observation::Abandoned { text } => {
@@ -237,7 +240,9 @@ impl Rule for Answered {
         let mut open = self.open.iter().filter(|(_, client)| current_clients(**client));
         match open.next() {
             None => Ok(()),
-            Some((text, _)) => Err(format!("{text} is not answered, one of {}", 1 + open.count())),
+            Some((text, _)) => {
+                Err(format!("{text} got no response (unanswered messages in total: {})", 1 + open.count()))
+            }
         }
     }
 }

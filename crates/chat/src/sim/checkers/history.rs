@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::journal::{ClientId, HistoryRead, Observation, Place, Received};
 use super::Rule;
 
-/// The history of a conversation has no gaps, shows each message at its position, and contains everything
-/// that was shown before.
+/// A conversation's history has no gaps, has each message at its position, and contains every message that
+/// the client had already shown to its user.
 #[derive(Default)]
 pub(in crate::sim) struct History {
     placed: BTreeMap<Place, String>,

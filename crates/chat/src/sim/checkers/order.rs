@@ -118,7 +118,7 @@ impl Order {
         let after = positions.range(writer.number + 1..).next();
         if before.is_some_and(|(_, at)| *at > place.1) || after.is_some_and(|(_, at)| *at < place.1) {
             return Err(format!(
-                "message {text} is at {place:?}, but its neighbours of the same client are at {before:?} and {after:?}"
+                "message {text} is at {place:?}, but the same client's previous and next messages are at {before:?} and {after:?}"
             ));
         }
         Ok(())
@@ -180,13 +180,13 @@ impl Rule for Strangers {
             }
             Observation::Received(Received { user, sender, text, from, place, .. }) => {
                 let Some((by, to, at)) = self.written.get(text) else {
-                    return Err(format!("{user} received {text}, which no user has written"));
+                    return Err(format!("{user} received {text}, which no user has sent"));
                 };
                 let from = from.as_ref().and_then(|from| TAGS.iter().position(|tag| tag == from));
                 let key = (user.clone(), from.unwrap_or(place.0.cluster), to.clone());
                 if self.left.get(&key).is_some_and(|left| left < at) {
                     return Err(format!(
-                        "{user} received {text}, which was written to {to} after the user had left that group"
+                        "{user} received {text}, which was sent to {to} after the user had left that group"
                     ));
                 }
                 let belongs = self.members.get(to).is_some_and(|members| members.contains(user));

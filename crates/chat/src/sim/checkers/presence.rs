@@ -1,12 +1,15 @@
 //! Checks presence notifications.
+//!
+//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
+//! never acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::journal::{ClientId, Observation};
 use super::Rule;
 
-/// After all faults have ended, users know which of their contacts are online. A user who considered a
-/// deleted user online has been told otherwise.
+/// After all faults have ended, users know which of their contacts are online. If a user is deleted while
+/// online, the contacts who saw them online are notified that they went offline.
 #[derive(Default)]
 pub(in crate::sim) struct Presence {
     /// The clients that are logged in, with their cluster and user.
@@ -90,7 +93,7 @@ impl Rule for Presence {
                 if there.contains(&(*cluster, other.as_str())) != *online {
                     let (shown, real) = if *online { ("online", "offline") } else { ("offline", "online") };
                     return Err(format!(
-                        "{user} considers {other} {shown} in cluster {cluster}, who is {real}"
+                        "{user} sees {other} as {shown} in cluster {cluster}, but {other} is {real}"
                     ));
                 }
             }

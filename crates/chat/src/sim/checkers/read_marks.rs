@@ -1,4 +1,7 @@
-//! Checks read marks.
+//! Checks read marks. A read mark is the last message that a user has read in a conversation.
+//!
+//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
+//! never acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -174,7 +177,7 @@ impl Rule for ClassReads {
         let mut waiting = waiting.filter(|client| !self.visits.get(client).is_some_and(|visit| visit.done));
         match waiting.next() {
             None => Ok(()),
-            Some(client) => Err(format!("client {client:?} has not checked twice yet")),
+            Some(client) => Err(format!("client {client:?} has not finished the redelivery check")),
         }
     }
 }

@@ -11,7 +11,7 @@ use super::Rule;
 pub(in crate::sim) struct Times {
     /// The wall-clock time at which all clocks became correct.
     right_from_ms: Option<i64>,
-    /// The messages written since then.
+    /// The messages sent since then.
     written: BTreeSet<String>,
 }
 

@@ -1,4 +1,5 @@
-//! A simulated 2017 class client. It does not number, acknowledge or retransmit messages.
+//! A simulated *class client*, the legacy client that a university class wrote in 2017. It does not number,
+//! acknowledge or retransmit messages.
 
 mod visits;
 

@@ -347,7 +347,7 @@ fn conversation_of(user: &str, message: &Message) -> String {
     format!("{other}{at}")
 }
 
-/// When a user visits the other cluster and returns. Both are later than the longest reconnect backoff
-/// between clusters.
+/// The delays after which a user visits the other cluster and returns from it. Both exceed the longest
+/// reconnect backoff between clusters.
 const AWAY_MS: u64 = 30_000;
 const BACK_MS: u64 = 55_000;

@@ -1,4 +1,7 @@
 //! Builds the protocol messages for the simulated users' requests.
+//!
+//! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
 
 use crate::proto::{
     Group, History, Message, MessagesRequest, Route, User, WhoRequest, group, message, messages_request,

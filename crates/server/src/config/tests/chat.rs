@@ -24,8 +24,8 @@ fn settings_incompatible_with_shards_are_reported_once() {
     for (from, to, expected) in [
         (r#", "127.0.0.1:12""#, "", "one address for each of the 2 boxes"),
         (r#"["127.0.0.1:11", "127.0.0.1:12"]"#, r#""127.0.0.1:11""#, "cannot share a port"),
-        (r#""limits""#, r#""quirks": true, "limits""#, "cannot serve the client of the class"),
-        (r#""limits""#, r#""clusters": {}, "limits""#, "cannot know other clusters"),
+        (r#""limits""#, r#""quirks": true, "limits""#, "cannot serve the legacy 2017 client"),
+        (r#""limits""#, r#""clusters": {}, "limits""#, "cannot connect to other clusters"),
     ] {
         let found_errors = errors_of(&CHAT.replace(from, to));
         assert!(found_errors.len() == 1 && found_errors[0].contains(expected), "{found_errors:?}");

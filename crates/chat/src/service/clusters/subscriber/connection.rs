@@ -68,9 +68,9 @@ impl ClusterConnection {
         out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
     }
 
-    /// Schedules a subscription to be renewed at `at`. Either the peer rejected it, because the user does not
-    /// exist there or the server is busy, or the peer reports that the missing user has now registered
-    /// (`is_registered`).
+    /// Schedules a subscription to be renewed at `at`. This happens in two cases. The peer may have rejected
+    /// the subscription, because the user does not exist there or the server is busy. Or the peer may have
+    /// reported that a missing user has now registered (`is_registered`).
     pub(super) fn subscription_answered(&mut self, id: i64, is_registered: bool, at: Time) {
         let mut pulls = self.pulls.iter().filter(|(_, pull)| pull.id == id);
         let user = pulls.find(|(_, pull)| !is_registered || pull.is_paused()).map(|(user, _)| *user);

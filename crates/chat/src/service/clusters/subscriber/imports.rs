@@ -1,4 +1,6 @@
 //! Handles the Routes received on an outgoing connection to another cluster, and proposes their messages.
+//!
+//! A `Route` is the protobuf envelope for every request and response of the chat's protocol.
 
 use std::time::Duration;
 
@@ -201,8 +203,8 @@ fn is_from(settings: &ClusterSettings, tag: &str, packet: &NetworkDiscoveryPacke
     knows && packet.mode() == Mode::Response && packet.group_tag.as_deref() == Some(tag)
 }
 
-/// The delay before resubscribing if the user is unknown there or the inbox is full here. Jitter makes it up
-/// to twice as long.
+/// The delay before resubscribing if the other cluster does not know the user, or if the user's inbox in this
+/// cluster is full. Jitter makes it up to twice as long.
 const RESUBSCRIBE_DELAY: Duration = Duration::from_secs(5);
 /// The delay before an uncommitted batch is proposed again. Jitter makes it up to four times as long.
 const RETRY_DELAY: Duration = Duration::from_millis(250);

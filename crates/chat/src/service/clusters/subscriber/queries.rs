@@ -135,7 +135,7 @@ impl Subscriber {
 }
 
 /// The timeout for other clusters to respond. A cluster that is down delays log-ins by this long, but only
-/// for users whose home is not here.
+/// for users whose account is not in this cluster.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The maximum number of pending queries.
 const QUERIES_MAX: usize = 1024;

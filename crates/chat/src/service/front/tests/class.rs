@@ -1,4 +1,7 @@
-//! Tests with the 2017 class's clients, which never acknowledge and parse length prefixes as fields.
+//! Tests with class clients, which never acknowledge and parse length prefixes as fields.
+//!
+//! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
 
 use proptest::prelude::*;
 use prost::Message as _;

@@ -1,4 +1,7 @@
-//! Tests with the 2017 class's own client, which has no passwords and ignores responses.
+//! Tests with the one class client that has no passwords and ignores responses.
+//!
+//! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
+//! `docs/compatibility.md`.
 
 use std::net::Ipv4Addr;
 

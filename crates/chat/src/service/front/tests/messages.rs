@@ -92,14 +92,14 @@ fn a_refused_numbered_message_does_not_block_later_ones() {
 }
 
 #[test]
-fn a_client_that_sends_too_long_a_frame_gets_the_limit() {
+fn an_oversized_frame_is_rejected_with_the_size_limit() {
     let mut cluster = TestCluster::new(1);
     let ann = cluster.user(0, "ann");
     cluster.begin_frame(ann, 3_000_000, 1_000_000);
     let routes = cluster.routes(ann);
     let Some(route::Payload::Response(response)) = &routes[0].payload else { panic!("{routes:?}") };
     assert_eq!((routes.len(), routes[0].id, code(&routes[0])), (1, 0, ErrorCode::TooLong));
-    assert_eq!(response.message.as_deref(), Some("a request may have at most 1000000 bytes"));
+    assert_eq!(response.message.as_deref(), Some("a request is limited to 1000000 bytes"));
     assert!(cluster.is_hung_up(ann));
 }
 
@@ -171,7 +171,7 @@ fn acknowledging_read_messages_again_notifies_only_that_session() {
 }
 
 #[test]
-fn users_move_only_their_own_marks_in_their_own_conversations() {
+fn users_advance_only_their_own_read_marks_in_their_own_conversations() {
     let mut cluster = TestCluster::new(1);
     let (ann, bob, eve) = (cluster.user(0, "ann"), cluster.user(0, "bob"), cluster.user(0, "eve"));
     cluster.ask(ann, post("bob", "secret", None));

@@ -38,7 +38,7 @@ fn a_password_is_the_same_in_each_unicode_form() {
 }
 
 #[test]
-fn a_password_that_was_hashed_unprepared_still_logs_in() {
+fn a_password_that_was_hashed_without_normalisation_still_logs_in() {
     let mut cluster = TestCluster::new(1);
     let client = cluster.connect(0);
     for (name, registered) in [("ann", "cafe\u{301}"), ("bob", "caf\u{e9}\u{a0}"), ("carol", "tab\t")] {

@@ -80,7 +80,7 @@ fn no_message_is_accepted_after_one_that_another_shard_has_deferred() {
 }
 
 #[test]
-fn a_repeated_message_does_not_reach_the_next_owner_of_a_name_as_well() {
+fn a_retransmitted_message_does_not_also_reach_the_next_owner_of_a_name() {
     let (mut host, [ann, bob, _]) = chat("{}");
     host.done(ann, post("bob", "first", Some(1)));
     let (again, _) = host.log_in(FAR, "ann");
@@ -140,7 +140,7 @@ fn a_new_member_is_acknowledged_when_the_shard_has_it_and_sees_nothing_earlier()
 }
 
 #[test]
-fn a_member_who_leaves_and_joins_between_two_copies_is_a_new_member() {
+fn a_member_who_leaves_and_rejoins_between_two_shard_updates_counts_as_new() {
     let (mut host, [ann, ..]) = group();
     host.done(ann, post_group("tea", "earlier"));
     host.stall(ONE);

@@ -48,7 +48,7 @@ fn restarted(state: &mut State) -> State {
 }
 
 #[test]
-fn reading_here_marks_exactly_that_as_read_there() {
+fn reading_imported_messages_marks_exactly_those_as_read_in_the_source_cluster() {
     let mut state = State::new();
     let ann = register(&mut state, "ann");
     // Every third message is ann's own, and is not fetched.
@@ -65,7 +65,7 @@ fn reading_here_marks_exactly_that_as_read_there() {
 }
 
 #[test]
-fn with_many_unread_messages_the_read_place_is_coarse_but_complete_in_the_end() {
+fn read_progress_is_approximate_with_many_unread_messages_but_exact_once_all_are_read() {
     let mut state = State::new();
     let ann = register(&mut state, "ann");
     import(&mut state, ann, 1..=40, "bob");
@@ -106,8 +106,8 @@ fn imports_that_would_push_unread_messages_out_of_the_history_are_refused() {
     assert!(!is_full(import(&mut state, ann, 201..=400, "bob")));
     let conversation = state.foreign(ann, "west", "bob", false).expect("the entry exists");
     assert_eq!(state.mark(ann, conversation), Some(Sequence(100)), "no unread message was evicted");
-    // Once everything is read, even a batch longer than the history is imported, because it never could be
-    // otherwise.
+    // Once everything is read, even a batch longer than the history limit is accepted. Otherwise it could
+    // never be imported.
     read(&mut state, ann, 400);
     assert!(!is_full(import(&mut state, ann, 401..=800, "bob")));
 }

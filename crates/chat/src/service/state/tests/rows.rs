@@ -1,4 +1,6 @@
 //! Pins the row encoding, so that a new version can restore what an old one stored.
+//!
+//! *Rows* are the key-value pairs in which the state is stored on disk.
 
 use super::*;
 

@@ -1,5 +1,6 @@
-//! The redelivery check. After all faults have ended, a class client logs in twice. Messages that it received
-//! before a request in the first visit count as read, and must not be delivered again in the second.
+//! The redelivery check for class clients, the legacy 2017 clients that never acknowledge messages. After all
+//! faults have ended, such a client logs in twice; each session is a *visit*. Messages that it received
+//! before sending a request in the first visit count as read, and must not be delivered again in the second.
 
 use ovid_agent::time::Time;
 use ovid_agent::{NoMessage, Outbox};

@@ -1,5 +1,7 @@
 //! A test host for two fronts and three single-member shards, which can hold back the messages on individual
 //! links.
+//!
+//! *Fronts* are the client-facing agents of a sharded chat.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests of imports into a sharded chat, where the directory and all views must reach the same decisions.
+//! Tests of file imports into a sharded chat. The first shard (the directory) and every front's view of the
+//! state must reach the same decisions.
 
 use super::*;
 use crate::service::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};

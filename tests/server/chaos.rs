@@ -54,7 +54,7 @@ fn lost_writes_of_a_store_are_found() {
     });
     let output = run.finish();
     assert!(lost > 0, "no log was deleted: {output}");
-    assert_violation(&output, &["VIOLATION: no order of the calls explains that Get of k"], folder.path());
+    assert_violation(&output, &["VIOLATION: the history is not linearizable: Get of k"], folder.path());
 }
 
 #[test]

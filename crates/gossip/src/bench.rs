@@ -68,7 +68,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay between starting one member and the next.
 const START_INTERVAL: Duration = Duration::from_millis(10);
-/// Serf's first push/pull state sync happens after 30 s. Wait for it, so that it is not counted.
+/// Serf's first push/pull state sync happens after 30 s. Wait for it, so that the idle bandwidth does not
+/// include it.
 const WARM_UP: Duration = Duration::from_secs(35);
 /// The cluster's encryption key, in base64.
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
@@ -78,11 +79,11 @@ pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
     let head = [
         "members",
         "program",
-        "joined s",
-        "B/s per member",
-        "failure detected by all, s",
-        "event received by all, ms",
-        "false deaths",
+        "time to join (s)",
+        "bytes/s per member",
+        "failure detection (s)",
+        "event delivery (ms)",
+        "false positives",
     ];
     let facts = json!({"members": options.members, "kills": options.kills, "events": options.events});
     let mut report = Report::new("gossip", setup, facts, &head);
@@ -119,9 +120,10 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     }
     let idle = options.idle.as_secs();
     report.note(format!(
-        "joined: from the start of the second member until the first one lists all; \
-         B/s: IP bytes sent by each idle member over {idle} s, during which false deaths are also counted; \
-         event: from the start of the publishing command"
+        "The time to join runs from the start of the second member until the first lists all members. \
+         Bandwidth (IP bytes sent) and false positives are measured while the cluster is idle for {idle} s. \
+         Detection and delivery are timed until all members are informed. Delivery is timed from the start \
+         of the command that publishes the event."
     ));
     Ok(())
 }
@@ -228,7 +230,7 @@ impl Program {
         }
     }
 
-    /// The log text that marks a join, and the number of members whose join is not logged.
+    /// The log text that marks a join, and the number of members for which a member logs no join.
     fn joined(&self) -> (&'static str, usize) {
         match self {
             Self::Ovid(_) => ("member joined name=m", 1),

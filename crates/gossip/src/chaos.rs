@@ -94,7 +94,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     thread::sleep(DUE_AFTER.saturating_sub(agreed.unwrap_or(DUE_AFTER)));
     logs.close()?;
     let end = journal.now();
-    // Kill the daemons so that they stop writing.
+    // Kill the daemons so that they stop writing log output.
     drop(daemons);
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
     let mut findings = Findings::new(options.servers, &records, &workload.events(), end);

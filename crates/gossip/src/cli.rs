@@ -15,7 +15,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 
-/// The first default HTTP address. It is optional, because other programs, such as Herd, often use this port.
+/// The first default HTTP address. The daemon skips it if the port is in use, because other programs, such as
+/// Herd, often use this port.
 const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
 /// The second default HTTP address, where Consul clients look for their agent.
 const HTTP_CONSUL: SocketAddr = SocketAddr::new(HTTP.ip(), 8500);

@@ -2,11 +2,12 @@
 //! events, without a central server.
 //!
 //! **Components.** Each is a separate state machine that shares only the types in [`model`] with the others.
-//! - [`cluster`]: membership and the items that each member publishes, over encrypted packets.
+//! - [`cluster`]: membership and the key-value items that each member publishes, over encrypted packets.
 //! - [`directory`]: the catalog of members, services and checks, which [`consul`] (HTTP), [`dns`],
 //!   [`prometheus`] and [`page`] serve.
 //! - [`checks`] and [`handlers`]: this host's health checks and event handlers.
-//! - [`gossiperl`]: compatibility with the clients and daemons of gossiperl, which this daemon replaces.
+//! - [`gossiperl`]: compatibility with the clients and daemons of gossiperl, an older gossip daemon that this
+//!   one replaces.
 //! - [`overlay`] connects these components for one cluster. A daemon can belong to several clusters (called
 //!   overlays in flags and settings), each with its own port and key.
 //!
@@ -96,9 +97,9 @@ const DNS_STREAMS: PortId = PortId(2);
 /// The id of the first HTTP port. Cluster ports have higher ids ([`Ports`]).
 const HTTP: PortId = PortId(4);
 const HTTP_PORTS_MAX: usize = 12;
-/// The longest blocking query, plus a margin.
+/// The HTTP timeout: the maximum duration of a Consul blocking query, plus a margin.
 const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
-/// Each blocking query holds a connection open.
+/// The limit is high because each Consul blocking query holds a connection open.
 const HTTP_CONNECTIONS_MAX: usize = 4096;
 const PERSIST_MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 /// How many member addresses are persisted for the next start.

@@ -40,7 +40,7 @@ impl Scenario for GossipDaemon {
     }
 
     fn about(&self) -> &'static str {
-        "gossip daemons with services and event handlers, and programs that use them by HTTP"
+        "gossip daemons with services and event handlers, and client programs that use them over HTTP"
     }
 
     fn default_plan(&self) -> Plan {
@@ -76,7 +76,7 @@ struct Daemons {
 struct Handled {
     /// How often each daemon has started.
     starts: BTreeMap<Peer, u64>,
-    /// Each handled event as (daemon, life, event number).
+    /// Each handled event as (daemon, the daemon's start count, event number).
     events: BTreeSet<(Peer, u64, u64)>,
     repeated: Option<(Peer, u64)>,
 }

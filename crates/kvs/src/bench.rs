@@ -21,7 +21,8 @@ use self::store::{Shape, Store};
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The shard counts to measure. Every shard has three replicas on the same three boxes.
+    /// The shard counts to measure. Every shard has three replicas, on the same three boxes (server
+    /// processes).
     pub shards: Vec<u32>,
     /// The number of clients, each with one request in flight.
     pub clients: usize,
@@ -35,7 +36,8 @@ pub struct Options {
 pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup = Setup { systems: Vec::new(), servers: vec![3], repeats: options.repeats, ports };
     let described = json!({"clients": options.clients, "seconds": options.duration.as_secs(), "move_mib": options.move_mib});
-    let mut report = Report::new("shards", &setup, described, &["store", "puts/s", "ratio to one group"]);
+    let mut report =
+        Report::new("shards", &setup, described, &["store", "puts/s", "ratio to one unsharded Raft group"]);
     let outcome = measure(options, ports, &mut report);
     (report, outcome)
 }
@@ -76,14 +78,15 @@ fn rate(store: &mut Store, duration: Duration) -> anyhow::Result<f64> {
     Ok(as_f64(puts) / begun.elapsed().as_secs_f64())
 }
 
-/// Fills one shard, then times moving one of its replicas to another box and half of its keys to a new shard.
+/// Fills one shard, then times two migrations: one of its replicas moves to another box, and half of its keys
+/// move to a new shard.
 fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()> {
     let (begun, mut keys, mut bytes) = (Instant::now(), 0, 0);
     while bytes < mib << 20 {
         bytes += store.put(keys..keys + 4, MOVED_VALUE_BYTES)? * MOVED_VALUE_BYTES as u64;
         keys += 4;
     }
-    report.note(format!("clients fill a shard with {mib} MiB in {:.1} s", begun.elapsed().as_secs_f64()));
+    report.note(format!("clients filled a shard with {mib} MiB in {:.1} s", begun.elapsed().as_secs_f64()));
     for (what, shards) in
         [("its leader's replica moves to another box", 1), ("half of its keys move to a new shard", 2)]
     {
@@ -96,7 +99,9 @@ fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()>
             (took, reader.join().unwrap_or_else(|_| Err(anyhow!("the reader has panicked"))))
         });
         let (seconds, longest_ms) = (took?.as_secs_f64(), milliseconds(longest?));
-        report.note(format!("{what} in {seconds:.1} s; the slowest read meanwhile takes {longest_ms:.0} ms"));
+        report.note(format!(
+            "{what} in {seconds:.1} s; the slowest read during the move takes {longest_ms:.0} ms"
+        ));
         report.samples.push(json!({"move": what, "seconds": seconds, "longest_read_ms": longest_ms}));
     }
     Ok(())

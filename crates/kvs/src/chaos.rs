@@ -1,4 +1,4 @@
-//! Injects faults into the boxes of a replicated key-value store while clients use it.
+//! Injects faults into the boxes (server processes) of a replicated key-value store while clients use it.
 //!
 //! **Checks.** Each client sends one operation at a time and waits for its result, which may be "unknown".
 //! The history of every key must be linearizable. Once all servers are healthy again, every key is read one
@@ -85,6 +85,6 @@ fn run_with_faults(
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();
     let findings = recorder.close()?;
-    clients_result.map_err(|error| grid.explain(error)).context("a client")?;
+    clients_result.map_err(|error| grid.explain(error)).context("a client failed")?;
     Ok(Report { faults, elapsed, findings })
 }

@@ -1,5 +1,5 @@
-//! The store's client. It accepts commands from sessions and terminals, and retries each request until it
-//! gets a response or times out.
+//! The store's client. It accepts text commands from control-port sessions and terminal agents, and retries
+//! each request until it gets a response or times out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -90,7 +90,7 @@ struct Counts {
 #[derive(Debug)]
 struct Job {
     requester: Requester,
-    /// The operation, or a reply that needs no store but must still be sent in order.
+    /// The operation to send, or a locally generated reply (help or a parse error) that waits for its turn.
     work: Result<Operation, Refused>,
 }
 
@@ -173,7 +173,7 @@ impl Client {
     /// Queues a command.
     fn enqueue(&mut self, requester: Requester, line: &[u8], out: &mut Outbox<ClientMessage>) {
         if self.jobs.len() >= JOBS_MAX {
-            self.reply(requester, "error too many commands wait for their answers", out);
+            self.reply(requester, "error too many commands are pending", out);
             return;
         }
         let work = match std::str::from_utf8(line) {

@@ -56,11 +56,11 @@ mod tests {
     use super::*;
 
     fn error(line: &str) -> String {
-        parse(line).expect_err("nothing to do").0
+        parse(line).expect_err("the line is not an operation").0
     }
 
     #[test]
-    fn commands_are_words_and_the_rest_of_the_line() {
+    fn a_key_is_one_word_and_a_value_is_the_rest_of_the_line() {
         let put = |value: &str| Ok(Operation::Put { key: "k".into(), value: value.into() });
         assert_eq!(parse(" put  k a  b\r"), put("a  b"));
         assert_eq!(parse("put k  a b  "), put(" a b  "));

@@ -67,8 +67,8 @@ fn route(message: &KvsMessage) -> Routed<&str> {
 }
 
 /// The fast path for routing: parses only the start of a request or final response, in the exact form that
-/// this program writes. Any other JSON needs a full decode, which costs more than the rest of a front's work
-/// combined.
+/// this program writes. Any other JSON needs a full decode, which costs more than all other work of the front
+/// (the agent that routes requests to shards).
 fn route_from_prefix(bytes: &[u8]) -> Option<Routed<&str>> {
     if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
         let (call, rest) = take_call(rest)?;
@@ -98,8 +98,8 @@ fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
-/// The call id of a request to open a session. A rejection of that request carries index 0 and sequence
-/// number 0.
+/// The call id of a request to open a session. A call id matches a response to its request. If the store
+/// rejects this request, its response has session index 0 and sequence number 0, so the id uses those values.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
 }

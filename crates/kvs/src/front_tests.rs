@@ -98,7 +98,7 @@ fn to(name: &str) -> Dest {
 }
 
 #[test]
-fn a_request_follows_its_key_and_the_leader_without_a_retry() {
+fn a_request_is_redirected_to_its_shard_and_leader_without_a_client_retry() {
     let (mut harness, request) = (Harness::new(), get(1, &key_in(1)));
     assert_eq!(harness.receive(CLIENT, &request), [(to("1/1.1"), request.clone())]);
     let Routed::Request { key: Some(key), call } = Kvs::route(&request).hashed() else { panic!("a request") };
@@ -135,7 +135,7 @@ fn a_repeated_request_goes_to_the_next_member() {
 }
 
 #[test]
-fn the_worst_rejection_is_forwarded_once_all_members_have_rejected() {
+fn unknown_takes_precedence_once_all_members_have_rejected_a_request() {
     let mut harness = Harness::divided(2);
     let request = get(1, &key_in(1));
     let refused = answer(1, Answer::Refused("full".into()));
@@ -149,7 +149,7 @@ fn the_worst_rejection_is_forwarded_once_all_members_have_rejected() {
 }
 
 #[test]
-fn commands_of_an_attached_session_are_requests_of_the_front_itself() {
+fn the_front_acts_as_a_client_for_commands_of_an_attached_session() {
     let mut harness = Harness::divided(2);
     let key = key_in(1);
     let sent = harness.command(&format!("put {key} v"));

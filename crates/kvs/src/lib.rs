@@ -16,7 +16,7 @@
 //! request's record is committed.
 //!
 //! **Invariants.**
-//! - Only committed requests get a response.
+//! - A request gets its result only after its record is committed.
 //! - A write is applied at most once. A duplicate is recognised by its sequence number and gets the original
 //!   response. The store keeps a bounded number of sessions. A client whose session was evicted cannot write
 //!   until it opens a new session.
@@ -25,9 +25,9 @@
 //! - Log corruption loses only the corrupt records: the store applies the rest and counts the missing
 //!   records. If the record that opened a session is lost, the session's later requests are still applied.
 //! - The rows (the key-value pairs of the incremental snapshot) hold the entire state, so a replicated log
-//!   can be compacted. Change tracking starts when rows are first requested. When another server's snapshot
-//!   replaces the state, pending requests get no response: they may have been applied, and their clients will
-//!   retry them.
+//!   can be compacted. The store tracks changed rows only once the host has first requested rows. When
+//!   another server's snapshot replaces the state, pending requests get no response: they may have been
+//!   applied, and their clients will retry them.
 //!
 //! **Shards.** A configuration can divide the keys among several stores ([`division`]). A client opens its
 //! session at the first shard, whose log assigns the session id. Every other shard registers a session when
@@ -97,7 +97,7 @@ impl Configure for Kvs {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let clients_max: u32 = setup.attr_or("clients", CLIENTS_DEFAULT)?;
         if clients_max == 0 {
-            return Err(Mistake::in_attr("clients", "expected at least 1 client that is remembered"));
+            return Err(Mistake::in_attr("clients", "the session limit must be at least 1"));
         }
         let store = Self::new(clients_max);
         Ok(if setup.shard() == 0 { store } else { store.of_later_shard() })
@@ -163,7 +163,8 @@ impl Kvs {
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<KvsMessage>) {
         let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else {
             self.state.advance(index);
-            // A shard substitutes empty records for its own control records, so these are not errors.
+            // The sharding layer replaces its own control records with empty records before it passes them to
+            // the store, so an empty record is not an error.
             self.counts.not_understood += u64::from(!record.is_empty());
             return;
         };
@@ -182,8 +183,9 @@ impl Kvs {
 
     fn restore(&mut self, rows: &[Row], first: bool, last: Option<Index>) {
         if first {
-            // The snapshot may already include pending proposals, which are then never committed here. The
-            // client's retry is either answered from the state, or proposed again and applied once.
+            // The snapshot may already include pending proposals, and this store would never be told that
+            // they were committed. The client's retry is either answered from the state, or proposed again
+            // and applied once.
             self.waiting.clear();
             self.state.begin_restoring();
         }
@@ -205,9 +207,9 @@ impl Kvs {
         let answer = match why {
             // Nothing was written, and the client will retry.
             Refusal::Busy => return,
-            Refusal::NoLog => {
-                Answer::Refused(format!("{why}: its attributes have to name one, as in \"log\": \"local\""))
-            }
+            Refusal::NoLog => Answer::Refused(format!(
+                "{why}: configure a log in its attributes, such as \"log\": \"local\""
+            )),
             Refusal::Failed(_) if message.changes_keys() => Answer::Unknown(why.to_string()),
             Refusal::Failed(_) | Refusal::TooLong { .. } => Answer::Refused(why.to_string()),
         };
@@ -464,9 +466,9 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_remembers_no_client_is_refused() {
+    fn a_session_limit_of_zero_is_rejected() {
         let attrs: Attrs = serde_json::from_str(r#"{"clients": 0}"#).expect("an object");
         let error = Kvs::configure(&mut Setup::new("k", &attrs, &[], 1)).expect_err("zero clients");
-        assert_eq!(error.to_string(), "attrs.clients: expected at least 1 client that is remembered");
+        assert_eq!(error.to_string(), "attrs.clients: the session limit must be at least 1");
     }
 }

@@ -1,4 +1,4 @@
-//! Reloads running boxes with a new configuration and waits for their data to migrate.
+//! Sends a new configuration to running boxes (server processes) and waits for their data to migrate.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -32,7 +32,12 @@ pub(crate) fn settle(configuration: &Configuration, limit: Duration) -> anyhow::
         let statuses =
             configuration.boxes().into_iter().map(status).collect::<anyhow::Result<Vec<BoxStatus>>>()?;
         let pending = pending_moves(configuration, &statuses);
-        ensure!(pending.is_empty(), "after {} s: {}", limit.as_secs(), pending.join("; "));
+        ensure!(
+            pending.is_empty(),
+            "migrations are still pending after {} s: {}",
+            limit.as_secs(),
+            pending.join("; ")
+        );
         Ok(())
     })
 }
@@ -48,6 +53,6 @@ pub(crate) fn retry<T>(until: Instant, mut attempt: impl FnMut() -> anyhow::Resu
 }
 
 fn ask(configuration: &Configuration, on: BoxAddress, line: &str) -> anyhow::Result<Vec<u8>> {
-    let control = configuration.settings_of(on).control.context("a box without a control port")?;
-    Master::connect_to(control).with_context(|| format!("the box {on}"))?.ask(line)
+    let control = configuration.settings_of(on).control.context("the box has no control port")?;
+    Master::connect_to(control).with_context(|| format!("cannot connect to the box {on}"))?.ask(line)
 }

@@ -187,11 +187,11 @@ fn repeated_requests_and_parcels_change_nothing_even_if_sessions_are_evicted() {
         }
         moved += members[1].shard.ownership.keys_moved();
     }
-    assert!(moved > 30, "keys have to move a second time, and {moved} did");
+    assert!(moved > 30, "too few keys migrated a second time: {moved}");
 }
 
 #[test]
-fn a_request_that_is_committed_after_the_freeze_waits_and_follows_its_key() {
+fn a_request_for_a_migrating_key_waits_and_is_then_redirected() {
     let mut members = [Member::new(0, 9), Member::new(1, 9)];
     let operation = Operation::Put { key: key_in(1, 2), value: "v".into() };
     let put = Ask { session: members[0].open(), number: 1, operation };

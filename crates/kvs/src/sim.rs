@@ -327,8 +327,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     fn severity(&self, plan: &Plan) -> Severity {
         let defaults = Severity::of(plan);
         Severity {
-            // Only faults that hit a store are interesting, and few of the agents are stores. Faults are
-            // therefore frequent but short.
+            // Only faults that hit a store are interesting, but most agents are clients. Faults are therefore
+            // frequent but short.
             per_step: Probability::percent(40),
             longest: defaults.longest.min(Duration::from_millis(400)),
             disks: self.stores > 1,

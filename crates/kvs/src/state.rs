@@ -29,8 +29,8 @@ pub(super) struct State {
     /// The highest session index that this shard has evicted. `None` on the first shard, where sessions are
     /// opened.
     evicted_max: Option<u64>,
-    /// The rows changed since the last call of `take_rows`. Tracking starts with the first call, because a
-    /// log that is always replayed in full never takes rows.
+    /// The snapshot rows (see `rows`) that have changed since the last call of `take_rows`. Tracking starts
+    /// with the first call, because the host never calls it for a log that is always replayed in full.
     changed: Option<Changed>,
 }
 
@@ -53,7 +53,8 @@ pub(super) enum Lookup {
     Answered(Answer),
     /// The request is older than the client's last write, so it needs no response.
     Superseded,
-    /// The session is not known yet or was evicted. The request's position in the log decides.
+    /// The session is not known yet or was evicted. The outcome is decided when the request's record is
+    /// applied.
     UnknownSession,
 }
 
@@ -302,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_whose_opening_record_is_lost_is_accepted() {
+    fn a_session_whose_open_record_is_lost_is_accepted() {
         let mut state = State::new(2);
         let ann = ClientSession { index: 1, nonce: 9 };
         assert_eq!(answer(state.apply(Index(4), &ask(ann, 1, put("v")))), Some(Answer::Done));

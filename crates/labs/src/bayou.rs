@@ -17,7 +17,7 @@
 //!   are never two primaries.
 //!
 //! **Durability.** Every change to a server's state is a record in its on-disk log, and takes effect only
-//! when the record is committed there. A server therefore never propagates a write that it could lose in a
+//! once the record is durable. A server therefore never propagates a write that it could lose in a
 //! crash.
 //!
 //! Sources: Terry, Theimer, Petersen, Demers, Spreitzer and Hauser, "Managing Update Conflicts in Bayou, a
@@ -88,7 +88,7 @@ enum Record {
     Own(Change),
     /// Writes from another server.
     Learn(Missing),
-    /// A command from the master to connect to a server or disconnect from it.
+    /// A command from the master (the test driver) to connect to a server or disconnect from it.
     Switch { server: u32, up: bool },
     /// The connection state reported by the server at the other end.
     Agree { server: u32, connection: Connection },
@@ -118,8 +118,9 @@ impl Agent for Server {
                 self.anti_entropy_at = now + ANTI_ENTROPY_INTERVAL;
                 let retired = self.writes.has_retired(self.id);
                 for (&server, connection) in &self.connections {
-                    // A retired server may have stopped, so it initiates anti-entropy itself for as long as
-                    // it needs the others.
+                    // Servers normally do not initiate anti-entropy with a retired server, because it may
+                    // have stopped. A retired server that is still running therefore initiates it with all
+                    // connected servers.
                     if connection.is_up() && (retired || !self.writes.has_retired(server)) {
                         out.send(format!("server-{server}"), self.have(*connection));
                     }
@@ -337,8 +338,9 @@ impl Server {
         }
     }
 
-    /// Picks the next primary: a connected server that has been created and has not retired. That server
-    /// cannot stop until this one has committed its retirement.
+    /// Picks the next primary: a connected server that has been created and has not retired. The chosen
+    /// server cannot have stopped, because stopping requires a committed retirement write, and only this
+    /// server commits writes.
     fn heir(&self) -> Option<u32> {
         let connected = self.connections.iter().filter(|(_, connection)| connection.is_up());
         let mut servers = connected.map(|(&server, _)| server);

@@ -23,8 +23,8 @@
 //! change.
 //!
 //! Source: van Renesse and Schneider, "Chain Replication for Supporting High Throughput and Availability"
-//! (OSDI 2004). We differ in two ways. The paper uses a master to detect failures, while we use link state.
-//! The paper adds new servers at the tail, while we add them at the head.
+//! (OSDI 2004). We differ in two ways. The paper uses a central service to detect failures, while our servers
+//! treat a lost link as a crash. The paper adds new servers at the tail, while we add them at the head.
 
 pub mod sim;
 #[cfg(test)]
@@ -68,11 +68,12 @@ enum Body {
 }
 
 impl Update {
-    /// Parses a command from the master. Returns `None` if it is not an update.
+    /// Parses a command from the master (the lab's test driver). Returns `None` if it is not an update.
     pub(crate) fn from_command(line: &str) -> Option<Self> {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["add", song, url] => Some(Self::Add { song: song.to_owned(), url: url.to_owned() }),
-            // The course's master also passes on `delete SONG URL`.
+            // The master from the original course also forwards `delete SONG URL`, so accept and ignore a
+            // URL.
             ["delete", song] | ["delete", song, _] => Some(Self::Delete { song: song.to_owned() }),
             ["snapshot"] => Some(Self::Snapshot),
             _ => None,
@@ -112,14 +113,14 @@ pub struct Chain {
     ticks: u32,
 }
 
-/// The point in the next update at which the master has told this server to crash.
+/// When to crash while processing the next update, as ordered by the master.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Crash {
     AfterReceiving,
     AfterSending,
 }
 
-/// An injected bug, used for wrong submissions and to test the checkers.
+/// An injected bug, used to build deliberately wrong lab submissions and to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
@@ -136,8 +137,8 @@ pub enum Flaw {
 /// How often a server sends its status to its neighbours. Sending also detects a dead neighbour whose link
 /// still appears to be up.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
-/// A new server starts a new chain if it finds no older server within this many status intervals. Live
-/// servers must respond sooner.
+/// A new server starts a new chain if it finds no older server within this many status intervals. The
+/// protocol assumes that every live server responds within that time.
 const BOOTSTRAP_TICKS: u32 = 30;
 /// The reply of a new server that has not yet copied the history.
 const COPYING: &str = "error this server is still copying the history";

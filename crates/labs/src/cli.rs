@@ -1,8 +1,8 @@
-//! The commands for a course, which need no checkout: `ovid master`, `ovid grade`, `ovid killall` and
-//! `ovid lab`.
+//! The commands for running a course: `ovid master`, `ovid grade`, `ovid killall` and `ovid lab`. They work
+//! without a checkout of the repository.
 //!
-//! The master and the grader are Python scripts that are compiled into the program. They are written to the
-//! user's cache folder, in the layout of a checkout, and run from there.
+//! The master (the test driver) and the grader are Python scripts that are embedded in the executable. They
+//! are unpacked into the user's cache folder, with the same paths as in the repository, and run from there.
 
 mod lab;
 mod scripts;
@@ -17,7 +17,7 @@ use clap::Args;
 
 pub use self::lab::{LabCommand, run as run_lab};
 
-/// A file that is compiled into the program: its path in this project, and its contents.
+/// A file that is embedded in the executable: its path in the repository, and its contents.
 pub type File = (&'static str, &'static [u8]);
 
 // The script parses its own arguments. (A doc comment here would replace the description of each command.)
@@ -60,8 +60,8 @@ fn become_script(
     let mut command = Command::new(find_python()?);
     command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
     let this = std::env::current_exe().context("cannot find the path of this program")?;
-    // The scripts use this program as the server. All versions share one folder for the records of running
-    // processes.
+    // The scripts use this executable as the server. They keep track of the processes that they start in one
+    // folder, which all versions of ovid share.
     for (name, value) in [("OVID_BIN", this), ("OVID_RUN_DIR", state_folder()?.join("run"))] {
         if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
             command.env(name, value);
@@ -70,8 +70,8 @@ fn become_script(
     Err(command.exec()).context("Python cannot be started")
 }
 
-/// The first Python that is new enough. `python3` may be too old, and an installed wheel has an interpreter
-/// next to this program.
+/// Finds a Python interpreter of version 3.9 or later. `python3` may be too old, so versioned names are tried
+/// too. The last candidate is next to this executable, where it is if ovid was installed from a wheel.
 fn find_python() -> anyhow::Result<PathBuf> {
     const NAMES: [&str; 7] =
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];
@@ -88,12 +88,13 @@ fn find_python() -> anyhow::Result<PathBuf> {
     found.context("this command needs Python 3.9 or later on the PATH")
 }
 
-/// The folder for the records of running processes.
+/// The folder in which the scripts keep track of the processes that they start.
 fn state_folder() -> anyhow::Result<PathBuf> {
     folder_of("XDG_STATE_HOME", ".local/state")
 }
 
-/// The folder `ovid` in the XDG base directory that `variable` names, or in its default, `in_home`.
+/// The subfolder `ovid` of an XDG base directory. The base directory comes from the environment variable
+/// `variable`, and defaults to the path `in_home` under the home folder.
 fn folder_of(variable: &str, in_home: &str) -> anyhow::Result<PathBuf> {
     let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let folder = named.or_else(|| Some(std::env::home_dir()?.join(in_home)));

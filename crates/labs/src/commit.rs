@@ -1,5 +1,6 @@
 //! The *three-phase commit* lab: a playlist replicated on all servers. Each change is applied by all servers
-//! or by none.
+//! or by none. The protocol is from Dale Skeen, "Nonblocking Commit Protocols", SIGMOD 1981. Each server
+//! receives commands from a master, the lab's test driver.
 //!
 //! **Problem.** Any server may vote against a change, and any server may crash at any time. A live server
 //! must never block on a crashed one. Two-phase commit does block: a participant that has voted yes and then
@@ -10,30 +11,33 @@
 //! and decides on its own.
 //!
 //! **The three phases.** The coordinator requests a vote from every participant. If all vote yes, it sends
-//! `PreCommit`. Once all have acknowledged, it sends `Decide`. No server commits while another live server is
-//! *uncertain*: by then all are *committable*, meaning that they know that everyone voted yes.
+//! `PreCommit`. Once all have acknowledged, it sends `Decide`. A server that has voted yes is *uncertain*
+//! until `PreCommit` tells it that everyone voted yes, and *committable* afterwards. No server commits while
+//! another live server is uncertain.
 //!
 //! **Termination protocol.** If the coordinator crashes, the next live server takes over and collects the
 //! states of the others. If any server is committable, the new coordinator makes all of them committable and
 //! commits. If all are uncertain, no server can have committed, so it aborts.
 //!
-//! **Total failure.** A server that restarts alone may have missed changes. Its log holds its *group*: the
-//! servers that were participating, as far as it knew. It waits until all of them have recovered, unless a
-//! recovered server was in a smaller group that excludes the missing ones.
+//! **Total failure.** After all servers have crashed, the first one to restart may have missed changes. Each
+//! server therefore logs its *group*: the servers that are participating, as far as it knows. A restarted
+//! server waits until its whole group has recovered. It can stop waiting earlier if another recovered server
+//! has logged a smaller group that excludes the servers that are still down.
 //!
-//! **First start.** Servers with empty logs form the first group from the servers that are running. A server
-//! that starts later joins in the same way as one that restarts. A server with an empty log cannot
+//! **First start.** Initially all logs are empty, and the servers that are running form the first group. A
+//! server that starts later joins in the same way as one that restarts. A server with an empty log cannot
 //! distinguish a total failure from the very first start, so no server may start for the first time during a
-//! total failure. For the same reason, it must connect to the running servers within half a second of its
-//! first start.
+//! total failure. For the same reason, a new server must connect to the running servers within half a second
+//! of starting.
 //!
 //! **Invariants.**
 //! - A message is sent only after the state that it reports is in the log. Until then, all other events wait.
-//! - States are ordered by term and then by number. A later state includes all decisions of an earlier one.
+//! - States are ordered by term and then by sequence number. A later state includes all decisions of an
+//!   earlier one.
 //! - Messages from the coordinator of an earlier term are ignored.
 //!
-//! Source: Dale Skeen, "Nonblocking Commit Protocols", SIGMOD 1981. The paper leaves the election of a
-//! coordinator open; we use terms. A joining server receives the whole playlist.
+//! **Differences from the paper.** Skeen does not specify how a coordinator is elected. We use numbered
+//! terms, each with one coordinator. A joining server receives the whole playlist.
 
 mod display;
 mod driver;
@@ -69,7 +73,7 @@ pub struct Commit {
     election_at: Option<Time>,
     /// Whether the server has joined a group since startup.
     operational: bool,
-    /// Present from a start with an empty log until the server joins a group.
+    /// Bootstrap state. It is `Some` if the server started with an empty log and has not yet joined a group.
     first_start: Option<FirstStart>,
     /// The servers that have crashed since this one joined the group.
     failed: BTreeSet<u16>,
@@ -204,8 +208,8 @@ impl Commit {
                 awaited.remove(&from);
             }
             (Role::Elected(states), Body::State(state, operational)) => {
-                // While some servers are still operational, ignore the state of a restarted server: they may
-                // have decided without it.
+                // If this server is operational, ignore the state of a restarted server: the operational
+                // servers may have made decisions while it was down.
                 let counts = operational || !self.operational;
                 states.insert(from, if counts { *state } else { State::default() });
             }

@@ -1,28 +1,32 @@
-//! Multi-Paxos: a chat in which all servers show the same messages in the same order (the agent `paxos`).
+//! Multi-Paxos: a replicated chat service in which all servers have the same messages in the same order (the
+//! agent `paxos`). It follows van Renesse and Altinbuken, "Paxos Made Moderately Complex" (ACM Computing
+//! Surveys 2015), and uses that paper's message names.
 //!
-//! The servers use Paxos to agree on the value of each **slot** of a replicated log. A server shows the log
-//! up to the first slot whose decision it does not know.
+//! The servers use Paxos to agree on the value of each **slot** of a replicated log. Clients see the log up
+//! to the first slot whose decision their server does not know. In this lab, the client is the master, the
+//! test driver that also starts and crashes the servers.
 //!
-//! Each server plays all three roles of the paper:
-//! - The **acceptor** is the protocol's fault-tolerant memory. It promises to ignore lower ballots, and
-//!   accepts proposals that do not violate its promise.
-//! - The **leader** proposes values. A server that receives a message from its client becomes the leader
-//!   until another server preempts it.
-//! - The **replica** collects the decisions, shows the log and acknowledges messages.
+//! Each server plays all three roles that the paper defines:
+//! - The **acceptor** is the protocol's fault-tolerant memory. It promises to ignore ballots below the
+//!   highest one it has seen, and accepts proposals that do not violate that promise.
+//! - The **leader** proposes values. When a server receives a chat message from its client, it tries to
+//!   become the leader. It then leads until another server preempts it with a higher ballot.
+//! - The **replica** collects the decisions, serves the log to clients and acknowledges their messages.
 //!
-//! A value is **chosen** for a slot once a majority has accepted it in the same ballot. Three rules keep it
-//! chosen:
+//! A value is **chosen** for a slot once a majority has accepted it in the same ballot. Three rules ensure
+//! that a chosen value never changes:
 //! 1. *Ballots* are unique and totally ordered. An acceptor ignores every ballot lower than the one it has
 //!    promised.
 //! 2. *Phase 1* collects promises and accepted proposals from a majority. Any two majorities intersect, so a
-//!    new leader learns every chosen value and proposes it again instead of its own.
-//! 3. *Promises and acceptances are durable.* Every request to an acceptor is first written to its on-disk
-//!    log. The request is applied and answered once the record is committed, and is replayed after a restart.
+//!    new leader learns every chosen value, and proposes that value again for its slot.
+//! 3. *Promises and acceptances are durable.* An acceptor first writes every request to its on-disk log. It
+//!    applies and answers the request only once the record is durable, and replays the records after a
+//!    restart.
 //!
-//! Source: van Renesse and Altinbuken, "Paxos Made Moderately Complex" (ACM Computing Surveys 2015). The
-//! message names are the paper's. We differ in three ways. A server does not forward messages to a remote
-//! leader. A leader retransmits until it gets a response, so messages may be lost. Replicas fetch missed
-//! decisions from each other.
+//! This implementation differs from the paper in three ways:
+//! - A server proposes its client's messages itself, instead of forwarding them to another server's leader.
+//! - The protocol tolerates message loss, because a leader retransmits each request until it gets a response.
+//! - Replicas fetch missed decisions from each other.
 
 mod display;
 mod leader;
@@ -52,7 +56,7 @@ pub struct Ballot {
     leader: u32,
 }
 
-/// A chat message from a client. The master assigns the id.
+/// A chat message from a client. The master (the test driver) assigns the id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Chat {
     pub(crate) id: String,
@@ -141,7 +145,8 @@ pub struct Paxos {
 
 /// How often a server retransmits unanswered requests and polls a peer for missed decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Messages for slots this far beyond `next_slot` are ignored, so a lagging server must catch up first.
+/// Messages for slots at least this far beyond `next_slot` are ignored, so a lagging server must catch up
+/// first.
 const WINDOW: Slot = 1_000;
 
 impl Configure for Paxos {

@@ -1,5 +1,5 @@
-//! Checks that all daemons have the same view, and that it matches the members that the run started and the
-//! services that its client programs registered.
+//! Checks that all daemons in a chaos run have the same view, and that the view is correct: it lists exactly
+//! the members that were started and the services that the client programs registered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -41,8 +41,8 @@ pub struct Offer {
     pub health: Status,
 }
 
-/// The possible states of each service, by service id. `None` means not registered. A request that got no
-/// response leaves more than one possibility.
+/// The possible states of each service, by service id. `None` means not registered. If a request got no
+/// response, it may or may not have taken effect, so the service has several possible states.
 pub type Offers = BTreeMap<String, Vec<Option<Offer>>>;
 
 /// The actual state of a member.

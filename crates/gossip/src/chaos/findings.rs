@@ -1,4 +1,7 @@
-//! Checks the records of a run and collects its statistics and violations.
+//! Checks the records of a chaos run and collects its statistics and violations.
+//!
+//! A *life* of a daemon lasts from one start of its process until the process exits. A member is *missing*
+//! for a daemon while that daemon does not list it as alive.
 
 use std::time::Duration;
 
@@ -12,7 +15,7 @@ use super::timeline::{Contact, Timeline};
 pub struct Published {
     pub event: u64,
     pub by: usize,
-    /// Which life (process start) of the publisher's daemon accepted the event.
+    /// The life of the publisher's daemon in which the event was accepted.
     pub life: u32,
     pub sent: Duration,
     pub acknowledged: Duration,
@@ -48,13 +51,14 @@ pub struct Findings {
 /// reconnect within 15 s (the maximum backoff in `daemon::cluster::contacts`), and a refutation spreads
 /// within a few seconds.
 pub const MISSING_MAX: Duration = Duration::from_secs(20);
-/// How long a daemon may take to detect a failure. A daemon that hears from nobody waits 30 s before it
-/// declares others dead, and then suspects them again.
+/// How long a daemon may take to detect a failure. The limit allows for an isolated daemon, which waits 30 s
+/// before it declares others dead, and then suspects them again.
 pub const NOTICE_MAX: Duration = Duration::from_secs(45);
-/// An event must be delivered to a member that is reachable from the publisher for this long. A member that
-/// missed the gossip finds out from the next probes, which run every second.
+/// An event must be delivered to every member that stays reachable from the publisher for this long. A member
+/// that missed the gossip notices the gap through the digests in its probes, which run every second.
 pub const DUE_AFTER: Duration = Duration::from_secs(5);
-/// A daemon treats the items that it receives in its first 10 s as history, and runs no handlers for them.
+/// A daemon treats the events that it receives in its first 10 s as history, and runs no handlers for them.
+/// This constant adds a second of margin.
 const HISTORY_WINDOW: Duration = Duration::from_secs(11);
 /// A member that has been reachable for less than this may still be declared dead because of the preceding
 /// outage.
@@ -107,7 +111,7 @@ impl Findings {
         }
     }
 
-    /// Checks that daemons on the main side of the network detect a failed member.
+    /// Checks that a failed member is detected by every daemon that is not itself cut off by a partition.
     fn check_completeness(
         &mut self,
         timeline: &Timeline,
@@ -192,7 +196,8 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Checks a 200 s run in which three members know each other after one second and `records` follow.
+    /// Checks a 200 s run with three members. They all know each other after one second, and then `records`
+    /// happen.
     fn findings(records: &[(u64, What)], published: &[Published]) -> Findings {
         let mut all = Vec::new();
         for member in 0..3 {

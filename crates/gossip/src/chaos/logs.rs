@@ -1,6 +1,6 @@
 //! Tails the daemons' log output.
 //!
-//! A log shows a daemon's view changes immediately, even while the daemon cannot be queried. The logs are
+//! A daemon logs each membership change immediately, even while the daemon cannot be queried. The logs are
 //! polled continuously, and each line is timestamped when it is read.
 
 use std::fs::File;

@@ -61,8 +61,8 @@ struct Program {
     journal: Arc<Journal>,
     workload: Arc<WorkloadState>,
     rng: Rng,
-    /// The services that may still be modified. A service whose last change has an unknown outcome is left
-    /// alone.
+    /// The services that the program may still modify. It never touches a service again after a change with
+    /// an unknown outcome.
     ids: BTreeSet<String>,
     ids_created: u64,
 }
@@ -199,7 +199,8 @@ impl Program {
         let (sent, life) = (self.journal.now(), self.hosts.life(self.member));
         self.request("POST", &format!("/api/event/{EVENT}{event}"), format!("event {event}"))?;
         let published = Published { event, by: self.member, life, sent, acknowledged: self.journal.now() };
-        // If the daemon restarted in the meantime, we cannot tell which life accepted the event.
+        // If the daemon restarted in the meantime, we cannot tell whether the old or the new process accepted
+        // the event.
         if self.hosts.life(self.member) == life {
             self.workload.events.lock().unwrap_or_else(PoisonError::into_inner).push(published);
         }
@@ -253,8 +254,8 @@ impl Program {
             0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
             // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
-            // The first daemon never moves and is running at the end. With namespaces, every host has its own
-            // daemon at that address.
+            // This check eventually passes, because the first daemon never changes its address and is running
+            // at the end. With network namespaces, the address refers to each host's own daemon.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }

@@ -1,5 +1,7 @@
-//! Converts the records of a run into intervals: when each member was running, and when it was missing from
-//! another member's view.
+//! Converts the records of a chaos run into intervals: when each member was running, and when it was missing
+//! from another member's view.
+//!
+//! A *life* of a member lasts from one start of its daemon until that process exits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +22,7 @@ pub struct Span {
 pub struct Contact {
     pub from: Duration,
     pub until: Duration,
-    /// The life (process start) of each of the two members.
+    /// The current life of each of the two members.
     pub lives: (u32, u32),
     pub part: usize,
 }
@@ -137,7 +139,7 @@ impl Timeline {
 
     fn begin_absence(&mut self, at: Duration, by: usize, member: usize, was_dropped: bool) {
         let absences = self.absences.entry((by, member)).or_default();
-        // A failed member may be dropped a second time, when it is removed.
+        // A failed member may be reported as dead a second time, when it is removed from the member list.
         if absences.last().is_none_or(|last| last.until < self.end) {
             absences.push(Absence { from: at, until: self.end, was_dropped });
         }

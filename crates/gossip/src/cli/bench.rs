@@ -29,8 +29,8 @@ pub struct GossipArgs {
     /// The Serf executable.
     #[arg(long, default_value = "serf", value_name = "PATH")]
     peer_bin: PathBuf,
-    /// Write every sample, the machine and the command as JSON; `-` writes to standard output instead of the
-    /// table.
+    /// Write all samples, a description of the machine and the command line to this file as JSON; with `-`,
+    /// print the JSON instead of the table.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
 }

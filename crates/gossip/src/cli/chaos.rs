@@ -86,15 +86,19 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             counts.unknown,
             counts.unsent
         ),
-        format!("failures were detected {} times, after {}", findings.noticed, spread(findings.notice)),
         format!(
-            "{} event deliveries were required and took {}",
+            "failures were detected {} times; detection time: {}",
+            findings.noticed,
+            spread(findings.notice)
+        ),
+        format!(
+            "{} event deliveries were required; latency: {}",
             findings.deliveries,
             spread(findings.delivery)
         ),
         format!(
-            "longest time a live, reachable member was missing: {} ms (limit {} ms), {} in the view of {} \
-             from {:.3} s",
+            "longest time a live, reachable member was missing: {} ms (limit {} ms); {} was missing from the \
+             view of {} starting at {:.3} s",
             ms(lasts),
             ms(MISSING_MAX),
             name_of(member),

@@ -19,7 +19,8 @@ use super::{HTTP, HTTP_CONSUL};
 // struct.)
 #[derive(Debug, Args)]
 pub(super) struct DaemonArgs {
-    /// The daemon's HTTP address [default: 127.0.0.1:8080, or 127.0.0.1:8500 if the daemon is only there]
+    /// The daemon's HTTP address [default: 127.0.0.1:8080, or 127.0.0.1:8500 if the daemon listens only on
+    /// that port]
     #[arg(long, value_name = "ADDRESS", env = "OVID_GOSSIP")]
     http: Option<String>,
     /// The default address at which the daemon was found.
@@ -90,7 +91,8 @@ impl DaemonArgs {
         body: Bytes,
         on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        // The search starts its own runtime, so it cannot run inside this one.
+        // Probing the default addresses starts its own async runtime, so it must happen before this one
+        // starts.
         let daemon = self.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(self.exchange(daemon, method, target, body, on_part))

@@ -50,7 +50,7 @@ fn line_of(entry: &Value) -> String {
         "state" => format!("is {}", field("state")),
         "restarted" => "has restarted".to_owned(),
         "moved" => format!("is at {} now", field("address")),
-        "forgotten" => "is forgotten".to_owned(),
+        "forgotten" => "was removed from the member list".to_owned(),
         "registered" => format!("offers {}", field("service")),
         "deregistered" => format!("no longer offers {}", field("service")),
         "check" => {
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_is_one_line_that_a_terminal_can_show() {
+    fn a_change_is_one_line_without_control_characters() {
         let check = json!({ "member": "anna", "what": "check", "check": "port", "service": "web", "status": "critical", "output": "no\u{1b}[2J\nanswer" });
         let line = line_of(&check);
         assert!(

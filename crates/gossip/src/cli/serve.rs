@@ -168,7 +168,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let on = box_address((args.bind, args.port).into());
     let json = configuration(args, (&overlays, &keys), advertised, on)?;
     let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
-        // Omit line numbers, because they refer to the generated configuration.
+        // Omit line numbers, because they refer to the generated configuration, which the user never sees.
         let what: Vec<String> = findings
             .iter()
             .map(|finding| format!("{}: {}", finding.field.last().map_or("", String::as_str), finding.what))
@@ -277,8 +277,8 @@ fn registered(args: &ServeArgs) -> anyhow::Result<(Vec<Value>, Vec<Value>)> {
     Ok((services, host_checks))
 }
 
-/// Fails if a port is in use. The daemon itself would keep running without the port, since it may become free
-/// later.
+/// Fails early if a port is in use. Without this check the daemon would keep running and wait for the port to
+/// become free.
 fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
     for at in if args.http.is_empty() { &[HTTP_CONSUL] } else { &args.http[..] } {
@@ -319,7 +319,7 @@ fn print_next_steps(
         let is_encrypted = args.tls_certificate.is_some() && !http.ip().is_loopback();
         let scheme = if is_encrypted { "https" } else { "http" };
         let what = if overlays.len() == 1 { "this cluster" } else { "these clusters" };
-        let _ = writeln!(out, "the page of {what}: {scheme}://{http}/");
+        let _ = writeln!(out, "web page for {what}: {scheme}://{http}/");
     }
 }
 

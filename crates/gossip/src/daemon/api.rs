@@ -57,7 +57,7 @@ impl Gossip {
                     Err(why) => refused(400, why),
                 },
             },
-            _ => refused(404, "there is nothing here"),
+            _ => refused(404, "no such endpoint"),
         };
         overlay.flush(now, out);
         out.respond(exchange, response);

@@ -1,10 +1,12 @@
-//! Connects the daemon to the clients and daemons of gossiperl, which it replaces.
+//! Connects the daemon to the clients and daemons of gossiperl, an older gossip daemon that this one
+//! replaces. gossiperl calls a cluster an *overlay*. There are two cases:
 //!
-//! Local gossiperl clients talk to a cluster's gossip port, as they do with gossiperl. Their messages become
-//! cluster events, and cluster events are delivered to the subscribed clients.
-//!
-//! An overlay that is added through gossiperl's REST API, or configured with its protocol, has its own ports
-//! and uses that protocol between members. [`view`] exposes such overlays to all other kinds of client.
+//! - A *native* cluster uses ovid's own protocol between members. Local gossiperl clients talk to its gossip
+//!   port, as they would with gossiperl. Their messages become cluster events, and cluster events are
+//!   delivered to the subscribed clients.
+//! - A *gossiperl overlay* has its own ports and uses gossiperl's protocol between members. It is either
+//!   configured that way or added through gossiperl's REST API. [`view`] makes such overlays available
+//!   through DNS, the HTTP APIs and the web page.
 
 mod view;
 
@@ -61,7 +63,8 @@ pub(super) enum BridgeAction {
     Save(Saved),
 }
 
-/// The first work token used here. All other components use smaller tokens.
+/// The first token that identifies background work started by the bridge. All other components use smaller
+/// tokens.
 const FIRST_TOKEN: u64 = 1 << 63;
 /// The first port id used here.
 const FIRST_PORT: u32 = 1 << 16;
@@ -91,8 +94,8 @@ impl GossiperlBridge {
         self.overlays.restore(now, saved);
     }
 
-    /// Adds a configured cluster. A native cluster is only opened to gossiperl clients; any other also runs
-    /// gossiperl's membership protocol.
+    /// Adds a configured cluster. For a native cluster, this only lets gossiperl clients use it. For a
+    /// gossiperl overlay, it also runs gossiperl's membership protocol.
     pub(super) fn add(&mut self, now: Time, name: &str, settings: Settings, protocol: Protocol) {
         match self.overlays.insert(now, name, settings, protocol) {
             Ok(_) => self.overlays.set_configured(name),
@@ -336,7 +339,7 @@ impl GossiperlBridge {
         let seeds = settings.racks.entry(settings.rack_name.clone()).or_default();
         if !seeds.contains(&ip) {
             if seeds.len() >= SEEDS_MAX {
-                return Err(format!("an overlay has at most {SEEDS_MAX} seeds"));
+                return Err(format!("an overlay is limited to {SEEDS_MAX} seeds"));
             }
             seeds.push(ip);
             self.overlays.configure(now, overlay, settings);

@@ -1,6 +1,6 @@
 //! Health checks for this host's services.
 //!
-//! **Problem.** Every member must stop listing a broken service as healthy immediately, while a check whose
+//! **Problem.** When a service breaks, every member must learn of it immediately. However, a check whose
 //! result does not change must cause no gossip traffic.
 //!
 //! **State.** Each check has a plan ([`plan`]), its latest result, and a timer for its next run, its run

@@ -15,8 +15,8 @@
 //! encrypted and authenticated ([`keys`]).
 //!
 //! **Invariants.**
-//! - Of two updates about a member, the higher incarnation number wins, and on a tie the worse state wins.
-//!   Clocks play no part.
+//! - Of two updates about a member, the higher incarnation number wins, and on a tie the worse state wins
+//!   (left beats failed, and failed beats alive). Clocks play no part.
 //! - Only a member itself increments its incarnation number, to announce that it is alive. A member declared
 //!   failed therefore rejoins automatically and cannot be kept out.
 //! - Changes to one member's items arrive in order. A value that is quickly overwritten may be skipped.
@@ -69,7 +69,8 @@ pub use self::transport::{PacketCounters, Transmission};
 use super::coordinate::{Coordinate, Position};
 use super::model::MemberState;
 
-/// Identifies one life of a member: every start generates a new id. The upper 16 bits are a hash of the rack.
+/// Identifies one life of a member, that is, one run of its process: every start generates a new id. The
+/// upper 16 bits are a hash of the rack name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemberId(pub u64);
 
@@ -89,17 +90,17 @@ pub struct ClusterSettings {
     pub contacts: Vec<SocketAddr>,
     /// Whether to discover members by multicast while this member is alone.
     pub multicast: bool,
-    /// Whether to adopt a new address when other members observe one. False if the operator has set the
-    /// address.
+    /// Whether to adopt a new address when other members report that this member's packets come from it.
+    /// False if the operator has set the address.
     pub moves: bool,
-    /// How often each watched member is probed.
+    /// How often this member probes each of the ring successors that it monitors.
     pub probe_interval: Duration,
     /// The minimum suspicion timeout in a cluster of ten members.
     pub suspicion: Duration,
     /// How long failed members stay in the table, during which reconnects are attempted.
     pub keep_failed: Duration,
-    /// How long members that have left stay in the table. This exceeds the time for which others may still
-    /// list them as alive or failed, so that stale gossip cannot resurrect them.
+    /// How long members that have left stay in the table. Other members may still list them as alive or
+    /// failed for a while. This time is longer, so that stale gossip cannot resurrect them.
     pub keep_left: Duration,
 }
 
@@ -181,7 +182,7 @@ pub struct Cluster {
     /// Since when peers' digests have differed from ours. `synced_at` is when we last started anti-entropy.
     differs_since: Option<Time>,
     synced_at: Time,
-    /// When each member's items were last requested, for recent requests.
+    /// The time of each recent request for a member's items.
     wanted: BTreeMap<MemberId, Time>,
     /// The latest report that this member has a different address: the address, the reporter and the time.
     seen_at: (Option<SocketAddr>, MemberId, Time),
@@ -207,8 +208,9 @@ const EVENTS_MAX: usize = 1 << 20;
 
 /// The public interface. After each input, the caller drains the events and transmissions.
 impl Cluster {
-    /// Creates a member that starts at `now`. `incarnation` should exceed that of earlier lives; Unix time in
-    /// milliseconds works. If it does not, the member finds out and raises it.
+    /// Creates a member that starts at `now`. `incarnation` should exceed the incarnation numbers of the
+    /// member's earlier runs; Unix time in milliseconds works. If it is too low, other members report the
+    /// previous number, and this member raises its own.
     pub fn new(settings: ClusterSettings, incarnation: u64, mut rng: Rng, now: Time) -> Self {
         let own = MemberId(rack_bits(&settings.record.rack) | rng.number() >> 16 | 1);
         let mut members = Members::default();
@@ -311,7 +313,7 @@ impl Cluster {
     /// Publishes an item to all members. Setting an unchanged value has no effect.
     pub fn set(&mut self, now: Time, key: &str, value: impl Into<Bytes>) -> Result<(), ItemError> {
         let value = value.into();
-        let items = &self.members.get(self.own).expect("it is in its table").items;
+        let items = &self.members.get(self.own).expect("the local member is in the table").items;
         if items.get(key) == Some(&value) {
             return Ok(());
         }
@@ -340,7 +342,7 @@ impl Cluster {
             own.items.version - 1
         });
         self.push_event(ClusterEvent::Item { member: self.own, key: key.into(), value, is_old: false });
-        self.rumours.add_items(now, self.own, from.expect("it is in its table"));
+        self.rumours.add_items(now, self.own, from.expect("the local member is in the table"));
     }
 
     /// Sends a message to one member. The message is lost if the member is unreachable.
@@ -416,7 +418,7 @@ impl Cluster {
 
     /// The update that describes this member.
     fn own_update(&self, now: Time) -> Part {
-        self.member_update(now, self.own, true).expect("it is in its table")
+        self.member_update(now, self.own, true).expect("the local member is in the table")
     }
 
     /// The update that describes `member`. Set `with_record` if the receiver may not know the member yet.
@@ -459,12 +461,14 @@ impl<'c> MemberView<'c> {
     }
 }
 
-/// How long a pruned member stays in the table. By then all other members have marked it as left too.
+/// How long a member stays in the table after a force-leave with `prune`. By then all other members have
+/// marked it as left too.
 const PRUNED_AFTER: Duration = Duration::from_secs(60);
 /// How often expired members are reaped.
 const REAP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The rack's bits of a member id. Members of a rack share them, and are therefore adjacent in the ring.
+/// The bits of a member id that depend on the rack. Members of a rack share them, and are therefore adjacent
+/// in the ring, which orders all members by id.
 fn rack_bits(rack: &str) -> u64 {
     let hash = fnv(rack);
     (hash ^ hash >> 32) << 48

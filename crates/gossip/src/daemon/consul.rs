@@ -16,8 +16,8 @@
 //! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed [`WAIT_MAX`].
 //!
 //! **Invariants.**
-//! - Only `PUT` requests change state. Browsers do not send them across origins, which prevents cross-site
-//!   request forgery.
+//! - Only `PUT` requests change state. Browsers do not send cross-origin `PUT` requests without permission,
+//!   which prevents cross-site request forgery.
 //! - Endpoints that need a quorum or are otherwise unsupported return status 501. Nothing is silently
 //!   ignored.
 //!
@@ -183,7 +183,8 @@ fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
         .with_header("x-consul-lastcontact", "0")
 }
 
-/// There is no leader. Clients request it to check that the agent is ready, so this member reports itself.
+/// The address to report as the leader. There is no leader, but clients ask for it to check that the agent is
+/// ready, so this member reports itself.
 fn leader(directory: &Directory) -> String {
     directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
 }
@@ -260,7 +261,7 @@ fn done() -> HttpResponse {
 }
 
 /// Joins the trailing path segments into a name. Names may contain slashes, which only some clients
-/// percent-encode. The host does not decode `%2F`.
+/// percent-encode. The HTTP server does not decode `%2F`.
 fn path_end(parts: &[&str]) -> String {
     parts.join("/").replace("%2F", "/").replace("%2f", "/")
 }

@@ -1,14 +1,15 @@
-//! The local catalog of one cluster: its members with their services and checks, and recent events.
+//! The directory: the local catalog of one cluster's members, with their services and checks, and of recent
+//! events.
 //!
 //! The daemon applies every change here, and the client interfaces read from here: [`super::consul`],
 //! [`super::dns`] and [`super::prometheus`].
 //!
 //! **Indexes.** Every client-visible change increments an index. [`Directory::index_of`] returns the index of
-//! a topic's last change, so that a client can block until the next change. An index never decreases, even
-//! when a service disappears and comes back.
+//! the last change to a [`Topic`] (a part of the directory), so that a client can block until the next
+//! change. An index never decreases, even when a service disappears and comes back.
 //!
-//! **Limits.** The last [`EVENTS_MAX`] events are kept. The membership layer limits members and items before
-//! they get here.
+//! **Limits.** The last [`EVENTS_MAX`] events are kept. The membership layer limits the members and their
+//! data before they get here.
 
 mod names;
 #[cfg(test)]
@@ -361,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_grows_with_each_change_to_its_topic_and_never_falls() {
+    fn an_index_grows_with_each_change_to_its_topic_and_never_decreases() {
         let mut directory = Directory::starting_at(40, "a", "dc1");
         let web = Topic::Service("web".into());
         let mut former = directory.index_of(&web);
@@ -386,7 +387,7 @@ mod tests {
         directory.set_service("a", "web-1", Some(service("site")));
         assert!(is_changed(&directory), "renamed");
         directory.set_service("a", "web-2", Some(service("WEB")));
-        assert!(is_changed(&directory), "back, in capitals");
+        assert!(is_changed(&directory), "the service is registered again in upper case");
         directory.forget("a");
         assert!(is_changed(&directory), "forgotten");
     }

@@ -185,8 +185,8 @@ impl Dns {
         answer.header_mut().set_tc(!are_complete);
         let mut authority = answer.authority();
         if !has_answers && let Some(soa) = self.soa(directory) {
-            // If the SOA record does not fit, the client cannot cache the negative answer, which it should
-            // not do anyway.
+            // Ignore the error if the SOA record does not fit. The client needs it only to cache the negative
+            // answer, which it should not do anyway.
             let _ = authority.push((&self.domain, Class::IN, Ttl::ZERO, soa));
         }
         let mut additional = authority.additional();

@@ -1,8 +1,9 @@
 //! User events and queries.
 //!
-//! **Events** are delivered to each member once, in order per publisher. An event is stored as an item of its
-//! publisher, so it gets the same gossip and anti-entropy as any item. Each member has a fixed number of
-//! event slots and reuses the oldest, so late joiners still receive recent events.
+//! **Events** are delivered to each member once, in order per publisher. An event is stored as an item (a
+//! replicated key-value pair) of its publisher, so it spreads by gossip and anti-entropy like any other item.
+//! Each member has a fixed number of event slots and reuses the oldest, so late joiners still receive recent
+//! events.
 //!
 //! **Queries** spread in the same way. Members respond directly to the originator until the query's deadline.
 

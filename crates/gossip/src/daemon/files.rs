@@ -112,7 +112,7 @@ fn definitions<'a>(
             "check" => (Kind::Check, false),
             "checks" => (Kind::Check, true),
             _ => {
-                let what = "a service file has `service`, `services`, `check` and `checks`";
+                let what = "a service file may contain only `service`, `services`, `check` and `checks`";
                 findings.push(document.finding(name, what));
                 continue;
             }
@@ -128,7 +128,7 @@ fn definitions<'a>(
         }
     }
     if fields.is_empty() {
-        findings.push(document.finding("", "there is no service"));
+        findings.push(document.finding("", "the file defines no service"));
     }
     found
 }
@@ -285,7 +285,7 @@ mod tests {
             "5:27: services[2].check.intervall: unknown; do you mean `Interval`?",
             "6:3: services[3]: the check \"service:b\" is invalid: HTTP: \"10.0.0\" is not a valid host",
             "7:4: services[4].ID: web.json defines a service with the id \"web\" already",
-            "8:1: node: a service file has",
+            "8:1: node: a service file may contain only",
         ];
         assert_eq!(found.len(), expected.len(), "{found:#?}");
         for (found, expected) in found.iter().zip(expected) {
@@ -296,9 +296,11 @@ mod tests {
                 "{found} instead of {expected}"
             );
         }
-        for (wrong, why) in
-            [("[]", "expected an object"), ("{}", "there is no service"), ("{\"services\": {}}", "a list")]
-        {
+        for (wrong, why) in [
+            ("[]", "expected an object"),
+            ("{}", "the file defines no service"),
+            ("{\"services\": {}}", "a list"),
+        ] {
             assert!(errors(wrong)[0].contains(why), "{wrong}");
         }
     }

@@ -7,7 +7,7 @@
 //! - [`daemons`]: gossiperl's membership protocol between daemons.
 //! - [`rest`]: the REST API for adding, changing and inspecting overlays.
 //!
-//! [`Overlays`] ties them together. Its host owns the sockets: it passes in each datagram with the name of
+//! [`Overlays`] ties them together. The caller owns the sockets: it passes in each datagram with the name of
 //! the overlay that owns the port, calls [`Overlays::timeout`] at the deadline, and executes all [`Output`]s
 //! after each input.
 

@@ -83,7 +83,8 @@ const INVOCATIONS_MAX: usize = 4096;
 const SLOW_THRESHOLD: Duration = Duration::from_secs(1);
 
 impl Handlers {
-    /// Handlers run one at a time, so a single work `token` is enough.
+    /// Creates the handlers. `token` identifies the running command; one token is enough because handlers run
+    /// one at a time.
     pub fn new(handlers: Vec<Handler>, token: u64) -> Self {
         Self {
             handlers,

@@ -264,7 +264,8 @@ impl MemberState {
     }
 }
 
-/// A change in a native cluster, to be forwarded to its local gossiperl clients.
+/// A change in a cluster that uses ovid's own protocol. It is forwarded to the local clients that use the
+/// protocol of gossiperl, the older daemon that this one replaces.
 #[derive(Clone, Debug)]
 pub(super) enum ClientNotification {
     Event(Event),

@@ -1,5 +1,5 @@
-//! Everything that the daemon runs for one cluster on the native protocol. (Flags and settings call a cluster
-//! an overlay.)
+//! Everything that the daemon runs for one cluster that uses ovid's own membership protocol. (Flags and
+//! settings call a cluster an overlay.)
 //!
 //! The components do not know each other. This module routes outputs between them: from membership to the
 //! directory, the web page and the event handlers, and from the local health checks to membership.
@@ -37,7 +37,7 @@ use super::streams::Streams;
 
 pub(super) struct Overlay {
     settings: OverlaySettings,
-    /// The port ids and work tokens reserved for this cluster.
+    /// The port ids and the tokens for background work that are reserved for this cluster.
     ports: Ports,
     pub(super) cluster: Cluster,
     pub(super) directory: Directory,
@@ -56,7 +56,7 @@ pub(super) struct Overlay {
     /// The originator and deadline of each query that this member may respond to.
     query_origins: BTreeMap<u128, (MemberId, Time)>,
     keys: KeyGeneration,
-    /// Loopback datagrams that could not be opened. They may come from gossiperl clients.
+    /// Loopback datagrams that could not be decrypted. They may come from gossiperl clients.
     pub(super) unopened: Vec<(SocketAddr, Bytes)>,
     pub(super) client_notifications: Vec<ClientNotification>,
     /// Changes for the daemon to persist.
@@ -71,14 +71,16 @@ pub(super) struct Overlay {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ports(u32);
 
-/// The keys and key prefixes of a member's items. The prefixes for events are in [`events`].
+/// The keys and key prefixes of a member's items, the key-value pairs that it publishes. The prefixes for
+/// events are in [`events`].
 const SERVICE: &str = "service/";
 const CHECK: &str = "check/";
 const TAGS: &str = "tags";
 const COORDINATE: &str = "place";
 const KEYS: &str = "keys";
-/// A member republishes its coordinate only after moving this far. Each update costs every member a few
-/// packets, and smaller distances, within a site, do not matter for finding the nearest instance.
+/// A member republishes its network coordinate only after the coordinate has moved this far, in seconds of
+/// round-trip time. Each update costs every member a few packets, and smaller distances, such as those within
+/// a site, do not matter for finding the nearest instance.
 const MOVED_SECONDS: f32 = 0.01;
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -130,7 +132,7 @@ impl Overlay {
         let OverlayContext { settings: daemon, calendar, rng, keys, contacts } = context;
         let address = settings.advertise.unwrap_or(settings.at);
         let record = Record { name: daemon.name.as_str().into(), rack: daemon.rack.as_str().into(), address };
-        let configured = Key::read(&settings.key).expect("it was checked");
+        let configured = Key::read(&settings.key).expect("the key was validated with the settings");
         let keys = keys
             .and_then(|kept| KeyGeneration::read(&kept))
             .unwrap_or_else(|| KeyGeneration::first(configured));
@@ -324,7 +326,8 @@ impl Overlay {
             NetworkEvent::Frames { conn, ref frames } => {
                 if let Some(peer) = self.streams.peer(now, conn) {
                     if !frames.clone().all(|frame| self.cluster.received(now, peer, &mut frame.to_vec())) {
-                        // Members send only sealed packets, so this peer is not a member.
+                        // Members send only packets encrypted with the cluster key, so this peer is not a
+                        // member.
                         self.streams.hang_up(conn);
                     }
                 } else if !self.checks.network(now, event) {
@@ -520,8 +523,8 @@ impl Overlay {
                 let key = format!("{CHECK}{id}");
                 let json = |check: &Check| serde_json::to_vec(check).expect("texts");
                 if self.publish_item(now, &key, check.as_ref().map(json)).is_err() {
-                    // The status matters most, so retry without the output. Removing the previous item always
-                    // makes enough room.
+                    // The status matters most, so retry without the check's output. Removing the previous
+                    // item always makes enough room.
                     let check = check.map(|check| Check { output: String::new(), ..check });
                     self.cluster.remove(now, &key);
                     report(self.publish_item(now, &key, check.as_ref().map(json)));

@@ -10,8 +10,8 @@
 //! stream of these server-sent events:
 //! - `hello` comes first and carries the number of the latest change. A browser whose state has a different
 //!   number reloads the state.
-//! - `changes` carries the current state of each changed member, the names of reaped members, and new log
-//!   entries. It covers the changes numbered above `after`, up to and including `number`.
+//! - `changes` carries the current state of each changed member, the names of reaped members, and new
+//!   activity log entries. It covers the changes numbered above `after`, up to and including `number`.
 //! - `beat` is a heartbeat sent when nothing changes, so that a browser can detect a lost connection.
 //!
 //! **Invariants.**
@@ -100,8 +100,8 @@ const MEMBERS_MAX: usize = 10_000;
 /// The intervals between `changes` events and between heartbeats.
 const CHANGES_PERIOD: Duration = Duration::from_millis(250);
 const BEAT_PERIOD: Duration = Duration::from_secs(1);
-/// Large changes are sent less often, which limits a stream to about a megabyte per second. The delay is
-/// capped because the page treats 3.5 s of silence as a lost connection.
+/// After a large `changes` event, the next one is delayed, which limits a stream to about a megabyte per
+/// second. The delay is capped because the page treats 3.5 s of silence as a lost connection.
 const SEND_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often the displayed distances are updated. Coordinates change constantly.
 const DISTANCES_PERIOD: Duration = Duration::from_secs(10);

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn targets_are_those_of_the_wanted_services() {
+    fn targets_are_filtered_by_the_request() {
         let mut directory = directory();
         assert_eq!(targets_of(&directory, "?service=db"), ["192.168.0.7:80", "[2001:db8::7]:80"]);
         assert_eq!(
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_become_the_same_label_are_there_once() {
+    fn keys_that_map_to_the_same_label_produce_it_once() {
         let mut directory = Directory::new("a", "dc1");
         directory.set_member(member("a"));
         let meta = [("a-b".to_owned(), "1".to_owned()), ("a_b".to_owned(), "2\"".to_owned())].into();

@@ -1,4 +1,5 @@
-//! Routes network events, HTTP requests and DNS queries to the right cluster.
+//! Routes network events, HTTP requests and DNS queries to the right cluster. A cluster uses either ovid's
+//! native protocol or the protocol of the older daemon gossiperl, which calls clusters overlays.
 
 #[cfg(test)]
 mod tests;
@@ -139,7 +140,7 @@ impl Gossip {
             },
             ["sd", "prometheus"] => out.respond(exchange, prometheus::targets(&overlay.directory, request)),
             ["api", ref path @ ..] => self.api(now, index, exchange, (path, request), out),
-            _ => out.respond(exchange, refused(404, "there is nothing here; the page is at /")),
+            _ => out.respond(exchange, refused(404, "not found; the web page is at /")),
         }
     }
 

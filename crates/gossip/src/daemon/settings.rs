@@ -53,7 +53,7 @@ pub(super) struct OverlaySettings {
     /// The address that others use to reach this member, if it differs from `at`.
     #[serde(default)]
     pub(super) advertise: Option<SocketAddr>,
-    /// Whether to adopt a new address when other members observe one.
+    /// Whether to adopt a new address when other members report that this member's packets come from it.
     #[serde(default)]
     pub(super) moves: bool,
     /// The protocol between members.
@@ -83,7 +83,9 @@ fn default_overlay() -> String {
 pub fn check_overlay_name(name: &str) -> Result<(), String> {
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || "-_.".contains(character);
     if name.is_empty() || name.len() > OVERLAY_BYTES_MAX || !name.chars().all(is_allowed) {
-        return Err(format!("a name has 1 to {OVERLAY_BYTES_MAX} letters, digits, \"-\", \"_\" and \".\""));
+        return Err(format!(
+            "a name must consist of 1 to {OVERLAY_BYTES_MAX} letters, digits, \"-\", \"_\" and \".\""
+        ));
     }
     Ok(())
 }

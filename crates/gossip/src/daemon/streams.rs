@@ -1,6 +1,6 @@
 //! TCP connections between a cluster's daemons, for packets that are too large for a datagram.
 //!
-//! There is at most one connection per address, whichever side opened it. Each frame carries one sealed
+//! There is at most one connection per address, whichever side opened it. Each frame carries one encrypted
 //! packet. Idle connections are closed.
 
 use std::collections::BTreeMap;
@@ -32,10 +32,10 @@ struct Connection {
     used_at: Time,
 }
 
-/// The maximum packet size: all items of one member, or a chunk of a long member list.
+/// The maximum packet size. It must fit all data that one member publishes, or a chunk of a long member list.
 pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// Members need only a few connections at a time, so an excess must come from non-members.
+/// The connection limit. Members need only a few connections at a time, so only non-members can exceed it.
 const CONNECTIONS_MAX: usize = 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -52,7 +52,7 @@ pub(crate) const ALL: [Experiment; 7] = [
     },
     Experiment {
         name: "detection",
-        method: "A member is killed, three times, 5 s apart.",
+        method: "Three members are killed, one at a time, with 5 s between a detection and the next kill.",
         levels: |_| &[0],
         level: "",
         run: |network, _| {
@@ -68,7 +68,7 @@ pub(crate) const ALL: [Experiment; 7] = [
     },
     Experiment {
         name: "news",
-        method: "A member changes an item of 100 bytes, three times, 5 s apart.",
+        method: "A random member publishes a 100-byte value. This is done three times, with 5 s in between.",
         levels: |_| &[0],
         level: "",
         run: |network, _| {
@@ -237,7 +237,7 @@ fn traffic_since(network: &Network, (traffic, start): (Traffic, Time)) -> Vec<Sa
     ]
 }
 
-/// Creates a sample. `Experiment::run` fills in the level.
+/// Creates a sample. `what` is also its key in the JSON output. `Experiment::run` fills in the level.
 fn measured(what: &str, value: f64) -> Sample {
     Sample::new(what, 0, value)
 }
@@ -250,7 +250,7 @@ fn seconds(time: Option<Duration>) -> f64 {
 fn cell(value: Option<f64>) -> String {
     match value {
         None => "-".to_owned(),
-        Some(value) if value.is_infinite() => "not in time".to_owned(),
+        Some(value) if value.is_infinite() => "timed out".to_owned(),
         Some(value) if value == 0.0 || value >= 100.0 => format!("{value:.0}"),
         Some(value) if value >= 10.0 => format!("{value:.1}"),
         Some(value) => format!("{value:.2}"),

@@ -1,5 +1,5 @@
-//! The processes of a benchmarked store: four boxes for the store, of which up to three are used initially,
-//! and one box for the clients.
+//! Starts the boxes (server processes) for a benchmark. Four are for the store, which initially uses up to
+//! three of them, and one is for the clients.
 
 use std::fmt::{self, Write as _};
 use std::io::{BufRead, BufReader, Write as _};
@@ -70,7 +70,8 @@ impl Store {
         // Transfer leadership to the preferred leaders now, so that it does not move during the measurement.
         for (id, entry) in &configuration.agents {
             if entry.is_replicated() && entry.part().map_or(id.as_str() == "store-1", |part| part.leads) {
-                let control = configuration.settings_of(entry.on).control.context("a control port")?;
+                let control =
+                    configuration.settings_of(entry.on).control.context("the box has no control port")?;
                 let mut session = Session::attach(control, id.as_str())?;
                 retry(Instant::now() + TIMEOUT, || session.ask(&format!("log transfer {id}"), "ok"))?;
             }
@@ -112,7 +113,7 @@ impl Store {
         Ok(longest)
     }
 
-    /// The configuration with `shards` shards in which the fourth box replaces the first.
+    /// Returns a configuration with `shards` shards in which the fourth box replaces the first.
     pub(super) fn moved(&mut self, shards: u32) -> anyhow::Result<Configuration> {
         let layout =
             Layout { boxes: self.boxes[..CLIENTS].to_vec(), drain: vec![self.boxes[0]], replicas: 3, shards };

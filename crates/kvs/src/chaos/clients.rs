@@ -135,7 +135,7 @@ impl Client {
     }
 
     fn record(&self, event: Event) -> anyhow::Result<()> {
-        self.events.send(event).map_err(|_| anyhow!("the recorder ended too early"))
+        self.events.send(event).map_err(|_| anyhow!("the recorder's thread exited unexpectedly"))
     }
 }
 
@@ -146,7 +146,8 @@ fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
         match Master::connect_to(control) {
             Ok(session) => break session,
             Err(error) if Instant::now() > limit => {
-                return Err(error).with_context(|| format!("the clients' box at {control}"));
+                return Err(error)
+                    .with_context(|| format!("cannot connect to the clients' box at {control}"));
             }
             Err(_) => thread::sleep(POLL_INTERVAL),
         }

@@ -1,4 +1,5 @@
-//! The processes of a chaos run: the store's boxes, and one fault-free box for all clients.
+//! The server processes (boxes) of a chaos run: several for the store, and one that hosts all clients and is
+//! exempt from faults.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,5 +1,6 @@
-//! Simulates an operator who reconfigures the store during the faults: adding shards, changing the number of
-//! replicas, and draining and reusing boxes. A change does not wait for the previous change to finish.
+//! Simulates an operator who reconfigures the store while faults are injected. The operator adds shards,
+//! changes the number of replicas, and drains and reuses boxes (server processes). A change does not wait for
+//! the previous change to finish.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

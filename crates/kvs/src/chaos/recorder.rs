@@ -132,7 +132,7 @@ impl Operations {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => findings.undecided.push(key.clone()),
                 Verdict::NotLinearizable(call) => findings.violations.push(format!(
-                    "no order of the calls explains that {:?} of {key} was answered by {:?}",
+                    "the history is not linearizable: {:?} of {key} was answered by {:?}",
                     history.input(call),
                     history.output(call)
                 )),

@@ -70,7 +70,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             report.elapsed.as_secs_f64(),
             findings.unknown
         ),
-        format!("answered after {}", spread(findings.latency)),
+        format!("response latency: {}", spread(findings.latency)),
         format!("the longest time without an answer to any client: {} ms", ms(findings.longest_silence)),
     ];
     lines.extend(

@@ -65,7 +65,7 @@ impl Harness {
             Some((_, ClientMessage::Kvs(KvsMessage::Open { nonce }))) => {
                 self.receive(KvsMessage::Opened { session: ClientSession { index: 1, nonce } });
             }
-            other => panic!("no opening: {other:?}"),
+            other => panic!("expected a request to open a session: {other:?}"),
         }
     }
 
@@ -74,7 +74,7 @@ impl Harness {
     }
 
     fn timeout(&mut self) {
-        self.now = self.client.deadline().expect("something is under way");
+        self.now = self.client.deadline().expect("a request is in flight");
         self.input(Input::Timeout);
     }
 
@@ -86,7 +86,7 @@ impl Harness {
 }
 
 #[test]
-fn a_session_is_opened_once_and_commands_follow_one_at_a_time() {
+fn a_session_is_opened_once_and_commands_are_sent_one_at_a_time() {
     let mut harness = Harness::new(&["kvs"]);
     harness.command("put k v");
     harness.command("get k");

@@ -1,17 +1,18 @@
-//! The `boxes` scenario, which simulates whole boxes with their links, disks and ports. Three boxes run a
-//! key-value store on a replicated log. Each further box runs a client of the store, which one user drives
-//! over a simulated byte stream: through a control session, a line-based port or HTTP (`gate`).
+//! The `boxes` scenario, which simulates whole boxes (server processes) with their links, disks and ports.
+//! Three boxes run a key-value store on a replicated log. Each further box runs a client of the store. One
+//! simulated user drives each client, either through the control port or through the line-based or HTTP port
+//! of a `gate` agent.
 //!
 //! Checked properties:
 //! - *linearizable*: users get the responses that a single store executing one command at a time would give.
 //! - *answered*: no user gets a response without having sent a command.
 //! - *served*: within 30 s of simulated time after the last fault, every user whose box is running can read
-//!   every key. The limit allows for blocked streams that take as long as the outage to resume (3 s),
-//!   abandoned connection attempts (3 s), and bootstrapping a log without its third member (10 s).
+//!   every key. The limit allows 3 s for a blocked stream to resume (as long as the outage lasted), 3 s for a
+//!   connection attempt to time out, and 10 s for bootstrapping a log without its third member.
 //!
-//! In `boxes-growing`, the store is a single configuration entry that an operator keeps changing (`growth`).
-//! The same limit then also applies to *moved*: all keys and replicas end up where the final configuration
-//! places them.
+//! In `boxes-growing`, the store is a single configuration entry that an operator keeps changing (see the
+//! module `growth`). That scenario also checks *moved*: within the same 30 s, all keys and replicas end up
+//! where the final configuration places them.
 
 mod gate;
 mod growth;
@@ -203,7 +204,7 @@ impl<'a> Run<'a> {
         let mut rng = self.acts.fork();
         while let Some(unserved) = self.users.read_all(&mut self.world, &mut rng) {
             if self.world.now() >= give_up {
-                return Err(("served", format!("{SERVED_LIMIT:?} after all faults have ended {unserved}")));
+                return Err(("served", format!("{SERVED_LIMIT:?} after all faults have ended, {unserved}")));
             }
             self.run_for(CHECK_INTERVAL)?;
         }

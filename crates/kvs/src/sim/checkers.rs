@@ -146,7 +146,7 @@ impl<M: ServiceMessage> Checker<Node<M>> for Answered {
         match self.open.first_key_value() {
             None => Ok(()),
             Some(((client, _), (line, _))) => Err(format!(
-                "client {client} has no answer to {line:?}, one of {} such commands",
+                "client {client} has not answered {line:?}; unanswered commands in total: {}",
                 self.open.len()
             )),
         }

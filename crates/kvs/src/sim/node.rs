@@ -1,4 +1,5 @@
-//! Wraps stores, fronts and clients in one agent type, because a simulated world hosts only one type.
+//! Wraps stores, fronts (shard routers) and clients in one agent type, because a simulated world hosts only
+//! one type.
 
 use std::convert::Infallible;
 

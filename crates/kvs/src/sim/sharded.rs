@@ -1,9 +1,10 @@
-//! The `kvs-sharded` scenario: the keys are divided among shards of three replicas each, and fronts route the
-//! clients' requests to them. It checks the same per-key properties as the other store scenarios.
+//! The `kvs-sharded` scenario: the keys are divided among shards of three replicas each. Agents called fronts
+//! route each client request to the right shard. The scenario checks the same per-key properties as the other
+//! store scenarios.
 //!
 //! The store starts with one shard. Each front gets routes to more shards at random steps, so keys migrate
-//! while the other faults are injected. One additional property is checked, *moved*: every migration finishes
-//! once all faults have ended.
+//! while faults are injected. One additional property is checked, *moved*: every migration finishes once all
+//! faults have ended.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +67,8 @@ const FIRST_CLIENT: u32 = FIRST_FRONT + FRONTS;
 pub(super) struct Sharded<A> {
     clients: u32,
     seed: u64,
-    /// Set only for carriers without links. See [`Identity::greets`].
+    /// The handshake settings, needed only on datagram transports, which have no links. See
+    /// [`Identity::greets`].
     greets: Option<(Duration, usize)>,
     /// How many shards each front has routes to.
     shards: BTreeMap<Peer, u32>,

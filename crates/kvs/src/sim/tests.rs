@@ -176,7 +176,7 @@ fn violations(carrier: Carrier, make_store: fn(u32) -> Store, forgetful_disks: b
     runs.flatten().collect()
 }
 
-/// Asserts that some runs fail on each carrier, and returns the names of the checkers that failed.
+/// Asserts that some runs fail on each transport, and returns the names of the checkers that failed.
 fn caught(make_store: fn(u32) -> Store, forgetful_disks: bool) -> Vec<&'static str> {
     let mut checkers: Vec<&str> = Vec::new();
     for carrier in [Carrier::Stream, Carrier::Datagram] {

@@ -1,8 +1,9 @@
 //! Migrates keys to another shard, together with the client sessions.
 //!
-//! **Invariant.** If a shard has a session, the session's sequence number is at least that of every request
-//! from the session that has written one of the shard's keys, including writes at the keys' previous shards.
-//! A session that either shard has evicted must therefore be evicted after the migration.
+//! **Invariant.** A shard's sequence number for a session is at least as high as that of every write by that
+//! session to one of the shard's keys. This includes writes made before the key migrated to this shard. If
+//! either the sending or the receiving shard has evicted a session, the receiver must therefore treat it as
+//! evicted after the migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -89,6 +90,6 @@ impl State {
     }
 }
 
-/// The maximum number of sessions in a batch, at up to 30 bytes each. Less recently used clients must open
-/// new sessions.
+/// The maximum number of sessions in a batch, at up to 30 bytes each. The least recently used sessions beyond
+/// this limit count as evicted, so their clients must open new sessions.
 const CLIENTS_EXPORTED_MAX: usize = 10_000;

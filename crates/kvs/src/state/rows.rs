@@ -21,7 +21,8 @@ pub(super) struct Changed {
 }
 
 impl State {
-    /// The rows changed since the last call or restore. If there was neither, returns all rows.
+    /// Returns the rows that have changed since the last call or the last restore. The first call on a state
+    /// that was never restored returns all rows.
     pub(crate) fn take_rows(&mut self) -> Vec<Row> {
         let changed = self.changed.replace(Changed::default()).unwrap_or_else(|| Changed {
             keys: self.entries.keys().cloned().collect(),

@@ -1,4 +1,5 @@
-//! The Bayou client. It forwards each command from its master to the server named in the command.
+//! The Bayou client. It receives commands from the master (the lab's test driver), and forwards each one to
+//! the server that the command names.
 //!
 //! **Session guarantees.** Servers may be in different states, but a client that switches servers still gets:
 //! - *Read your writes:* a read returns the client's last write or a later one.
@@ -7,8 +8,8 @@
 //!   the client has issued or read.
 //!
 //! The client tracks the writes it has issued or read, and sends them as a version vector with each request.
-//! A server answers a read only once it has those writes. It accepts any write, but orders the write after
-//! those dependencies.
+//! A server answers a read only once it has those writes. It accepts a new write immediately, but orders it
+//! after those writes.
 //!
 //! A `get` times out after one second and returns `ERR_DEP`. A write also times out if its server does not
 //! respond. Such a write may still have taken effect, but the guarantees do not cover it.

@@ -29,10 +29,10 @@ impl JsonMessage for Message {
     }
 }
 
-/// The connection state between two servers: one counter per end, the lower server id first. The servers are
-/// connected while either counter is odd. `createConn` advances its own end's counter to the next odd number,
-/// and `breakConn` advances both counters to even numbers. Counters only grow, so two states merge by taking
-/// the maximum.
+/// The connection state between two servers: one counter per server, ordered by server id. The servers are
+/// connected while either counter is odd. The command `createConn` advances the counter of the server that
+/// executes it to the next odd number, and `breakConn` rounds both counters up to even numbers. Counters only
+/// grow, so two states merge by taking the maximum.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Connection([u64; 2]);
 

@@ -1,7 +1,7 @@
 //! The scenario `bayou`: servers connect, disconnect and retire at random, while two clients send each
 //! request to a random server.
 //!
-//! Each checker in [`checkers`] verifies one property from the papers.
+//! Each checker in [`checkers`] verifies one property from the Bayou papers, which [`crate::bayou`] cites.
 
 mod checkers;
 
@@ -264,8 +264,8 @@ mod tests {
         assert_eq!(wrong.violation.expect("two servers commit their own creation").steps.len(), 2);
     }
 
-    /// Sends each line to its process, as the course's master does, and returns the replies with log entries
-    /// sorted. Processes 0 to 3 are servers; 4 and 5 are clients.
+    /// Sends each script line to the process that it names, as the lab's test driver does. Returns the
+    /// replies, with log entries sorted. Processes 0 to 3 are servers; 4 and 5 are clients.
     fn play(script: &str) -> Vec<String> {
         let mut world = World::new(Settings::new(1, Carrier::Stream));
         let plan = Plan { servers: 4, ..BayouScenario.default_plan() };

@@ -114,7 +114,7 @@ pub struct Missing {
     pub tentative: Vec<Write>,
 }
 
-/// The maximum number of writes per message. The rest are sent in later rounds.
+/// The maximum number of writes per message. Further writes are sent in later anti-entropy rounds.
 const WRITES_MAX: usize = 100;
 
 /// A server's write log.
@@ -216,8 +216,9 @@ impl Writes {
         &self.version
     }
 
-    /// The primary as known to this server, which may be out of date. The primary itself is never wrong: it
-    /// has all earlier commits, because its predecessor committed nothing after naming it.
+    /// The primary as known to this server, which may be out of date. A server that considers itself the
+    /// primary is always right. It also has all earlier commits, because the previous primary committed
+    /// nothing after naming its successor.
     pub fn primary(&self) -> u32 {
         self.primary
     }

@@ -1,8 +1,9 @@
-//! The scenario `chain`: [chain replication](crate::chain) servers, and a master that crashes them, starts
-//! new ones, and sends updates and queries.
+//! The scenario `chain`: [chain replication](crate::chain) servers, and a master (the test driver) that
+//! crashes them, starts new ones, and sends updates and queries.
 //!
-//! The paper assumes fail-stop servers and reliable links, so the only faults are permanent crashes, pauses
-//! and stalled links. The master changes the chain only after all live servers know of the previous change.
+//! Chain replication assumes fail-stop servers and reliable links, so the only faults are permanent crashes,
+//! pauses and stalled links. The master changes the chain only after all live servers know of the previous
+//! change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -144,7 +145,8 @@ impl Service for Master {
         ]
     }
 
-    /// Disables injected crashes. Crashed servers must not restart, so the master crashes them itself.
+    /// Stops the simulator from injecting crashes, because it would restart the servers afterwards. The
+    /// master crashes them permanently instead.
     fn severity(&self, plan: &Plan) -> Severity {
         Severity { crashed_max: 0, ..Severity::of(plan) }
     }

@@ -1,4 +1,5 @@
-//! Runs lab scripts and checks the servers' output. A simulated master executes each line and then waits.
+//! Runs lab scripts and checks the servers' output. A simulated master (the test driver) executes each line
+//! and then waits.
 
 use ovid_agent::{Port, Session, Wire};
 use ovid_sim::{Carrier, CommandOutcome, Settings, World};
@@ -12,14 +13,15 @@ struct Master {
 }
 
 impl Master {
-    /// A master that has started this many servers.
+    /// Creates a master and starts `servers` servers.
     fn of(servers: usize) -> Self {
         let mut master = Self { world: World::new(Settings::new(1, Carrier::Stream)), live: Vec::new() };
         (0..servers).for_each(|_| drop(master.obey("addReplica")));
         master
     }
 
-    /// Executes a line as the course's master does, and returns the output of the next four seconds.
+    /// Executes a script line as the real master does, and returns the servers' output during the next four
+    /// seconds.
     fn obey(&mut self, line: &str) -> Vec<String> {
         let (verb, number) = line.split_once(' ').unwrap_or((line, ""));
         // The position in the chain, counted from the head.

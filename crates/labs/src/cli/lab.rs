@@ -18,8 +18,8 @@ pub enum LabCommand {
     List,
     /// Write an assignment and its tests to a folder; the chat room also gets starter code
     Init(InitArgs),
-    /// Check a lab: its solution must pass all tests, and each wrong submission must fail the tests that it
-    /// names
+    /// Check a lab: its solution must pass all tests, and each deliberately wrong submission must fail the
+    /// tests listed for it
     Check(CheckArgs),
 }
 
@@ -28,7 +28,8 @@ pub struct InitArgs {
     /// The folder to write to; created if needed, and existing files are kept
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// The lab, one of `ovid lab list` [default: the lab with the name of the folder, otherwise chatroom]
+    /// The lab's name, as printed by `ovid lab list` [default: the folder's name if that is a lab, otherwise
+    /// chatroom]
     #[arg(long, value_name = "NAME")]
     lab: Option<String>,
     /// For teachers: copy the whole lab, with its solution and wrong submissions, as the basis of a new lab
@@ -117,7 +118,7 @@ fn init(args: &InitArgs, files: &[File]) -> anyhow::Result<ExitCode> {
     };
     let places: Vec<_> = files.iter().filter_map(|(path, bytes)| Some((place_of(path)?, bytes))).collect();
     if places.is_empty() {
-        bail!("this program does not contain the lab; use the command `ovid`");
+        bail!("this executable does not contain the lab's files; run `ovid` instead");
     }
     if let Some((path, _)) = places.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
         bail!("{} exists already, and nothing was written: choose another folder", path.display());

@@ -1,4 +1,4 @@
-//! Unpacks the scripts that are compiled into the program, so that Python can run them.
+//! Unpacks the scripts that are embedded in the executable, so that Python can run them.
 
 use std::fs;
 use std::io::Write as _;
@@ -10,10 +10,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::File;
 
-/// Returns a cache folder that has the files in the layout of a checkout, after writing any that are missing.
+/// Writes any missing `files` into a cache folder, with the same paths as in the repository. Returns that
+/// folder.
 pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
     if files.is_empty() {
-        bail!("this program does not contain the master and the grader; use the command `ovid`");
+        bail!("this executable does not contain the master and the grader; run `ovid` instead");
     }
     let root = super::folder_of("XDG_CACHE_HOME", ".cache")?.join(format!("scripts-{}", name_of(files)));
     for (path, bytes) in files {
@@ -34,11 +35,11 @@ pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
 pub(super) enum Readers {
     /// As the user's umask allows.
     Default,
-    /// Everyone: the grader runs submissions, and the master with them, as other users.
+    /// Everyone, because the grader runs the submissions and the test driver under other user accounts.
     Everyone,
 }
 
-/// Writes a file atomically, so that a concurrent call never runs an incomplete one.
+/// Writes a file atomically, so that a concurrent `ovid` process never runs a partly written script.
 pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> anyhow::Result<()> {
     let folder = path.parent().context("the path has no parent folder")?;
     fs::create_dir_all(folder)?;

@@ -115,7 +115,7 @@ enum Event {
     /// A link to another server is down.
     Unlinked(Peer),
     Message(Peer, Message),
-    /// A command from a master, and the request to reply to if it needs a reply.
+    /// A command from a master (the test driver), and the request to reply to if it needs a reply.
     Line(Line, Option<Request>),
 }
 
@@ -166,7 +166,8 @@ impl Driver {
         if self.writing { None } else { self.events.pop_front() }
     }
 
-    /// Completes an event: logs `state` if it has changed, and otherwise releases the outputs.
+    /// Completes an event. If `state` has changed, logs it and holds the outputs back. Otherwise releases
+    /// them.
     fn finish(&mut self, state: &State, out: &mut Outbox<Message>) {
         if *state == self.logged || !self.has_log {
             return self.release(out);

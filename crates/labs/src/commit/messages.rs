@@ -1,4 +1,4 @@
-//! The messages between servers, their durable state, and the master's commands.
+//! The messages between servers, their durable state, and the commands of the master (the test driver).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +164,7 @@ impl Line {
         match words[..] {
             ["get", song] => Self::Get(song.to_owned()),
             ["add", song, url] => Self::Change(Change { song: song.to_owned(), url: Some(url.to_owned()) }),
-            // Some of the course's scripts repeat the URL, which has no effect on the vote.
+            // Some scripts from the original course also give a URL, which has no effect on the vote.
             ["delete", song] | ["delete", song, _] => {
                 Self::Change(Change { song: song.to_owned(), url: None })
             }

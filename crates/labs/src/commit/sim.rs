@@ -63,7 +63,7 @@ impl Scenario for CommitScenario {
     }
 }
 
-/// The workload: the servers and their masters.
+/// The workload: the servers, and the commands that their masters (the test drivers) send.
 #[derive(Debug)]
 struct Playlists {
     servers: u16,
@@ -78,8 +78,8 @@ struct Playlists {
     down: BTreeMap<Peer, u64>,
 }
 
-/// The commands that crash a server in the middle of a phase. A trailing space marks a command for the
-/// coordinator, which takes the id of the one server that still receives the message.
+/// The commands that crash a server in the middle of a phase. Those with a trailing space are sent to the
+/// coordinator, followed by the id of the only server that still receives the message.
 const VERBS: [&str; 6] = [
     "crashBeforeVote",
     "crashAfterVote",
@@ -275,7 +275,7 @@ impl Checker<Commit> for Agreement {
         let (count, all) = (coordinators.count(), world.peers().count());
         if states.len() < all || count != 1 {
             return Err(format!(
-                "{count} servers are coordinators, and {} of {all} have written their logs",
+                "{count} servers are coordinators (expected 1), and {} of {all} have written their logs",
                 states.len()
             ));
         }

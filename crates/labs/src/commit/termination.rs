@@ -8,7 +8,7 @@ use ovid_agent::Peer;
 use super::messages::{Body, Flaw, State};
 use super::{Commit, Role};
 
-/// The servers for which a server with an empty log waits before it forms the first group.
+/// Tracks which servers must respond before a server with an empty log may form the first group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FirstStart {
     /// Links on which no message has arrived yet. The server at the other end is running.
@@ -33,7 +33,8 @@ impl Commit {
         let Some((more, id)) = reachable.map(|id| (distance(id), *id)).min() else { return };
         let term = self.term.saturating_add(more);
         if id == self.id {
-            // A server that restarts during its own term starts a new term.
+            // If this server was the coordinator of the current term before it restarted, it starts a new
+            // term.
             self.take_over(if term == self.term { term.saturating_add(servers) } else { term });
         } else if term != self.term {
             // The elected server may not know the latest term.
@@ -68,16 +69,16 @@ impl Commit {
         // If all servers are uncertain, none has committed, so it is safe to abort.
         let aborted = || latest().next().map(|state| State { open: None, ..state.clone() });
         self.state = committable.cloned().or_else(aborted).unwrap_or_default();
-        // Terms restart after a total failure, but the new group's term must exceed that of every earlier
-        // group.
+        // After a total failure, terms are counted from 0 again. Raise the term so that it exceeds the term
+        // of every earlier group.
         let (servers, missing) =
             (u64::from(self.servers), self.state.term.saturating_add(1).saturating_sub(self.term));
         self.term = self.term.saturating_add(missing.div_ceil(servers).saturating_mul(servers));
         self.form_group(group)
     }
 
-    /// Whether all running servers have answered, and none of them has ever been in a group. The others may
-    /// never start.
+    /// Whether all running servers have answered, and none of them has ever been in a group. Servers that are
+    /// not running are not waited for, because they may never start.
     fn can_form_first_group(&self, states: &BTreeMap<u16, State>) -> bool {
         self.first_start.as_ref().is_some_and(|FirstStart { unidentified, ahead }| {
             unidentified.is_empty()

@@ -1,4 +1,5 @@
-//! One test for each claim of the paper, in a small simulated network without other faults.
+//! One test for each claim of Skeen's "Nonblocking Commit Protocols". The tests run in a small simulated
+//! network that injects no faults of its own.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use ovid_sim::{Carrier, Settings, World};
 
 use super::*;
 
-/// A group of servers, each with its own master.
+/// A group of servers, each with its own master (test driver).
 struct Lab {
     world: World<Commit>,
     servers: u16,
@@ -29,7 +30,7 @@ impl Lab {
         lab
     }
 
-    /// The first start of a server. Ids must be started in ascending order.
+    /// Starts a server for the first time. Servers must be started in order of id.
     fn start(&mut self, id: u16) {
         let peer = self.world.add(Commit::new(id, self.servers, None));
         self.world.give_log(peer);
@@ -94,7 +95,7 @@ fn a_change_aborts_if_one_server_votes_no() {
 }
 
 #[test]
-fn a_participant_that_crashes_before_its_vote_has_voted_no() {
+fn a_crash_before_voting_counts_as_a_no_vote() {
     let mut lab = Lab::new(3);
     lab.tell(1, "crashBeforeVote");
     assert_eq!(lab.tell(0, "add song URL"), ["ack abort"]);
@@ -161,7 +162,7 @@ fn after_a_total_failure_all_wait_for_the_last_server_that_failed() {
     lab.crash(2);
     lab.restart(1);
     lab.restart(0);
-    assert!(lab.tell(1, "add song2 URL").is_empty(), "server 2 may know more");
+    assert!(lab.tell(1, "add song2 URL").is_empty(), "server 2 may have a later state");
     lab.restart(2);
     assert_eq!(lab.get("song"), ["resp URL3"; 3]);
     assert_eq!(lab.get("song2"), ["resp URL"; 3], "the request was queued");
@@ -209,7 +210,7 @@ fn a_first_start_does_not_end_a_total_failure() {
     lab.crash(1);
     lab.restart(0);
     lab.start(2);
-    assert!(lab.tell(0, "add song2 URL").is_empty(), "server 1 may know more");
+    assert!(lab.tell(0, "add song2 URL").is_empty(), "server 1 may have a later state");
     lab.restart(1);
     assert_eq!(lab.get("song"), ["resp URL"; 3]);
 }

@@ -1,5 +1,6 @@
 //! The leader: collects promises in phase 1, proposes values in phase 2, and announces a decision once a
-//! majority has accepted a value. It combines the paper's leader, scouts and commanders.
+//! majority has accepted a value. It combines the leader, scout and commander processes of "Paxos Made
+//! Moderately Complex".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,9 +73,9 @@ impl Paxos {
         }
     }
 
-    /// Sends `P1a` to the acceptors that have not yet promised, starting with this server's own. The ballot
-    /// is thus durable before any other server sees it, and is never reused for different values after a
-    /// crash.
+    /// Sends `P1a` to the acceptors that have not yet promised. This server's own acceptor must promise
+    /// first, so the ballot is durable before any other server sees it. The ballot is therefore never reused
+    /// for different values after a crash.
     fn request_promises(&mut self, out: &mut Outbox<PaxosMessage>) {
         let Leader::Scouting { ballot, promised_by, .. } = &self.leader else { return };
         let request = Body::P1a { ballot: *ballot, first: self.next_slot };

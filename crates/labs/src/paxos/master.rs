@@ -1,5 +1,5 @@
-//! The master's commands (submit a message, read the log, crash the server in the middle of a phase), and the
-//! injected bugs.
+//! Handles the commands of the master (the lab's test driver), which submit a message, read the log, or crash
+//! the server in the middle of a phase. Also defines the injected bugs.
 
 use ovid_agent::Outbox;
 use serde::Deserialize;
@@ -15,7 +15,7 @@ pub(super) struct Crash {
     only_to: Option<Vec<u32>>,
 }
 
-/// An injected bug, used for wrong submissions and to test the checkers.
+/// An injected bug, used to build deliberately wrong lab submissions and to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Flaw {
@@ -27,9 +27,9 @@ pub enum Flaw {
     Minority,
     /// A new leader does not fill gaps in the log.
     Skipping,
-    /// The replica shows later slots before earlier ones.
+    /// The replica skips undecided slots, so it appends later messages to the chat log before earlier ones.
     Hasty,
-    /// A message that is chosen for two slots is shown twice.
+    /// A message that is chosen for two slots appears twice in the chat log.
     Repeating,
 }
 
@@ -70,7 +70,9 @@ impl Paxos {
                     self.crash = Some(Crash { kind: after.unwrap_or(kind).to_owned(), only_to });
                     None
                 }
-                None => Some(format!("error expected msg ID TEXT, get chatLog or crash.., not {line:?}")),
+                None => {
+                    Some(format!("error expected msg ID TEXT, get chatLog or a crash command, not {line:?}"))
+                }
             },
         }
     }

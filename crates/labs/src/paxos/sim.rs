@@ -1,8 +1,8 @@
-//! The scenario `paxos`: [Paxos](crate::paxos) chat servers, and a master that submits messages, resubmits
-//! some of them to other servers, and kills servers in the middle of a phase.
+//! The scenario `paxos`: [Paxos](crate::paxos) chat servers, and a master (the test driver) that submits
+//! messages, resubmits some of them to other servers, and kills servers in the middle of a phase.
 //!
-//! In the paper's model, servers crash and restart with their durable state, and messages may be lost,
-//! duplicated or delayed. The scenario therefore allows every fault that an on-disk log survives.
+//! Paxos assumes that servers crash and restart with their durable state, and that messages may be lost,
+//! duplicated or delayed. The scenario therefore allows every fault that leaves the durable records intact.
 
 mod model;
 
@@ -143,8 +143,8 @@ impl Service for ChatServers {
         }
     }
 
-    /// Makes every server lead once more, which recovers the values that were accepted from a leader that
-    /// then crashed.
+    /// Makes every server become the leader once more. This recovers any value whose leader crashed after
+    /// some acceptors had accepted it.
     fn last_act(&mut self, world: &mut World<Paxos>) {
         for peer in std::mem::take(&mut self.crash_pending) {
             world.crash(peer);

@@ -1,4 +1,5 @@
-//! Tests of the paper's claims and of the master's commands.
+//! Tests the claims of "Paxos Made Moderately Complex", and the commands of the master (the lab's test
+//! driver).
 
 use std::collections::BTreeSet;
 
@@ -178,7 +179,7 @@ fn a_value_is_chosen_only_once_a_majority_is_reachable() {
 }
 
 #[test]
-fn a_new_leader_proposes_again_what_may_be_chosen_and_fills_skipped_slots() {
+fn a_new_leader_reproposes_accepted_values_and_fills_gaps() {
     let mut group = Group::of(3);
     let ballot = Ballot { round: 1, leader: 2 };
     // Leader 2 crashed after one server accepted its second proposal and none accepted its first.

@@ -271,8 +271,8 @@ mod tests {
     #[test]
     fn invalid_settings_are_explained() {
         for (text, why) in [
-            ("", "a name has"),
-            ("../x,port=1", "a name has"),
+            ("", "a name must consist of"),
+            ("../x,port=1", "a name must consist of"),
             ("b", "the cluster b needs a port of its own"),
             ("b,port=0", "\"0\" is not a valid port"),
             ("b,port=1,port=2", "port is given twice"),

@@ -1,7 +1,8 @@
-//! Presents a gossiperl-protocol overlay through DNS, the HTTP APIs and the web page.
+//! Presents a gossiperl overlay through DNS, the HTTP APIs and the web page. Such an overlay is a cluster
+//! that uses the protocol of gossiperl, an older gossip daemon.
 //!
-//! Its members publish only their names, addresses and subscriptions. The protocol has no services, checks or
-//! queries.
+//! The overlay's members publish only their names, addresses and subscriptions. The protocol has no services,
+//! checks or queries.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -90,7 +91,7 @@ impl View {
         let is_gone = |member: &&Member| !members.contains_key(&member.name);
         for member in self.directory.members().filter(is_gone).cloned().collect::<Vec<_>>() {
             if member.state.is_alive() {
-                // A member disappears while alive only if it left gracefully.
+                // If a live member has disappeared from the overlay, it must have left gracefully.
                 self.set_member(now, Member { state: MemberState::Left, ..member.clone() });
             } else {
                 self.handlers.members(now, MemberChange::Reaped, std::slice::from_ref(&member));
@@ -161,7 +162,7 @@ impl View {
                 return Outcome::Carry { command: Box::new(command), response: HttpResponse::empty(204) };
             }
             (_, ["api", ..]) => refused(501, UNSUPPORTED),
-            _ => refused(404, "there is nothing here; the page is at /"),
+            _ => refused(404, "not found; the web page is at /"),
         };
         Outcome::Respond(response)
     }

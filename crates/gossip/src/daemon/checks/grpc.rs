@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_service_that_serves_is_passing() {
+    fn only_the_status_serving_is_passing() {
         let answer = |status: &str, body: &'static [u8]| {
             result_of(&HttpResponse::new("application/grpc", body).with_header("grpc-status", status))
         };

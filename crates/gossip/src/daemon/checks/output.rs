@@ -16,7 +16,7 @@ pub(super) fn tail(bytes: &[u8], written: u64) -> String {
     if text.len() <= OUTPUT_BYTES_MAX && bytes.len() as u64 >= written {
         return text.to_owned();
     }
-    let heading = format!("(the end of {written} bytes)\n");
+    let heading = format!("(tail of {written} bytes)\n");
     let mut from = text.len().saturating_sub(OUTPUT_BYTES_MAX - heading.len());
     while !text.is_char_boundary(from) {
         from += 1;

@@ -27,8 +27,8 @@ pub(super) struct Run {
     request: Option<(Box<Fetch>, u8, Time)>,
 }
 
-/// The host enforces the timeout of a command or request and reports it. A run is abandoned only after this
-/// extra time, because the work may be queued behind other work.
+/// The runtime that executes a command or request enforces its timeout and reports it. A run is abandoned
+/// only after this extra time, because it may be queued behind other work.
 const GRACE: Duration = Duration::from_secs(60);
 /// Connection attempts per host name. A name may resolve to several addresses, and each attempt uses the next
 /// address.
@@ -42,7 +42,7 @@ impl Checks {
                 Done::Ran(result) => self.finish(now, &id, command_result(result)),
                 Done::Fetched(response) => self.answered(now, &id, response),
                 Done::Failed(why) => self.failed(now, &id, why),
-                _ => self.failed(now, &id, "the host did not run the check"),
+                _ => self.failed(now, &id, "the daemon could not run the check"),
             }
         }
         self.tokens.contains(&token)
@@ -103,8 +103,8 @@ impl Checks {
         let Some(entry) = self.checks.get(id) else { return };
         let Plan::Run { schedule, task } = &entry.plan else { return };
         let why = match task {
-            Task::Command(_) => "the host did not run the command in time".to_owned(),
-            Task::Http { .. } | Task::Grpc(_) => "the host did not send the request in time".to_owned(),
+            Task::Command(_) => "the daemon did not run the command in time".to_owned(),
+            Task::Http { .. } | Task::Grpc(_) => "the daemon did not send the request in time".to_owned(),
             Task::Connect(_) => format!("no connection within {:?}", schedule.timeout),
         };
         self.finish(now, id, (Status::Critical, why));

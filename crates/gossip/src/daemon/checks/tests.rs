@@ -131,7 +131,7 @@ impl Host {
 
     /// Completes the HTTP request in flight.
     fn answer(&mut self, done: &Done) {
-        let (token, _) = self.works.pop().expect("a request is on its way");
+        let (token, _) = self.works.pop().expect("a request is in flight");
         assert!(self.checks.computed(self.now, token, done));
         self.take();
     }
@@ -182,7 +182,7 @@ fn script_exit_codes_map_to_statuses() {
 }
 
 #[test]
-fn first_runs_are_spread_over_the_interval_and_a_check_never_runs_twice_at_a_time() {
+fn first_runs_are_spread_over_the_interval_and_runs_of_a_check_never_overlap() {
     let mut host = Host::new();
     for number in 0..100 {
         host.register(CheckDefinition { id: number.to_string(), ..script(100) }).expect("valid");
@@ -204,7 +204,7 @@ fn a_command_that_never_completes_is_critical() {
     host.wait(10);
     let (late, _) = host.works.pop().expect("a command runs");
     host.wait(70);
-    assert_eq!(host.state(), (Status::Critical, "the host did not run the command in time"));
+    assert_eq!(host.state(), (Status::Critical, "the daemon did not run the command in time"));
     let announced = host.announced.len();
     assert!(host.checks.computed(host.now, late, &Done::Ran(CommandResult::exited(0, ""))));
     host.take();
@@ -213,7 +213,7 @@ fn a_command_that_never_completes_is_critical() {
 }
 
 #[test]
-fn a_new_state_is_announced_at_once_and_a_new_output_after_a_minute() {
+fn a_new_status_is_announced_immediately_and_a_new_output_after_a_minute() {
     let mut host = Host::with(ttl(1000));
     let report = |host: &mut Host, status, output| {
         host.checks.report(host.now, "service:web", status, output).expect("it has a TTL");
@@ -222,7 +222,11 @@ fn a_new_state_is_announced_at_once_and_a_new_output_after_a_minute() {
     };
     assert_eq!(report(&mut host, Status::Passing, "1"), 1);
     assert_eq!(report(&mut host, Status::Passing, "2"), 1);
-    assert_eq!(host.checks.results().next().expect("one").output, "2", "this host knows it at once");
+    assert_eq!(
+        host.checks.results().next().expect("one").output,
+        "2",
+        "the local result is updated immediately"
+    );
     host.wait(59);
     assert_eq!(report(&mut host, Status::Passing, "3"), 1);
     host.wait(2);
@@ -287,11 +291,11 @@ fn a_service_that_registers_again_keeps_its_state_and_its_next_run() {
     assert_eq!(host.state().0, Status::Passing, "the former check is gone");
     let other = CheckDefinition { service: "db".to_owned(), ..script(20) };
     host.register(other).expect("valid");
-    assert_eq!(host.state().0, Status::Critical, "nothing is known of another service");
+    assert_eq!(host.state().0, Status::Critical, "a check of another service does not inherit the status");
 }
 
 #[test]
-fn checks_that_are_left_out_are_removed_from_a_service() {
+fn checks_omitted_from_a_service_are_removed() {
     let mut host = Host::new();
     for id in ["a", "b", "c"] {
         host.register(CheckDefinition { id: id.to_owned(), ..ttl(10) }).expect("valid");
@@ -338,7 +342,7 @@ fn every_http_outcome_maps_to_a_status() {
 }
 
 #[test]
-fn an_http_check_follows_redirections_but_not_for_ever() {
+fn an_http_check_follows_a_limited_number_of_redirects() {
     let to =
         |status, location: &str| Done::Fetched(HttpResponse::empty(status).with_header("location", location));
     let mut host = Host::with(http("http://127.0.0.1:80/a/b?c"));
@@ -390,10 +394,14 @@ fn redirects_count_towards_the_timeout() {
 fn a_request_that_never_completes_is_critical() {
     let mut host = Host::with(http("http://127.0.0.1/"));
     host.begin_run();
-    let (late, _) = host.works.pop().expect("a request is on its way");
+    let (late, _) = host.works.pop().expect("a request is in flight");
     host.wait(63);
-    let missing = (Status::Critical, "the host did not send the request in time");
-    assert_eq!((host.announced.len(), host.state()), (1, missing), "the first output does not wait");
+    let missing = (Status::Critical, "the daemon did not send the request in time");
+    assert_eq!(
+        (host.announced.len(), host.state()),
+        (1, missing),
+        "the first output is announced immediately"
+    );
     assert!(host.checks.computed(host.now, late, &Done::Fetched(HttpResponse::text("late"))));
     host.take();
     assert_eq!(host.announced.len(), 1, "its late answer changes nothing");
@@ -414,7 +422,7 @@ fn a_grpc_check_queries_its_service() {
 }
 
 #[test]
-fn a_connection_that_comes_too_late_is_closed() {
+fn a_connection_that_opens_after_the_timeout_is_closed() {
     let (interval, timeout) = (Duration::from_secs(10), Duration::from_secs(2));
     let mut host = Host::with(check(Probe::Tcp { address: "127.0.0.1:22".to_owned(), interval, timeout }));
     host.begin_run();
@@ -428,7 +436,10 @@ fn a_connection_that_comes_too_late_is_closed() {
     assert!(host.network(&NetworkEvent::Opened { conn, by: Opening::Dialled(token), peer: to }));
     assert_eq!(host.requests, [NetworkRequest::HangUp { conn }]);
     assert!(host.network(&NetworkEvent::Closed { conn, why: Why::Closed }));
-    assert!(!host.network(&NetworkEvent::Closed { conn, why: Why::Closed }), "nothing is left of it");
+    assert!(
+        !host.network(&NetworkEvent::Closed { conn, why: Why::Closed }),
+        "the connection is no longer tracked"
+    );
 }
 
 #[test]
@@ -459,7 +470,7 @@ fn a_tcp_check_passes_if_it_can_connect_and_tries_all_addresses_of_a_name() {
 #[test]
 fn an_invalid_check_is_rejected_naming_the_field() {
     let mut host = Host::new();
-    let mut error = |definition| host.register(definition).expect_err("it cannot work").to_string();
+    let mut error = |definition| host.register(definition).expect_err("the check is invalid").to_string();
     assert_eq!(error(CheckDefinition { id: String::new(), ..ttl(1) }), "a check needs an id");
     assert_eq!(error(ttl(0)), "TTL: must be greater than 0");
     assert_eq!(error(script(0)), "Interval: must be greater than 0");
@@ -497,5 +508,5 @@ fn only_the_tail_of_a_long_output_is_announced() {
     host.take();
     let (_, output) = host.state();
     assert!(output.len() <= output::OUTPUT_BYTES_MAX && output.ends_with("ääthe reason"), "{output}");
-    assert!(output.starts_with("(the end of 10011 bytes)\n"), "{output}");
+    assert!(output.starts_with("(tail of 10011 bytes)\n"), "{output}");
 }

@@ -1,8 +1,9 @@
 //! Anti-entropy: two members exchange the state that one of them lacks.
 //!
-//! A member whose digest has differed from its peers' for a while sends `Buckets`, the digests of the table's
-//! 64 buckets. The peer replies with a `Summary` of its members in the differing buckets. Each side then
-//! pushes the entries for which it is newer, and requests the rest.
+//! The membership table is divided into 64 buckets, each with a digest. If a member's table has differed from
+//! its peers' for a while, it sends its bucket digests in a `Buckets` message. The peer replies with a
+//! `Summary` of its entries in the differing buckets. The member then pushes the entries of which it has a
+//! newer version, and requests those of which the peer has.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +99,7 @@ impl Cluster {
     pub(super) fn send_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (member, version) in wanted.iter().take(WANTED_MAX) {
-            // The peer will request the rest again.
+            // The response is full. The peer will request the remaining items again.
             if bytes > ANSWER_BYTES_MAX {
                 break;
             }
@@ -177,7 +178,8 @@ impl Cluster {
 
 /// The soft limit on the size of a response.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
-/// If a member's items first arrive within this time of our start, they are treated as history.
+/// If another member's items first arrive within this time after the local member started, they count as
+/// initial state instead of as new changes.
 const HISTORY_WINDOW: Duration = Duration::from_secs(10);
 /// How long to wait before requesting the same items again.
 const REQUEST_RETRY_INTERVAL: Duration = Duration::from_millis(150);

@@ -13,7 +13,7 @@ impl Cluster {
     pub(crate) fn introduce(clusters: &mut [Self]) {
         let (mut members, mut names) = (Members::default(), BTreeMap::new());
         for cluster in &*clusters {
-            let entry = cluster.members.get(cluster.own).expect("it is in its table");
+            let entry = cluster.members.get(cluster.own).expect("the local member is in the table");
             names.insert(Arc::clone(&entry.record.name), cluster.own);
             members.insert(cluster.own, entry.clone());
         }

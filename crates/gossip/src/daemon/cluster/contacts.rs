@@ -39,9 +39,10 @@ pub(super) struct Greeting {
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// The greeting number of a `Hello` that is not for a seed member.
+/// Each `Hello` carries a number that the reply echoes, normally the index of a seed. This value marks a
+/// `Hello` that is not for a seed.
 pub(super) const NOT_A_SEED: u32 = u32::MAX;
-/// The greeting number of a multicast `Hello`.
+/// The number that marks a multicast `Hello`.
 pub(super) const MULTICAST: u32 = u32::MAX - 1;
 
 impl Contacts {
@@ -68,8 +69,8 @@ impl Contacts {
         }
     }
 
-    /// The `Hello` messages that are due. A seed is retried until it responds, and again if that member is no
-    /// longer alive.
+    /// The `Hello` messages that are due. A seed is retried until it responds. Retries resume if the member
+    /// that responded is no longer alive.
     pub(super) fn due(
         &mut self,
         now: Time,
@@ -86,8 +87,8 @@ impl Contacts {
                 continue;
             }
             contact.attempts += 1;
-            // Only TCP connections resolve host names. Every second attempt uses TCP anyway, because some
-            // networks drop UDP.
+            // Use TCP if the seed is a host name, because only TCP connections resolve names. For other
+            // seeds, use TCP on every second attempt, because some networks drop UDP.
             let by_stream =
                 hosts::name_of(contact.address.ip()).is_some() || contact.attempts.is_multiple_of(2);
             let way = if by_stream { Way::Stream } else { Way::Datagram };

@@ -24,7 +24,7 @@ impl Digests {
         for value in [incarnation, u64::from(state), version] {
             hash = scramble((hash ^ value).wrapping_add(GOLDEN_RATIO));
         }
-        self.0[bucket_of(member)] ^= u32::try_from(hash >> 32).expect("half of it");
+        self.0[bucket_of(member)] ^= u32::try_from(hash >> 32).expect("the upper half of a u64 fits in u32");
     }
 
     /// The digest of the whole table. It depends on bucket order, so that equal buckets do not cancel out.
@@ -50,6 +50,6 @@ impl Digests {
 
 /// Uses the lower bits of the id, because the upper bits identify the rack.
 pub(super) fn bucket_of(member: MemberId) -> usize {
-    // Ids are odd.
+    // Ids are always odd, so skip the lowest bit.
     usize::try_from((member.0 >> 1) % BUCKETS as u64).expect("small")
 }

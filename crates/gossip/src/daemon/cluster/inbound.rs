@@ -47,8 +47,8 @@ impl Cluster {
         };
         if receiver == Receiver::Anyone {
             if let [Part::Hello { greeting }] = parts[..] {
-                // A `Hello` may be a replay, so store nothing from it. A multicast `Hello` needs only a few
-                // replies.
+                // A `Hello` may be a replay, so store nothing from it. Only a few random members reply to a
+                // multicast `Hello`.
                 let answers =
                     greeting != MULTICAST || self.rng.index(self.members.alive()) < MULTICAST_REPLIES;
                 if answers {
@@ -150,10 +150,11 @@ impl Cluster {
         self.send_with_rumours(now, peer, from, contents);
     }
 
-    /// Handles a report that this member's packets come from `address`. Hosts move, but some have several
-    /// addresses, so two members must agree before the address changes.
+    /// Handles a report that this member's packets come from `address`. The host's address may have changed,
+    /// or the host may just have several addresses. Two members must therefore report the same address before
+    /// this member adopts it.
     fn observed_address(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
-        let own = self.members.get(self.own).expect("it is in its table").record.clone();
+        let own = self.members.get(self.own).expect("the local member is in the table").record.clone();
         if !self.settings.moves || own.address == address || address.ip().is_loopback() {
             return;
         }
@@ -165,7 +166,8 @@ impl Cluster {
         self.settings.record.address = address;
         let record = self.settings.record.clone();
         self.members.change(self.own, |own| own.record = record.into());
-        let incarnation = self.members.get(self.own).expect("it is in its table").incarnation + 1;
+        let incarnation =
+            self.members.get(self.own).expect("the local member is in the table").incarnation + 1;
         self.raise_incarnation(now, incarnation);
         self.push_event(ClusterEvent::Member(self.own));
     }

@@ -5,11 +5,12 @@
 //! AES-256-GCM.
 //!
 //! **Invariants.**
-//! - No two packets use the same key and nonce. Each life of a member has a random id and seals with a key
-//!   derived from the cluster key and that id. The nonce is the packet's sequence number.
+//! - No two packets use the same key and nonce. On every start, a member picks a random id. It seals with a
+//!   key derived from the cluster key and that id. The nonce is the packet's sequence number.
 //! - Replaying a packet has no effect. The receiver has already seen its sequence number. Other members, and
-//!   later lives of the receiver, cannot open it because the receiver's id is authenticated with the packet.
-//!   Only a `Hello` can be opened by anyone, and receivers merely reply to it.
+//!   the receiver itself after a restart, cannot open it because the receiver's id is authenticated with the
+//!   packet. The exception is `Hello`, which any holder of the key can open, and receivers merely reply to
+//!   it.
 //! - During key rotation a member has several keys. It seals with the primary key and opens with any key.
 
 use std::fmt;
@@ -36,7 +37,7 @@ pub struct KeyError;
 pub struct Keyring {
     /// The first key is the primary key, which seals outgoing packets.
     keys: Vec<Key>,
-    /// The hint of each key.
+    /// The hint of each key: a few bits in the packet header that tell the receiver which key to try.
     hints: Vec<u8>,
 }
 
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_packet_is_opened_by_its_receiver_alone() {
+    fn only_the_receiver_can_open_a_packet() {
         let keys = ring(1, &[]);
         let packet = Sealer::new(ANNA, &keys).seal(key(1), Receiver::Member(BERTA), Way::Datagram, b"hello");
         assert_eq!(packet.len(), 5 + SEAL_BYTES);
@@ -358,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_as_they_are_written_and_never_shown() {
+    fn keys_round_trip_as_text_and_are_hidden_in_debug_output() {
         assert_eq!(Key::read(&format!(" {}\n", key(7).to_text())), Ok(key(7)));
         for text in ["", "abc", "AAAA"] {
             assert_eq!(Key::read(text), Err(KeyError));

@@ -1,4 +1,4 @@
-//! The membership table, including the items that each member owns.
+//! The membership table, including each member's items: the versioned key-value pairs that it publishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub(super) struct Entry {
     pub(super) record: Arc<Record>,
     pub(super) incarnation: u64,
     pub(super) state: MemberState,
-    /// When the local member saw it enter this state.
+    /// When the local member saw this member enter its current state.
     pub(super) since: Time,
     /// When a failed or departed member is reaped. All members reap it at about the same time.
     pub(super) forget_at: Time,
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_after_a_gap_are_refused_and_old_ones_change_nothing() {
+    fn a_delta_after_a_gap_is_rejected_and_a_stale_delta_is_ignored() {
         let mut own = Items::default();
         own.set("a", Some(value("1")));
         own.set("a", Some(value("2")));

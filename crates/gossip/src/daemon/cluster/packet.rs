@@ -15,8 +15,8 @@ pub(super) const BUCKETS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
-    /// Discovers the member at an address. It is sealed for anyone and can be replayed, so receivers store
-    /// nothing from it. `Welcome` echoes the number.
+    /// Discovers the member at an address. Any holder of the cluster key can decrypt it, and it can be
+    /// replayed, so receivers store nothing from it. `Welcome` echoes its number.
     Hello {
         greeting: u32,
     },
@@ -64,7 +64,8 @@ pub(super) enum Part {
         to: u64,
         items: Vec<(Arc<str>, Item)>,
     },
-    /// The sender has a member's items up to this version, but they are too large to piggyback.
+    /// The sender has a member's items (its published key-value pairs) up to this version, but they are too
+    /// large to piggyback.
     Newer {
         member: MemberId,
         version: u64,
@@ -84,7 +85,8 @@ pub(super) enum Part {
     },
 }
 
-/// A member's state. Of two updates, the higher incarnation number wins, and on a tie the worse state wins.
+/// A member's state. Of two updates, the higher incarnation number wins. On a tie the worse state wins: left
+/// beats failed, and failed beats alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MemberUpdate {
     pub(super) member: MemberId,

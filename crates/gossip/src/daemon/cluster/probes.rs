@@ -1,10 +1,10 @@
 //! Failure detection: tracks outstanding probes and indirect probe requests.
 //!
-//! Each member watches the next two members in a ring. Every member is therefore watched by two others, and a
-//! failure is noticed within one probe interval. (SWIM picks targets at random, so some failures go unnoticed
-//! for three intervals or more.) A member also probes a random member occasionally, to compare digests. An
-//! unanswered probe is retried, first directly and then indirectly, before the target is suspected
-//! ([`Attempt`]).
+//! The members form a ring, ordered by id, and each member watches (regularly probes) its two successors.
+//! Every member is therefore watched by two others, and a failure is noticed within one probe interval. (SWIM
+//! picks targets at random, so some failures go unnoticed for three intervals or more.) A member also probes
+//! a random member occasionally, to compare digests. An unanswered probe is retried, first directly and then
+//! indirectly, before the target is suspected ([`Attempt`]).
 //!
 //! Lifeguard (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 //! Detection", DSN-W 2018): a member that is slow itself waits longer before it suspects others.
@@ -40,12 +40,13 @@ struct Probe {
     previous: Option<(u64, Time)>,
     deadline: Time,
     attempt: Attempt,
-    /// How many helpers were sent a `PingReq` and have not replied at all.
+    /// How many helpers were sent a `PingReq` and have not replied at all. A helper is a member that is asked
+    /// to probe the target indirectly.
     missing_nacks: u8,
 }
 
-/// Probes are retried because packets get lost. Suspicions are gossiped to every member, so they should
-/// rarely be wrong.
+/// The successive attempts of one probe. Probes are retried because packets get lost, and a false suspicion
+/// is costly: it is gossiped to every member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Attempt {
     First,
@@ -128,7 +129,8 @@ impl Probes {
             Attempt::First | Attempt::Second => self.ack_timeout() / 2,
             Attempt::Third | Attempt::Fourth => self.ack_timeout() * 3 / 4,
         };
-        // The last attempt's helpers have no time to send a nack, so keep the previous count.
+        // The last attempt ends before its helpers can send a nack, so keep the count of missing nacks from
+        // the previous attempt.
         let previous = self.probes.get(&member).copied();
         let missing_nacks =
             if attempt == Attempt::Fourth { previous.map_or(0, |probe| probe.missing_nacks) } else { others };

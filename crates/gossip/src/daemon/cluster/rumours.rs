@@ -1,4 +1,5 @@
-//! The queue of updates to gossip. Each member forwards an update to a few others, which do the same.
+//! The queue of rumours, which are the updates to gossip. Each member forwards an update to a few others,
+//! which do the same.
 //!
 //! The queue records which members have changed, not encoded messages, so a packet always carries the latest
 //! state. A member that misses a rumour catches up soon afterwards through anti-entropy.

@@ -1,7 +1,8 @@
-//! Suspicion timers: how long each suspected member has to refute.
+//! Suspicion timers: how long each suspected member has to refute the suspicion before it is declared dead.
 //!
-//! As in Lifeguard, the timeout starts long and shrinks with each independent confirmation. An isolated
-//! member therefore takes a long time to declare others dead, while a real failure is confirmed quickly.
+//! As in Lifeguard (Dadgar, Phillips and Currey, DSN-W 2018), the timeout starts long and shrinks with each
+//! independent confirmation. An isolated member therefore takes a long time to declare others dead, while a
+//! real failure is confirmed quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,8 +31,8 @@ const CONFIRMATIONS: usize = 2;
 /// The maximum timeout as a multiple of the minimum. It applies while there are no confirmations.
 const TIMEOUT_MULTIPLIER_MAX: u32 = 5;
 
-/// Extra time for members that have not probed the suspect themselves, since they may have missed its
-/// refutation. The members whose probes failed declare it dead first.
+/// Extra time before a member that has not probed the suspect itself declares it dead, since that member may
+/// have missed the refutation. The members whose probes failed therefore declare it dead first.
 const UNPROBED_DELAY: Duration = Duration::from_millis(1500);
 
 impl Suspicions {

@@ -71,7 +71,8 @@ fn an_isolated_member_causes_no_false_positives_in_others() {
 fn a_member_finds_the_others_after_all_of_them_have_restarted() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 20);
-        // After restarting, the others do not know this member and cannot open its packets.
+        // After restarting, the others have new ids. They do not know this member, and cannot decrypt the
+        // packets that it addresses to their old ids.
         let others = || (0..20).filter(|member| *member != 7);
         others().for_each(|member| network.sim.kill(member));
         others().for_each(|member| network.start(member));
@@ -81,7 +82,7 @@ fn a_member_finds_the_others_after_all_of_them_have_restarted() {
 }
 
 #[test]
-fn items_of_any_size_reach_all_in_the_order_of_their_changes() {
+fn items_of_any_size_reach_all_members_in_order() {
     let mut network = Network::joined(8, 10);
     let long = Bytes::from(vec![b'x'; ITEM_BYTES_MAX - 10]);
     for step in 0..50 {

@@ -83,7 +83,8 @@ impl Cluster {
                 self.probes.sent(now, member, number, attempt, helpers);
             }
             ProbeTimeout::Suspect(member) => {
-                // The member may have restarted with a new id, in which case it can only open a `Hello`.
+                // The member may have restarted with a new id. It then cannot decrypt packets addressed to
+                // its old id, so send a `Hello` too.
                 if let Some(at) = self.address_of(member) {
                     self.transport.greet(Some(at), Way::Datagram, NOT_A_SEED);
                 }
@@ -234,8 +235,8 @@ impl Cluster {
         self.rumours = rumours;
     }
 
-    /// Sends rumours to one ring successor and a few random members, mostly in this rack. Random targets
-    /// alone would miss one member in 400, and the ring rarely misses the same member.
+    /// Sends rumours to one ring successor and a few random members, mostly in this rack. With random targets
+    /// alone, a rumour would miss one member in 400. The ring successors almost always cover those members.
     pub(super) fn gossip_round(&mut self, now: Time) {
         let neighbours = self.watched(WATCHED);
         self.rumours.rounds = self.rumours.rounds.wrapping_add(1);

@@ -1,4 +1,5 @@
-//! The packet layer: seals and opens packets, and tracks each peer's address and received sequence numbers.
+//! The packet layer: seals (encrypts and authenticates) and opens packets, and tracks each peer's address and
+//! received sequence numbers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use super::MemberId;
 use super::keys::{Key, Keyring, Opened, Receiver, ReplayWindow, SEAL_BYTES, Sealer, Way};
 use super::packet::Part;
 
-/// A packet for the host to send.
+/// A packet for the caller to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Transmission {
     Datagram {
@@ -49,7 +50,7 @@ pub(super) struct PeerState {
     /// When the last packet arrived. `address` is the source of the last datagram.
     pub(super) last: Time,
     pub(super) address: Option<SocketAddr>,
-    /// When the peer was last prompted to introduce itself or to refute.
+    /// When the peer was last asked to send its member record, or told to refute a claim about it.
     pub(super) prompted_at: Option<Time>,
     /// The key that sealed the peer's last packet.
     key: Key,
@@ -151,7 +152,8 @@ impl Transport {
         self.peers.get(&member)
     }
 
-    /// Rate-limits prompts to a member. Returns whether one may be sent now.
+    /// Rate-limits prompts, which ask a member to send its record or to refute a claim about it. Returns
+    /// whether a prompt may be sent now.
     pub(super) fn may_prompt(&mut self, now: Time, member: MemberId) -> bool {
         let Some(peer_state) = self.peers.get_mut(&member) else { return false };
         let may = peer_state.prompted_at.is_none_or(|at| now.since(at) >= PROMPT_INTERVAL);

@@ -15,7 +15,7 @@ use crate::daemon::model::MemberState;
 /// Otherwise the two sides of a healed partition would declare each other dead, although both are alive.
 const RECENT_FAILURE: Duration = Duration::from_secs(10);
 /// Incarnation numbers start at the Unix time in milliseconds. Larger values than this are rejected, because
-/// they would leave no room to refute.
+/// a refutation needs a still higher number.
 const INCARNATION_MAX: u64 = 1 << 62;
 /// The maximum length of a member or rack name, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
@@ -133,7 +133,7 @@ impl Cluster {
             return;
         }
         let name = record.name.clone();
-        // Keep the items of the member's previous life until it publishes new items.
+        // Keep the items from before the member's restart until it publishes new items.
         let previous = Arc::make_mut(&mut self.names)
             .insert(name.clone(), member)
             .and_then(|previous| self.drop_member(previous));
@@ -167,8 +167,8 @@ impl Cluster {
         };
         let known = self.members.get(holder).map_or(0, |entry| entry.incarnation);
         if holder != self.own {
-            // A restarted member's clock may be behind. Tell it about its previous life so that it raises its
-            // incarnation number.
+            // A restarted member's clock may be behind, which makes its incarnation number too low. Send it
+            // the entry from before its restart, so that it raises the number.
             if incarnation <= known && self.transport.may_prompt(now, member) {
                 let member_update = self.member_update(now, holder, true);
                 if let Some(member_update) = member_update {
@@ -189,7 +189,7 @@ impl Cluster {
 
     /// Refutes an update that claims that this member is not alive.
     fn refute(&mut self, now: Time, incarnation: u64, kind: &UpdateKind) {
-        let own = self.members.get(self.own).expect("it is in its table");
+        let own = self.members.get(self.own).expect("the local member is in the table");
         if self.has_left || incarnation < own.incarnation || matches!(kind, UpdateKind::Alive(_)) {
             return;
         }
@@ -222,15 +222,16 @@ impl Cluster {
         if was_alive == Some(true) {
             debug!("gossip: member suspected name={}", self.name_of(member));
             self.push_event(ClusterEvent::Member(member));
-            // The member's watchers probe it to confirm the suspicion independently.
+            // The members that precede the suspect in the ring probe it, to confirm the suspicion
+            // independently.
             if self.watched(2 * super::probes::WATCHED).contains(&member) && !self.probes.is_running(member) {
                 self.probe(now, member);
             }
         }
     }
 
-    /// The minimum suspicion timeout. It grows with the cluster, because each false positive costs more. It
-    /// is capped because gossip reaches ten thousand members in a fraction of that time.
+    /// The minimum suspicion timeout. It grows with the cluster size, because each false positive costs more.
+    /// It is capped, because gossip reaches even ten thousand members in a fraction of the capped timeout.
     fn suspicion_timeout_min(&self) -> Duration {
         let members = self.members.alive().clamp(10, 100);
         self.settings.suspicion * members.ilog2() / 10_u32.ilog2()

@@ -218,7 +218,7 @@ fn check_capacity(directory: &Directory, checks: &[CheckDefinition]) -> Result<(
     let own = directory.own();
     let new = checks.iter().filter(|check| directory.check(own, &check.id).is_none()).count();
     if new > 0 && directory.checks_of(own).count() + new > CHECKS_MAX {
-        return Err(refused(429, format!("a member has at most {CHECKS_MAX} checks")));
+        return Err(refused(429, format!("a member is limited to {CHECKS_MAX} checks")));
     }
     Ok(())
 }
@@ -269,7 +269,7 @@ fn maintenance(
     }
     if flag(request, "enable")? {
         let reason = request.param("reason").filter(|reason| !reason.is_empty());
-        let reason = reason.unwrap_or_else(|| "Maintenance, without a reason given.".to_owned());
+        let reason = reason.unwrap_or_else(|| "Maintenance mode is enabled; no reason was given.".to_owned());
         return Ok(execute(Command::RegisterCheck { check: maintenance_check(service, reason) }));
     }
     let check = maintenance_id(&service);

@@ -1,4 +1,7 @@
-//! Blocking queries: requests that are held until their result changes.
+//! Consul's blocking queries: requests that are held until their result changes.
+//!
+//! Each query watches a topic, which is one part of the service directory. A topic's index increases whenever
+//! the topic changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

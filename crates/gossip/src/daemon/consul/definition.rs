@@ -76,7 +76,7 @@ fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
     let weights = Fields::of(&fields.path_of("Weights"), value)?;
     let passing = weights.number("Passing")?.unwrap_or(1);
     if passing == 0 {
-        return Err(weights.error("Passing", "the weight of a passing service is at least 1"));
+        return Err(weights.error("Passing", "the weight of a passing service must be at least 1"));
     }
     Ok(Weights { passing, warning: weights.number("Warning")?.unwrap_or(1) })
 }
@@ -97,7 +97,7 @@ fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefiniti
         Some(_) => return Err(fields.error("Checks", "expected a list of checks")),
     }
     if values.len() > CHECKS_MAX {
-        return Err(fields.error("Checks", format!("a service has at most {CHECKS_MAX} checks")));
+        return Err(fields.error("Checks", format!("a service is limited to {CHECKS_MAX} checks")));
     }
     let is_only = values.len() == 1;
     let mut checks: Vec<CheckDefinition> = Vec::new();
@@ -245,7 +245,7 @@ mod tests {
     use super::*;
 
     fn why(value: &Value) -> String {
-        service("", value).expect_err("a mistake").to_string()
+        service("", value).expect_err("the definition is invalid").to_string()
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn check_and_checks_both_count_and_get_numbers() {
+    fn the_fields_check_and_checks_are_combined_and_numbered() {
         let value = json!({
             "Name": "web", "Check": {"TTL": "1s"},
             "Checks": [{"TCP": "localhost:80", "Interval": "100ms"}, {"CheckID": "own", "Args": ["true"], "Interval": "5s"}],

@@ -29,7 +29,7 @@ pub(super) enum Test {
 pub(super) enum FilterError {
     #[error("the filter is longer than {TEXT_BYTES_MAX} bytes")]
     TooLong,
-    #[error("the filter has more than {DEPTH_MAX} levels")]
+    #[error("the filter has more than {DEPTH_MAX} levels of nesting")]
     TooDeep,
     #[error("the filter has an unterminated string")]
     UnterminatedString,
@@ -45,8 +45,8 @@ pub(super) enum FilterError {
 
 const TEXT_BYTES_MAX: usize = 4096;
 const DEPTH_MAX: usize = 32;
-/// The maps with user-defined keys. Selecting a missing key in one of them fails to match instead of being an
-/// error.
+/// The maps with user-defined keys. A filter that selects a missing key in one of them is not an error: it
+/// just does not match.
 const MAPS: [&str; 7] = [
     "Meta",
     "NodeMeta",
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_of_the_documentation_hold() {
+    fn expressions_from_consuls_documentation_match() {
         for filter in [
             "Service.Tags contains \"v1\"",
             "\"v1\" in Service.Tags",

@@ -253,7 +253,9 @@ fn index(response: &HttpResponse) -> u64 {
 #[test]
 fn a_blocking_query_returns_when_its_topic_changes() {
     let mut daemon = Daemon::new();
-    let first = daemon.ask(&HttpRequest::new("GET", "/v1/health/service/web?index=0")).expect("at once");
+    let first = daemon
+        .ask(&HttpRequest::new("GET", "/v1/health/service/web?index=0"))
+        .expect("an immediate response");
     let target = format!("/v1/health/service/web?index={}&wait=10s", index(&first));
     assert_eq!(daemon.ask(&HttpRequest::new("GET", &target)), None);
     let waiting = Exchange(daemon.exchange);
@@ -272,7 +274,7 @@ fn a_blocking_query_returns_when_its_topic_changes() {
 #[test]
 fn a_blocking_query_times_out_or_is_dropped_on_disconnect() {
     let mut daemon = Daemon::new();
-    let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("at once");
+    let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("an immediate response");
     for wait in ["1s", "2s", "1000h"] {
         let target = format!("/v1/catalog/nodes?index={}&wait={wait}", index(&first));
         assert_eq!(daemon.ask(&HttpRequest::new("GET", &target)), None);
@@ -284,16 +286,16 @@ fn a_blocking_query_times_out_or_is_dropped_on_disconnect() {
 }
 
 #[test]
-fn an_index_from_before_a_restart_is_answered_at_once() {
+fn an_index_from_before_a_restart_is_answered_immediately() {
     let mut daemon = Daemon::new();
     let target = "/v1/catalog/services?index=999999&wait=10s";
-    assert!(index(&daemon.ask(&HttpRequest::new("GET", target)).expect("at once")) < 999_999);
+    assert!(index(&daemon.ask(&HttpRequest::new("GET", target)).expect("an immediate response")) < 999_999);
 }
 
 #[test]
 fn the_number_of_blocking_queries_is_limited() {
     let mut daemon = Daemon::new();
-    let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("at once");
+    let first = daemon.ask(&HttpRequest::new("GET", "/v1/catalog/nodes")).expect("an immediate response");
     let request = HttpRequest::new("GET", &format!("/v1/catalog/nodes?index={}", index(&first)));
     for _ in 0..WAITING_MAX {
         assert_eq!(daemon.ask(&request), None);

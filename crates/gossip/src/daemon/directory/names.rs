@@ -8,8 +8,8 @@ use super::super::model::Service;
 pub(super) struct Names {
     /// Keyed by lowercase name.
     named: BTreeMap<String, Named>,
-    /// The index at which any name last lost its final instance. Unknown names report this index, so that a
-    /// name's index never decreases.
+    /// The change index at which a name most recently lost its last instance. Unknown names report this
+    /// index, so that a name's index never decreases.
     vanished: u64,
 }
 

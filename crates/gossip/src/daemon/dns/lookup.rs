@@ -150,7 +150,7 @@ impl Dns {
         let member = &*instance.member.name;
         let of_member =
             instance.service.address.is_empty().then(|| self.member_name(directory, member)).flatten();
-        // A member's name may not be valid in DNS. An address name always is.
+        // A member's name may not be valid in DNS. Fall back to `HEX.addr`, which always is.
         let target = of_member.or_else(|| self.in_overlay(directory, &[&hex(ip), ADDR]))?;
         Some((target, Some(ip)))
     }
@@ -168,7 +168,8 @@ impl Dns {
     }
 }
 
-/// The cluster whose name ends `labels`, or else a cluster whose dotted name ends with `labels`.
+/// Finds the cluster whose name is a suffix of `labels`, or else a cluster whose dotted name has `labels` as
+/// a suffix.
 pub(super) fn named<'d>(overlays: &[&'d Directory], labels: &[&str]) -> Option<&'d Directory> {
     let is_named = |overlay: &&&Directory| without_overlay(overlay.overlay(), labels).len() < labels.len();
     let is_above = |overlay: &&&Directory| is_in(overlay.overlay(), &labels.join("."));
@@ -273,7 +274,7 @@ fn own_ip(directory: &Directory) -> Option<IpAddr> {
     directory.member(directory.own()).map(ip)
 }
 
-/// An address as the label of a name.
+/// Encodes an IP address in hexadecimal, for use as a DNS label.
 fn hex(ip: IpAddr) -> String {
     match ip {
         IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),

@@ -1,4 +1,5 @@
-//! The layer below all of an overlay's messages: encryption, deduplication, statistics and the send queue.
+//! The layer below all messages of a gossiperl overlay (a cluster): encryption, deduplication, statistics and
+//! the send queue.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -22,7 +23,7 @@ pub struct Datagram {
     pub bytes: Bytes,
 }
 
-/// The clock and randomness that the host provides.
+/// The clock and randomness that the caller provides.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub calendar: Calendar,
@@ -196,7 +197,7 @@ pub(super) fn hash_of(envelope: &[u8]) -> MessageHash {
     *Sha256::digest(envelope).first_chunk().expect("a hash has 32 bytes")
 }
 
-/// Splits a list into chunks that each fit in a packet alongside `beside` bytes of other fields. Returns at
+/// Splits a list into chunks that each fit in a packet alongside `overhead` bytes of other fields. Returns at
 /// least one chunk.
 pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, overhead: usize) -> Vec<Vec<V>> {
     // Subtract the IV, the MAC and the padding. The envelope encodes the rest as base64.

@@ -1,8 +1,10 @@
-//! Packet encryption: AES-256-CBC, with the initialisation vector (IV) at the start of the packet.
+//! Packet encryption in the protocol of gossiperl, an older gossip daemon: AES-256-CBC, with the
+//! initialisation vector (IV) at the start of the packet.
 //!
-//! gossiperl cannot detect tampering. It ignores everything after the first struct in a packet, so ovid
-//! daemons append an HMAC there that only they verify. gossiperl also switches keys immediately, which cuts
-//! off members that still have the old key. Here an old key stays valid for [`OVERLAP`].
+//! gossiperl cannot detect tampering. It ignores everything after the first Thrift struct in a packet, so
+//! ovid daemons append an HMAC there, which only ovid daemons verify. gossiperl also switches keys
+//! immediately, which cuts off members that still have the old key. In ovid, an old key stays valid for
+//! [`OVERLAP`].
 
 use std::fmt;
 use std::time::Duration;
@@ -164,7 +166,7 @@ impl Key {
 /// Generates unpredictable, unique values: IVs, message ids and tokens.
 pub struct Nonces {
     secret: Hmac<Sha256>,
-    /// Differs on every start, in case the secret does not.
+    /// A value that differs on every start, so that outputs stay unique even if the secret is reused.
     start: u64,
     used: u64,
 }

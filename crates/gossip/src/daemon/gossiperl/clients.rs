@@ -1,4 +1,5 @@
-//! Local client programs that use an overlay through gossiperl's protocol.
+//! Serves local client programs that use a cluster (an overlay, in gossiperl's terms) through gossiperl's
+//! protocol.
 //!
 //! **Messages.** A client sends a digest (gossiperl's heartbeat message) every two seconds, and considers
 //! itself connected while it gets acks. Its first digest binds its name to its secret. A client subscribes to
@@ -78,7 +79,8 @@ const MEMBERS_MAX: usize = 20_000;
 /// The maximum length of a name, secret, id or message type.
 pub(super) const TEXT_BYTES_MAX: usize = 255;
 
-/// Whether a sender is a client. Any other address belongs to a daemon, even on the same host.
+/// Whether a sender is a client, judging by its address. Clients send from 127.0.0.1 or ::1. Any other
+/// address belongs to a daemon, even on the same host.
 pub fn is_client(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST
@@ -295,10 +297,10 @@ impl LocalClients {
     ) -> Result<(), Rejection<'a>> {
         let refused = |code, why| Err(Rejection { entity: "", name, reply_id: "", code, why });
         if name.is_empty() || name.len() > TEXT_BYTES_MAX || secret.len() > TEXT_BYTES_MAX {
-            return refused(400, "names and secrets have up to 255 bytes");
+            return refused(400, "names and secrets are limited to 255 bytes");
         }
         if *name == self.channel.settings.member_name || self.members.contains_key(name) {
-            return refused(409, "a daemon has this name");
+            return refused(409, "a daemon already uses this name");
         }
         // The name of an unreachable client may be reused, although the client is still listed.
         let is_gone =
@@ -309,7 +311,7 @@ impl LocalClients {
         }
         if let Some(client) = self.clients.get_mut(name) {
             if client.secret != secret {
-                return refused(401, "another client has this name, and another secret");
+                return refused(401, "another client uses this name with a different secret");
             }
             (client.address, client.key) = (address, key);
             if let Some(change) = client.liveness.hear(now, now, &self.channel.settings) {

@@ -1,8 +1,9 @@
-//! gossiperl's membership protocol, for overlays that include gossiperl daemons.
+//! The membership protocol of gossiperl, an older gossip daemon. It is used in overlays (clusters) that
+//! include gossiperl daemons.
 //!
-//! **Problem.** Every two seconds, each daemon sends a digest to another daemon, whose ack lists the members
-//! that it has heard from. gossiperl trusts all of this. As a result, stale information overwrites newer
-//! information, a forged ack adds members, and a fast clock hides a failure.
+//! **Problem.** Every two seconds, each daemon sends a digest (a heartbeat message) to another daemon, whose
+//! ack lists the members that it has heard from. gossiperl trusts all of this. As a result, stale information
+//! overwrites newer information, a forged ack adds members, and a fast clock hides a failure.
 //!
 //! **State.** The members with their last heartbeat on the local clock, the unacknowledged digests, and other
 //! daemons' subscriptions.
@@ -12,7 +13,8 @@
 //!   nonexistent members, and a replayed packet cannot change an address.
 //! - A heartbeat is accepted only if it is newer than the known heartbeat. Relaying never moves it forward,
 //!   so daemons cannot keep a dead member alive among themselves.
-//! - ovid daemons sign their packets. Once a daemon has signed, unsigned packets in its name are ignored.
+//! - ovid daemons sign their packets. Once a daemon has sent a signed packet, unsigned packets in its name
+//!   are ignored.
 //! - A received message is delivered once, and only to local clients. The publisher's daemon sends it
 //!   directly to every daemon that has subscribers.
 //!
@@ -20,7 +22,7 @@
 //! - Acks are split over several packets.
 //! - Acks sent to gossiperl omit members without a recent heartbeat, because gossiperl would overwrite its
 //!   newer information.
-//! - A long-silent member is probed before it is quarantined.
+//! - A long-silent member is probed before it is quarantined (gossiperl's term for suspected).
 //! - Seeds that are not members are retried occasionally, so that a partition can heal.
 //!
 //! One protocol limitation remains: published messages have no timestamp, so a message can be replayed once
@@ -365,7 +367,8 @@ impl Daemons {
 }
 
 impl Daemon {
-    /// The keys to send with: the newest key, plus the daemon's own key until it has used the newest.
+    /// The keys with which to encrypt packets for a daemon: our newest key, and also the daemon's older key
+    /// until it has switched to the newest.
     fn keys(&self, newest: KeyId) -> Vec<KeyId> {
         if self.key == newest { vec![newest] } else { vec![newest, self.key] }
     }

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_repeated_until_it_is_acknowledged_or_given_up() {
+    fn a_message_is_retransmitted_until_it_is_acknowledged_or_the_retry_limit_is_reached() {
         let at = |seconds| Time::since_start(Duration::from_secs(seconds));
         let settings = Settings { redelivery_retry_max: 2, ..Settings::default() };
         let mut deliveries = Deliveries::default();

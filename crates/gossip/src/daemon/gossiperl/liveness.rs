@@ -1,4 +1,5 @@
-//! gossiperl's failure detection: a silent member is quarantined, then marked unreachable, then dropped.
+//! gossiperl's failure detection: a silent member is first quarantined (suspected), then marked unreachable,
+//! and finally dropped from the member list.
 
 use std::time::Duration;
 
@@ -106,7 +107,7 @@ impl Liveness {
         }
     }
 
-    /// Discounts a period in which this daemon itself was paused.
+    /// Extends the member's timeouts by a period in which this daemon itself was paused.
     pub fn excuse(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
     }
@@ -119,7 +120,7 @@ pub struct Checks {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A check that is later than this indicates that the process or machine was paused.
+/// If a liveness check runs this much too late, the process or machine must have been paused.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 impl Checks {

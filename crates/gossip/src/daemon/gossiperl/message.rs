@@ -1,7 +1,7 @@
 //! gossiperl's messages: Thrift structs, each wrapped in an envelope that names its type.
 //!
-//! An envelope with any other type is an application message that a client has published. It is forwarded
-//! byte for byte.
+//! An envelope whose type is not one of the protocol's own is an application message that a client has
+//! published. It is forwarded byte for byte.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_digest_has_the_bytes_that_thrift_gives_it() {
+    fn a_digest_is_encoded_as_the_thrift_library_encodes_it() {
         let digest = Digest {
             name: "a".to_owned(),
             port: 6666,

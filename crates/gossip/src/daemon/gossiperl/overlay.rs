@@ -1,4 +1,5 @@
-//! One overlay: its local clients and, if it uses gossiperl's protocol, its other daemons.
+//! One overlay (gossiperl's term for a cluster): its local clients and, if it uses gossiperl's protocol, its
+//! other daemons.
 
 use std::net::SocketAddr;
 
@@ -16,7 +17,8 @@ use crate::daemon::model::{Event, Member};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
-    /// ovid's native protocol. The host forwards its events and membership changes to this overlay.
+    /// ovid's native protocol. The daemon forwards the native cluster's events and membership changes to this
+    /// overlay.
     Own,
     /// gossiperl's protocol.
     #[default]

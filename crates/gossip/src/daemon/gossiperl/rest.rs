@@ -1,4 +1,5 @@
-//! gossiperl's REST API, which adds, changes, removes and inspects overlays.
+//! gossiperl's REST API, which adds, changes, removes and inspects overlays (clusters). `O` stands for an
+//! overlay's name.
 //!
 //! | request | credentials | effect |
 //! |---|---|---|
@@ -179,7 +180,10 @@ impl Overlays {
     fn statistics(&mut self, now: Time, request: &HttpRequest, overlay: &str, window: &str) -> Answer {
         let statistics = &self.authorized(request, overlay)?.clients().channel.statistics;
         let counts = statistics.window(now, window).ok_or_else(|| {
-            HttpResponse::error(412, "the windows are total, 1d, 12h, 6h, 3h, 1h, 30m, 10m and 1m")
+            HttpResponse::error(
+                412,
+                "the time window must be one of total, 1d, 12h, 6h, 3h, 1h, 30m, 10m and 1m",
+            )
         })?;
         let ts = self.unix_seconds(now);
         Ok(HttpResponse::json(

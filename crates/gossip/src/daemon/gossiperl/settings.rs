@@ -1,4 +1,4 @@
-//! An overlay's settings, in gossiperl's JSON format.
+//! The settings of an overlay (a cluster), in gossiperl's JSON format.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -333,7 +333,8 @@ impl RawValue<'_> {
     }
 
     fn multicast(self) -> Result<Multicast, SettingsError> {
-        let fields = self.value.as_object().ok_or_else(|| self.invalid("an object, with the group's ip"))?;
+        let fields =
+            self.value.as_object().ok_or_else(|| self.invalid("an object with the multicast group's ip"))?;
         let mut multicast = Multicast {
             ip: Ipv4Addr::UNSPECIFIED.into(),
             ttl: 4,
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hinted_address_is_no_seed() {
+    fn the_ip_hint_is_not_used_as_a_seed() {
         let mut given = valid();
         given["racks"] = json!({"r": ["10.0.0.1", "10.0.0.2", "10.0.0.3"]});
         given["ip"] = json!("10.0.0.1");
@@ -470,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlay_with_a_group_needs_no_seeds_and_has_a_port_for_clients() {
+    fn a_multicast_overlay_needs_no_seeds_and_has_a_port_for_clients() {
         let group = json!({"port": 6666, "multicast": {"ip": "224.0.0.251", "ttl": 4}, "symmetric_key": "k"});
         let settings = read(&group).unwrap();
         assert_eq!(settings.group(), Some("224.0.0.251:6666".parse().unwrap()));

@@ -186,7 +186,7 @@ fn a_flood_of_events_does_not_fill_the_memory() {
 }
 
 #[test]
-fn the_first_handler_that_writes_something_answers_a_query() {
+fn the_first_handler_with_output_answers_a_query() {
     let mut host = Host::new(&["cmd"]);
     let mut ask = |results: &[(i32, &str)], takes| {
         host.handlers

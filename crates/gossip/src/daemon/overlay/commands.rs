@@ -15,7 +15,7 @@ impl Overlay {
             Command::RegisterCheck { check } => {
                 let service = &check.service;
                 if !service.is_empty() && self.directory.service(self.directory.own(), service).is_none() {
-                    return Err(format!("there is no service {service:?} here"));
+                    return Err(format!("this member has no service {service:?}"));
                 }
                 valid(check)
             }

@@ -1,6 +1,6 @@
 //! Online key rotation.
 //!
-//! Each member publishes its keyring as an item with a generation number, and all members adopt the highest
+//! Each member gossips its keyring with a generation number, and all members adopt the highest
 //! generation. A rotation has two steps: every member installs the new key, and then makes it the primary
 //! key. The second step starts once all live members have completed the first. A member that was away in the
 //! meantime still has the old key, which the others accept until an operator removes it.
@@ -99,7 +99,7 @@ impl Overlay {
         let mut keys = self.keys.keys.clone();
         if keys.len() >= KEYS_MAX {
             return Err(format!(
-                "members have at most {KEYS_MAX} keys: remove an old key with `keys remove`"
+                "a cluster is limited to {KEYS_MAX} keys: remove an old key with `keys remove`"
             ));
         }
         keys.push(new.to_text());
@@ -170,7 +170,7 @@ impl Overlay {
 }
 
 const KEYS_MAX: usize = 4;
-/// An honest member is never this many generations ahead.
+/// A keyring that is this many generations ahead is ignored. A correct member is never this far ahead.
 const GENERATIONS_MAX: u64 = 1 << 32;
 
 /// Derives a new key from the unpredictable `secret`. The pair of `number` and `now` must be unique.

@@ -8,9 +8,9 @@ const RACK_WIDTH = 22;
 /** The maximum number of rows in the member list. Search finds the rest. */
 const ROWS_MAX = 2000;
 const GROUP_ROWS_MAX = 60;
-/** Stands for the member table's header, so that updates keep it. */
+/** A placeholder for the member table's header row, so that list updates do not remove it. */
 const HEAD = { key: "head" };
-/** A hovered or focused list is frozen for this long after the last input, so that clicks do not miss. */
+/** A hovered or focused list is frozen for this long after the last input, so that rows stay in place. */
 const IN_USE_MS = 4000;
 /** The minimum interval between log updates, which keeps the log readable. */
 const LOG_PERIOD_MS = 900;
@@ -138,7 +138,7 @@ function showRow(row, member) {
 }
 
 /**
- * Draws one mark per member, grouped by rack. Screen reader and keyboard users have the list below instead.
+ * Draws one mark per member, grouped by rack. Screen reader and keyboard users use the member list instead.
  */
 function showPicture(found) {
   const picture = byId("racks");

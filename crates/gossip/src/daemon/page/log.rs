@@ -54,8 +54,8 @@ pub(super) enum Activity {
     },
 }
 
-/// The newest entries. User events and other changes each have `MAX` slots, so that a flood of changes cannot
-/// evict the events.
+/// The newest entries. Up to `MAX` user events and `MAX` other changes are kept separately, so that a flood
+/// of changes cannot evict the events.
 #[derive(Debug)]
 pub(super) struct Log<const MAX: usize = 100> {
     events: VecDeque<Arc<Entry>>,

@@ -184,7 +184,7 @@ fn applying_all_changes_equals_loading_the_state() {
         let numbers: BTreeSet<u64> = fresh.log.iter().map(|entry| number(&entry["number"])).collect();
         browser.log.retain(|entry| numbers.contains(&number(&entry["number"])));
         assert_eq!(browser.log, fresh.log, "seed {seed}");
-        assert!(loads <= 12, "{loads} loads: changes are applied, and the state is loaded after a gap only");
+        assert!(loads <= 12, "{loads} loads: the state should be reloaded only after a missed change");
     }
 }
 
@@ -207,7 +207,7 @@ fn a_browser_that_comes_back_loads_the_state_only_if_something_has_changed() {
 }
 
 #[test]
-fn changes_are_sent_a_few_times_a_second_and_a_beat_when_there_are_none() {
+fn changes_are_sent_a_few_times_a_second_and_a_heartbeat_when_there_are_none() {
     let mut page = Page::new("o", "a", 1);
     assert_eq!(page.deadline(), None);
     ask(&mut page, at(0), 1, "/ui/events");
@@ -281,7 +281,7 @@ fn only_noteworthy_changes_are_logged() {
 }
 
 #[test]
-fn distances_follow_the_coordinates_without_a_change_for_each() {
+fn distances_are_updated_periodically_instead_of_on_every_coordinate_change() {
     let (mut rng, mut here, mut there) = (Rng::new(1), Position::default(), Position::default());
     let mut page = Page::new("o", "a", 1);
     page.member_changed(at(0), &member("a", MemberState::Alive));

@@ -107,7 +107,7 @@ fn an_unknown_cluster_is_reported() {
 }
 
 #[test]
-fn an_overlay_of_gossiperl_has_events_and_states_of_members_but_no_services() {
+fn a_gossiperl_overlay_has_events_and_member_states_but_no_services() {
     let mut world = world();
     for (target, status) in [
         ("/api/event/deploy?overlay=old", 204),

@@ -142,6 +142,6 @@ mod tests {
         }
         assert!(beliefs.all_know(0) && !beliefs.are_accurate());
         beliefs.killed(3);
-        assert!(beliefs.all_know(0) && beliefs.are_accurate(), "a dead member believes nothing");
+        assert!(beliefs.all_know(0) && beliefs.are_accurate(), "a dead member's view is discarded");
     }
 }

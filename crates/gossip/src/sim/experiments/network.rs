@@ -173,7 +173,7 @@ impl Network {
 
     fn timeout(&mut self, index: usize) {
         let host = &mut self.hosts[index];
-        // Ignore a timeout that an earlier timeout has superseded.
+        // Ignore a stale timer: the member has since scheduled an earlier one.
         if host.planned != Some(self.now) {
             return;
         }

@@ -25,7 +25,7 @@ fn caught(registry: &Registry, seeds: u64) -> Vec<&'static str> {
 }
 
 #[test]
-fn correct_boxes_keep_all_rules_under_all_faults() {
+fn correct_boxes_pass_all_checkers_under_all_faults() {
     let mut answers = 0;
     for seed in 0..12 {
         let outcome = BoxesScenario.run(&plan(seed), None);
@@ -36,7 +36,7 @@ fn correct_boxes_keep_all_rules_under_all_faults() {
 }
 
 #[test]
-fn a_traced_run_is_the_same_and_shows_all_boxes() {
+fn tracing_does_not_change_a_run_and_covers_all_boxes() {
     let mut trace = Vec::new();
     assert_eq!(BoxesScenario.run(&plan(3), Some(&mut trace)), BoxesScenario.run(&plan(3), None));
     for id in 0..6 {

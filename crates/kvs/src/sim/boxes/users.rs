@@ -1,5 +1,5 @@
-//! The simulated users of the boxes. Each sends one command at a time, and picks a random protocol whenever
-//! it reconnects.
+//! The simulated users of the `boxes` scenario. Each user sends one command at a time to its box (a server
+//! process), and picks a random protocol whenever it reconnects.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -195,7 +195,7 @@ impl Users {
         let Some(Pending { command, asked, .. }) = user.pending.take() else {
             return Err((
                 "answered",
-                format!("the user of box {} gets {line:?} without a command", user.home),
+                format!("the user of box {} received {line:?} without having sent a command", user.home),
             ));
         };
         self.answers += 1;

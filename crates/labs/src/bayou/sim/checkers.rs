@@ -199,7 +199,8 @@ impl Checker<Node> for Answered {
     }
 }
 
-/// Eventual consistency: all servers commit every write that any server ever had, and have the same playlist.
+/// Eventual consistency: every write that any server ever held is committed on all servers, and all servers
+/// have the same playlist.
 #[derive(Default)]
 pub(super) struct Agreement {
     all: BTreeSet<Stamp>,

@@ -1,4 +1,5 @@
-//! The messages sent to clients: digest acks, events, published messages and errors.
+//! The messages sent to gossiperl clients: acks for their digests (heartbeats), events, published messages
+//! and errors.
 
 use std::net::SocketAddr;
 
@@ -86,7 +87,7 @@ impl LocalClients {
         hash: MessageHash,
     ) -> Option<Published> {
         if message.kind.len() > TEXT_BYTES_MAX || message.id.len() > TEXT_BYTES_MAX {
-            let why = "types and ids have up to 255 bytes";
+            let why = "message types and ids are limited to 255 bytes";
             let rejection =
                 Rejection { entity: "digestEnvelope", name: "", reply_id: &message.id, code: 400, why };
             self.reject(now, from, key, &rejection);

@@ -1,4 +1,4 @@
-//! Client subscriptions.
+//! The subscriptions of gossiperl clients to message types.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use crate::daemon::gossiperl::message::{
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
 impl LocalClients {
-    /// Adds subscriptions. A client may subscribe before it sends its first digest.
+    /// Adds subscriptions. A client may subscribe before it sends its first digest (heartbeat).
     pub(super) fn subscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestSubscribe) {
         let DigestSubscribe { name, id, event_types, secret, .. } = digest;
         let address = self.clients.get(&name).map_or(from, |client| client.address);
@@ -31,7 +31,7 @@ impl LocalClients {
         let is_valid = event_types.iter().all(|kind| !kind.is_empty() && kind.len() <= TEXT_BYTES_MAX);
         let added = event_types.iter().filter(|kind| !client.subscriptions.contains(*kind)).count();
         if !is_valid || client.subscriptions.len() + added > SUBSCRIPTIONS_MAX {
-            let why = "a client subscribes to at most 1000 types of up to 255 bytes";
+            let why = "a client is limited to 1000 subscriptions, and each type name to 255 bytes";
             return self.reject(
                 now,
                 from,

@@ -1,4 +1,4 @@
-//! Digests and their acks, through which daemons discover each other.
+//! Digests (gossiperl's heartbeat messages) and their acks, through which daemons discover each other.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;

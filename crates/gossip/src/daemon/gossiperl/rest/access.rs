@@ -1,4 +1,4 @@
-//! Authorisation for the REST API: two daemon-wide users, and one token per overlay.
+//! Authorisation for gossiperl's REST API: two daemon-wide users, and one token per overlay (cluster).
 
 use std::fmt;
 

@@ -96,9 +96,9 @@ fn body(entries: Vec<(String, Entry)>) -> Result<Body, String> {
             _ => return Err(format!("{name:.60?} is not expected here")),
         }
     }
-    let (kind, fields) = message.ok_or("there is no message")?;
+    let (kind, fields) = message.ok_or("the body contains no message")?;
     if kind.is_empty() || kind.len() > TEXT_BYTES_MAX || KINDS.contains(&&*kind) {
-        return Err(format!("{kind:.60?} cannot be the type of a message"));
+        return Err(format!("{kind:.60?} is not allowed as a message type"));
     }
     let mut payload = Vec::new();
     for Pairs(field) in fields {
@@ -117,7 +117,7 @@ fn body(entries: Vec<(String, Entry)>) -> Result<Body, String> {
 /// sort keys.
 fn write_field(to: &mut Vec<u8>, field: &[(String, Value)]) -> Result<(), String> {
     let [first, second] = field else {
-        return Err("a field has a name with its value, and a type with its id".to_owned());
+        return Err("each field must have exactly two entries, NAME: VALUE and TYPE: ID".to_owned());
     };
     let typed = |(kind, id): &(String, Value)| {
         Some((kind_of(kind)?, id.as_i64().and_then(|id| i16::try_from(id).ok())?))
@@ -127,7 +127,7 @@ fn write_field(to: &mut Vec<u8>, field: &[(String, Value)]) -> Result<(), String
         (Some(typed), None) => (second, typed),
         (None, None) => {
             let known = "bool, byte, i16, i32, i64, double or string";
-            return Err(format!("the field {:.60?} needs a type, {known}, with its id", first.0));
+            return Err(format!("the field {:.60?} needs an entry TYPE: ID, where TYPE is {known}", first.0));
         }
     };
     thrift::write_header(to, kind, id);

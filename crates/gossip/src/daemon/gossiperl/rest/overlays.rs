@@ -1,4 +1,5 @@
-//! The set of a daemon's overlays, and the actions that they need from the host.
+//! The set of a daemon's overlays (gossiperl's term for clusters), and the actions that the daemon performs
+//! for them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -55,7 +56,7 @@ pub enum AddError {
     Present,
     #[error("the port {0} is used by the overlay {1}")]
     PortTaken(u16, String),
-    #[error("a name has 1 to 64 characters, without control characters")]
+    #[error("a name must have 1 to 64 characters and no control characters")]
     Name,
     #[error("this daemon has too many overlays")]
     TooMany,

@@ -108,7 +108,7 @@ fn acks_stay_within_the_client_packet_limit() {
 }
 
 #[test]
-fn a_published_message_reaches_all_subscribers_but_its_publisher_and_is_passed_on_once() {
+fn a_published_message_reaches_all_subscribers_except_its_publisher_and_is_forwarded_once() {
     let mut local = Local::new();
     let mut publisher = local.connected("publisher", 7001, &["deployed"]);
     let mut subscriber = local.connected("subscriber", 7002, &["deployed"]);
@@ -200,7 +200,7 @@ fn a_silent_client_times_out_in_stages_and_gets_its_messages_when_it_is_back() {
 }
 
 #[test]
-fn a_pause_of_this_daemon_is_not_held_against_its_clients() {
+fn a_pause_of_this_daemon_does_not_time_out_its_clients() {
     let mut local = Local::new();
     let mut watcher = local.connected("watcher", 7001, &["member_quarantine"]);
     local.connected("other", 7002, &[]);

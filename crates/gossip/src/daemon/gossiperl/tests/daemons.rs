@@ -63,7 +63,7 @@ fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
 }
 
 #[test]
-fn a_daemon_that_leaves_is_out_at_once() {
+fn a_daemon_that_leaves_is_removed_immediately() {
     let mut net = Net::new(3);
     net.run(5);
     let now = net.sim.now;
@@ -76,7 +76,7 @@ fn a_daemon_that_leaves_is_out_at_once() {
 }
 
 #[test]
-fn a_daemon_that_starts_again_under_another_name_replaces_the_former() {
+fn a_daemon_that_restarts_under_another_name_replaces_its_old_entry() {
     let mut net = Net::new(3);
     net.run(5);
     let renamed = Settings { member_name: "new".to_owned(), ..settings(3) };
@@ -87,7 +87,7 @@ fn a_daemon_that_starts_again_under_another_name_replaces_the_former() {
 }
 
 #[test]
-fn daemons_find_each_other_through_a_group_without_seeds() {
+fn daemons_find_each_other_by_multicast_without_seeds() {
     let mut net = Net::new(0);
     for number in 1..=4 {
         let group = json!({"ip": "239.1.2.3", "local_iface_address": "0.0.0.0"});

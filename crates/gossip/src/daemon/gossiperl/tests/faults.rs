@@ -1,5 +1,6 @@
-//! Regression tests for defects observed in gossiperl. Each test shows that this implementation does not
-//! share one of them.
+//! Regression tests for defects observed in gossiperl, the older daemon whose protocol this one implements.
+//! Each test shows that this implementation does not share one of them. Tests whose names start with the same
+//! number cover the same defect.
 
 use proptest::prelude::*;
 
@@ -33,7 +34,7 @@ fn one_a_published_message_arrives_once_although_gossiperl_relays_it_endlessly()
         answers += net.sim.in_flight().filter(|(to, _)| to.ip() == ip(3)).count();
     }
     assert_eq!(received, [0, 1, 1, 1]);
-    assert!(answers >= 50, "each copy is acknowledged, or it would come again");
+    assert!(answers >= 50, "each copy is acknowledged, or it would be retransmitted");
 }
 
 #[test]
@@ -99,7 +100,7 @@ fn send_digest_as_stranger(net: &mut Net) -> String {
     net.collect(1);
     let asked =
         net.sim.in_flight().filter(|(to, _)| *to == STRANGER.into()).find_map(|(_, bytes)| digest_id(bytes));
-    asked.expect("a stranger has to answer a digest")
+    asked.expect("an unknown daemon is verified with a digest")
 }
 
 fn digest_id(packet: &[u8]) -> Option<String> {
@@ -140,7 +141,7 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
 }
 
 #[test]
-fn five_packets_do_not_begin_alike_and_a_changed_one_is_ignored() {
+fn five_packets_have_unique_ivs_and_a_tampered_packet_is_ignored() {
     let mut net = Net::new(2);
     net.run(5);
     let mut begins = Vec::new();
@@ -203,7 +204,7 @@ fn six_a_new_key_and_a_new_secret_cut_nobody_off() {
 }
 
 #[test]
-fn seven_the_subscriptions_of_clients_that_have_gone_end_everywhere() {
+fn seven_subscriptions_of_departed_clients_expire_on_all_daemons() {
     let mut net = Net::new(3);
     let mut program = Program::new(1, "program", 7001);
     net.run(5);

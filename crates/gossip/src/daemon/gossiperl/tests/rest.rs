@@ -138,7 +138,7 @@ fn members_and_subscriptions_are_listed() {
 }
 
 #[test]
-fn ten_the_statistics_count_what_comes_and_goes() {
+fn ten_the_statistics_count_sent_and_received_messages() {
     let mut api = Api::new();
     let token = api.add();
     let mut program = Program::new(1, "program", 7001);
@@ -193,7 +193,7 @@ fn messages_are_published_to_all_or_sent_to_one() {
 }
 
 #[test]
-fn seven_overlays_are_there_after_a_restart_with_their_tokens() {
+fn seven_overlays_and_their_tokens_survive_a_restart() {
     let mut api = Api::new();
     let token = api.add();
     api.ask("PUT", "/overlays/test/quarantine_after", &token, "33");
@@ -208,7 +208,7 @@ fn seven_overlays_are_there_after_a_restart_with_their_tokens() {
 }
 
 #[test]
-fn an_overlay_of_the_configuration_can_be_watched_but_not_changed() {
+fn a_configured_overlay_is_read_only() {
     let mut api = Api::new();
     let token = api.0.insert(Time::ZERO, "own", settings(1), Protocol::Own).unwrap();
     assert_eq!(api.ask("GET", "/membership/own", &token, "").0, 200);
@@ -231,7 +231,7 @@ fn an_overlay_of_the_configuration_can_be_watched_but_not_changed() {
 }
 
 #[test]
-fn an_overlay_that_has_left_the_configuration_does_not_come_back() {
+fn an_overlay_removed_from_the_configuration_is_not_restored() {
     let mut api = Api::new();
     api.0.insert(Time::ZERO, "old", settings(1), Protocol::Gossiperl).unwrap();
     api.0.set_configured("old");
@@ -241,7 +241,7 @@ fn an_overlay_that_has_left_the_configuration_does_not_come_back() {
 }
 
 #[test]
-fn an_overlay_whose_port_is_taken_is_not_there() {
+fn an_overlay_whose_port_is_in_use_is_not_added() {
     let mut api = Api::new();
     api.add();
     assert_eq!(api.0.failed("test", "the address is in use").status, 500);

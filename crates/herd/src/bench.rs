@@ -67,7 +67,7 @@ const AUTHORS: usize = 4;
 
 /// Runs all measurements, one after the other.
 pub fn run(options: &Options, setup: &Setup) -> (Report, anyhow::Result<()>) {
-    let head = ["", "people", "first message ms", "median ms", "99 % ms", "slowest ms", "B/s a node, idle"];
+    let head = ["", "people", "first message ms", "median ms", "p99 ms", "slowest ms", "idle B/s per node"];
     let facts = json!({
         "nodes": options.nodes, "messages": options.messages, "rate": options.rate, "history": options.history, "groups": options.groups,
     });
@@ -207,8 +207,8 @@ fn follow_many(options: &Options) -> anyhow::Result<String> {
     let (late, bytes) = (Usage::of_groups(&[many])?, bytes_sent()? - bytes);
     let seconds = options.idle.as_secs_f64();
     Ok(format!(
-        "a node with {} groups, created in {followed:.1} s: {} MiB of memory instead of {}; idle, {:.1} % \
-         of a core and {:.1} KiB/s sent by all three nodes",
+        "a node with {} groups, created in {followed:.1} s, uses {} MiB of memory ({} MiB without \
+         groups); while idle, it uses {:.1} % of a core, and all three nodes together send {:.1} KiB/s",
         options.groups,
         late.resident_kib >> 10,
         before.resident_kib >> 10,

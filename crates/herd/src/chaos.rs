@@ -58,7 +58,7 @@ pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
 /// puzzle, which takes a while.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(500);
-/// A count that exceeds the number of messages in any run.
+/// A message count large enough to list all messages of any run.
 const ALL: usize = 1_000_000;
 /// The file in the run's directory that lists all messages and when they were shown.
 const MESSAGE_LOG: &str = "messages.log";

@@ -16,7 +16,7 @@ use ovid_agent::Registry;
 
 /// The default HTTP address of a node.
 const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
-/// Replaces [`HTTP`] when another program, such as the gossip daemon, uses that port.
+/// The default HTTP address when another program, such as the gossip daemon, already uses [`HTTP`].
 const HTTP_FALLBACK: SocketAddr = SocketAddr::new(HTTP.ip(), 7871);
 
 #[derive(Debug, Args)]

@@ -4,11 +4,11 @@
 //! server. There are thousands of nodes, sessions last only minutes, and some nodes are malicious.
 //!
 //! **State.** A node's 256-bit id ([`id`]) is the hash of its public key ([`keys`]). Its routing table
-//! ([`table`]) knows more nodes the closer they are to that id. The node stores the records whose keys are
+//! ([`table`]) covers the id space most densely near that id. The node stores the records whose keys are
 //! close to its id ([`store`]).
 //!
 //! **Messages** ([`packet`]). The RPCs are Kademlia's: `Ping`, `FindNode`, `FindValue` and `Store`. A
-//! [`lookup`] iteratively queries nodes that are ever closer to its target.
+//! [`lookup`] iteratively queries nodes that are closer and closer to its target.
 //!
 //! **Records** ([`record`]) are signed by their publisher. Two mechanisms keep a record available: the
 //! publisher republishes it ([`publication`]), and its holders replicate it to nodes that become one of the
@@ -17,7 +17,8 @@
 //! **The group directory** is spread over many keys, because a single key would be a hot spot ([`groups`]).
 //!
 //! **Invariants.**
-//! - A node is passed on to others, and counts in a lookup, only after it has proved its id at its address.
+//! - A node appears in responses and in lookup results only after it has proved its id, by sending a signed
+//!   response from its address.
 //! - A response is accepted only if it comes from the queried address and carries the request's unguessable
 //!   nonce.
 //! - A response is at most three times as large as its request, and no packet exceeds 1,200 bytes.
@@ -135,12 +136,12 @@ pub struct Found {
     pub published_ms: u64,
 }
 
-/// An event that the DHT reports to its owner.
+/// An event that the DHT reports to its owner, the code that embeds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DhtEvent {
     /// The node knows its neighbours, and can search and publish.
     Joined,
-    /// No contact responds any more. The node rejoins automatically.
+    /// None of the contacts in the routing table responds any more. The node rejoins automatically.
     Alone,
     /// Most peers now see this node at a new address. The owner must republish any values that contain the
     /// address.
@@ -160,13 +161,13 @@ pub enum DhtEvent {
 /// Why a value or a search was rejected. The node's state is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum DhtError {
-    #[error("a value must have 1 to {VALUE_BYTES_MAX} bytes, not {0}")]
+    #[error("a value must be 1 to {VALUE_BYTES_MAX} bytes long, not {0}")]
     Length(usize),
     #[error("a record's lifetime must be 1 s to {} s", LIFETIME_MAX.as_secs())]
     Lifetime,
     #[error("a node can publish at most {SLOTS} values per key")]
     Slot,
-    #[error("a group name must have 1 to {GROUP_NAME_BYTES_MAX} bytes")]
+    #[error("a group name must be 1 to {GROUP_NAME_BYTES_MAX} bytes long")]
     GroupName,
     #[error("this node publishes too many values")]
     TooManyValues,
@@ -211,7 +212,8 @@ impl fmt::Debug for Dht {
     }
 }
 
-/// The owner's interface. After each input, the owner drains the events and transmissions.
+/// The interface for the code that embeds the DHT. After each input, that code must drain the events and
+/// transmissions.
 impl Dht {
     /// Creates a node that starts at `now`.
     pub fn new(settings: DhtSettings, key: NodeKey, mut rng: Rng, now: Time) -> Self {

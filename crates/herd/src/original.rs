@@ -1,5 +1,5 @@
-//! The protocol of the original Herd (2012, Peter Halliday), so that its programs work with this project
-//! unmodified.
+//! The protocol of the original Herd (2012, Peter Halliday). It is implemented here so that the original's
+//! programs work with ovid unmodified.
 //!
 //! **Roles.** In the original, managers track which nodes follow each group, and nodes exchange messages.
 //! Clients talk to both.
@@ -17,7 +17,7 @@
 //! **Differences.** An address expires unless it is registered again, whereas the original kept it forever.
 //! JSON must be UTF-8 without lone surrogates.
 //!
-//! A node that is configured with managers registers with them, as the original's nodes do: see
+//! An ovid node that is configured with managers registers with them, as the original's nodes do: see
 //! [`registration`].
 
 mod agent;

@@ -2,21 +2,23 @@
 //! moderate groups.
 //!
 //! The checked properties are:
-//! - *once*: a node shows each message at most once between restarts, and never again once the message is
-//!   stored.
-//! - *order*: no message is shown before one that its author had seen, and all followers have the same order.
+//! - *once*: a node shows each message at most once between restarts. After a restart, it does not show the
+//!   message again if the message had reached its disk.
+//! - *order*: no message is shown before one that its author had seen, and all followers of a group (the
+//!   nodes that follow it) have the same order.
 //! - *kept*: within 60 s of simulated time after the last fault, every follower of a group has every message
 //!   that any follower has. This includes all acknowledged messages, unless the author lost their disk or
 //!   left the group.
 //! - *called*: the recipient of a direct message follows the conversation, if the two users share a group.
 //! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
 //! - *members*: a message in a private group cannot be read by a user who was never a member, or whom its
-//!   author knew to be removed. All other final members can read it. Its plaintext is on no disk.
+//!   author knew to be removed. Every other user who is a member at the end of the run can read it. Its
+//!   plaintext is not on any disk.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
-//! Messages are exempt if their author may not write to the group at the end of the run. Followers that
-//! received them earlier keep them, except that a removed user's messages are deleted, even if the user is
-//! readmitted.
+//! A message does not have to reach all followers if its author is not allowed to write to the group at the
+//! end of the run. Followers that received such a message earlier keep it if the author was only muted. If
+//! the author was removed, they delete it, and readmitting the author does not restore it.
 
 mod checkers;
 mod journal;
@@ -236,7 +238,8 @@ impl<A: HasHerd + 'static> Service for People<A> {
         Delay::uniform_ms(0, 300)
     }
 
-    /// A crashed user counts as online for up to a minute, and is called again only after that.
+    /// The time allowed for convergence. A crashed user counts as online for up to a minute, and only then is
+    /// notified of a direct conversation again.
     fn patience(&self) -> Duration {
         Duration::from_secs(120)
     }

@@ -41,8 +41,9 @@ pub(super) struct Client {
     batches: u64,
     /// The nicknames on the `MONITOR` list, keyed by their case-folded form.
     pub(super) monitored: BTreeMap<String, String>,
-    /// The id of the last unconfirmed message in each conversation. The next field holds the token and the
-    /// message ids of the pending confirmation `PING`.
+    /// `unconfirmed` holds, for each conversation, the id of the last message whose delivery the client has
+    /// not confirmed. `pending_confirmation` holds the token of the `PING` that is waiting for that
+    /// confirmation, and the ids of the messages that it covers.
     unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
     pub(super) pending_confirmation: Option<(String, Vec<Arc<str>>)>,
     pings: u64,
@@ -51,7 +52,7 @@ pub(super) struct Client {
     /// When the unanswered keepalive `PING` was sent.
     pub(super) pinged_at: Option<Time>,
     pub(super) out: Vec<u8>,
-    /// The bytes sent since the connection last drained.
+    /// The number of bytes sent since the connection's send buffer last drained.
     pub(super) sent_bytes: usize,
     /// The reason, if the connection is closing.
     pub(super) closing: Option<String>,
@@ -218,7 +219,7 @@ impl Client {
         format!("b{}", self.batches)
     }
 
-    /// Adds the `account`, `msgid` and `time` tags, as far as the client has enabled them.
+    /// Adds whichever of the `account`, `msgid` and `time` tags the client has enabled.
     pub(super) fn stamp(&self, reply: &mut Reply, stamp: &Stamp, account: Option<&str>) {
         if let Some(account) = account.filter(|_| self.caps.has(Cap::AccountTag)) {
             reply.put_tag("account", account);

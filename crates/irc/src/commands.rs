@@ -1,4 +1,5 @@
-//! Dispatches client commands. Most become requests to the service, while queries are answered immediately.
+//! Dispatches the commands of an IRC client. Most commands become requests to the chat [`Service`], while
+//! queries are answered immediately.
 
 use super::caps::Cap;
 use super::client::{Client, Stage};
@@ -18,8 +19,8 @@ impl Client {
             "REGISTER" if !rules.without.contains(&Cap::AccountRegistration) => self.register(line, service),
             "PING" => self.ping(line, rules),
             "PONG" | "ERROR" => {}
-            // A web page can make a browser send an HTTP request to this port. Its body must not run as IRC
-            // commands.
+            // A malicious web page can make a browser send an HTTP request to this port. The body of that
+            // request must not be executed as IRC commands.
             "POST" | "PUT" | "GET" | "HEAD" | "OPTIONS" if !self.entered() => self.close("This is IRC"),
             command if !self.entered() => self.numeric(rules, 451, &[command], "You have not registered"),
             "PRIVMSG" => self.say(line, Kind::Message, service),

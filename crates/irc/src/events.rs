@@ -1,4 +1,4 @@
-//! Formats the service's events as IRC lines.
+//! Formats the events of the chat [`Service`] as IRC lines.
 
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 //!
 //! **What it does.** It consumes bytes from clients and produces bytes for them. Commands become [`Request`]s
 //! to a [`Service`], which owns the users, channels and messages, and the service's [`Event`]s become lines.
-//! The front end knows nothing else about the service. [`IrcServer`] runs an in-memory service, and the chat
-//! provides another.
+//! The front end knows nothing else about the service. [`IrcServer`] runs an in-memory service, while
+//! `ovid chat` and `ovid herd` provide their own.
 //!
 //! **Invariants.**
 //! - A client's commands take effect, and are answered, in the order in which it sent them. The reply to a
@@ -113,7 +113,8 @@ impl Irc {
                         client.take_line(line.strip_suffix(b"\r").unwrap_or(line), any_page);
                     }
                 }
-                // Queue an overlong placeholder, so that the error is reported in order.
+                // Queue an overlong placeholder line, so that the error is reported after the replies to
+                // earlier lines.
                 Cut::TooLong => client.hold(vec![b'x'; wire::LINE_BYTES_MAX + 1]),
             }
         }
@@ -129,7 +130,8 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Whether the client has so much pending output that the host will report when it has drained.
+    /// Whether the client has so much pending output that the host will send a `Drained` event once it is
+    /// written.
     pub fn is_draining(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
     }
@@ -354,7 +356,8 @@ impl Irc {
             }
             for conn in &receivers {
                 let Some(client) = self.clients.get_mut(conn) else { continue };
-                // A delivered message is never part of the response, even if this client sent it.
+                // A message that is delivered to a recipient is never part of the response to a command, even
+                // if the recipient is the client that sent it.
                 let belongs = Some(*conn) == requester && !matches!(event, Event::Said(_));
                 let answers = std::mem::replace(&mut client.answers, belongs);
                 client.event(at, &event, false, service);
@@ -387,7 +390,7 @@ impl Irc {
 }
 
 impl Client {
-    /// Handles one complete line. A browser starts with the lines of an HTTP request.
+    /// Handles one complete line. On a WebSocket connection, the first lines are the HTTP upgrade request.
     fn take_line(&mut self, line: &[u8], any_page: bool) {
         if self.web.is_none() && self.is_silent() && self.lines.is_empty() && line.starts_with(b"GET /") {
             self.web = Some(WebSocket::new(self.peer.ip().to_canonical().is_loopback()));

@@ -34,7 +34,8 @@ impl Client {
             }
             "REQ" => {
                 self.negotiates |= !self.entered();
-                // All or nothing: "The capability identifier set must be accepted as a whole".
+                // The request is all or nothing. The IRCv3 specification says: "The capability identifier set
+                // must be accepted as a whole".
                 let changes = wanted.split_ascii_whitespace().map(|word| {
                     let (name, on) = word.strip_prefix('-').map_or((word, true), |name| (name, false));
                     offered(rules).find(|(_, known)| *known == name).map(|(cap, _)| (cap, on))

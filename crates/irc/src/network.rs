@@ -38,7 +38,8 @@ pub(super) struct Network {
     checks: BTreeMap<u64, Check>,
     tokens: u64,
     works: Vec<(u64, Work)>,
-    /// The private message history of each pair of identities.
+    /// The private message history of each pair of users. A user is identified by account, or by connection
+    /// if they have no account.
     private: BTreeMap<(String, String), History>,
     /// The users who have disconnected, most recent first, for `WHOWAS`.
     former: VecDeque<Arc<Person>>,

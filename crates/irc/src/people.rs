@@ -73,7 +73,8 @@ impl Client {
         self.send(reply);
     }
 
-    /// All prefixes if the client has enabled `multi-prefix`, otherwise only the highest.
+    /// The membership prefixes (such as `@+`) to show: all of them if the client has enabled `multi-prefix`,
+    /// otherwise only the highest.
     pub(super) fn shown<'p>(&self, prefixes: &'p str) -> &'p str {
         if self.caps.has(Cap::MultiPrefix) { prefixes } else { &prefixes[..prefixes.len().min(1)] }
     }

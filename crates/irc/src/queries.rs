@@ -179,7 +179,7 @@ fn compare_time(condition: &str, minutes: u64) -> bool {
 }
 
 const HELP: [(&str, &str); 14] = [
-    ("AWAY", "[reason]: marks you as away, or as back without a reason"),
+    ("AWAY", "[reason]: marks you as away; omit the reason to mark yourself as back"),
     ("CHATHISTORY", "LATEST <channel or nick> * <number>: shows earlier messages"),
     ("INVITE", "<nick> <channel>: invites a user"),
     ("JOIN", "<channel>[,<channel>...] [key]: joins channels"),

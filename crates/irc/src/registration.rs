@@ -62,7 +62,8 @@ impl Client {
         }
     }
 
-    /// Requests registration once the client has sent everything that it requires.
+    /// Asks the service to register the connection, once the client has sent `NICK` and `USER` and has
+    /// finished capability negotiation.
     pub(super) fn try_to_register(&mut self, rules: &Rules) {
         let Stage::New { wanted, user, password } = &mut self.stage else { return };
         if self.negotiates || self.waits || !self.requests.is_empty() {

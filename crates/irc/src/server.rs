@@ -1,5 +1,5 @@
 //! The `irc` agent: a small standalone IRC server for classrooms, demos and tests. It keeps all state in
-//! memory. The chat offers the same interface with persistent state.
+//! memory. `ovid chat` offers the same interface with persistent state.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const LISTEN_RETRY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct IrcServer {
     at: SocketAddr,
-    /// The address of the web client.
+    /// The address on which the web client is served.
     http: Option<SocketAddr>,
     tls: bool,
     connections_max: usize,
@@ -157,7 +157,8 @@ impl Agent for IrcServer {
             None => "IRC clients cannot connect".to_owned(),
         };
         let scheme = if self.tls { "https" } else { "http" };
-        let page = self.serving.map(|at| format!(", the page is {scheme}://{at}")).unwrap_or_default();
+        let page =
+            self.serving.map(|at| format!(", the web client is at {scheme}://{at}")).unwrap_or_default();
         Some(format!("{irc}{page}"))
     }
 }

@@ -1,4 +1,5 @@
-//! The [`Service`] trait, through which the front end accesses users, channels and messages, and its types.
+//! The [`Service`] trait and its types. The IRC and web front ends access users, channels and messages
+//! through this trait.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub trait Service {
         false
     }
 
-    /// Whether [`Request::Channels`] must discover the channels before they can be listed.
+    /// Whether the service has to discover channels before it can list them. If so, the front end first sends
+    /// [`Request::Channels`].
     fn looks_for_channels(&self) -> bool {
         false
     }
@@ -300,8 +302,8 @@ pub enum Request {
         id: String,
         why: Option<String>,
     },
-    /// Discovers channels. Once [`Service::channels`] has them, the result is [`Event::Channels`] with the
-    /// same conditions.
+    /// Discovers channels. Once [`Service::channels`] can list them, the result is [`Event::Channels`] with
+    /// the same `LIST` conditions.
     Channels {
         conditions: Vec<String>,
     },
@@ -514,8 +516,8 @@ pub(crate) enum Receivers {
 }
 
 impl Events {
-    /// Replies to the client that sent the current request. Its own messages are echoed this way if it has
-    /// enabled `echo-message`.
+    /// Replies to the client that sent the current request. A client's own message that is passed here is
+    /// echoed only if the client has enabled `echo-message`.
     pub fn reply(&mut self, event: Event) {
         self.0.push((Receivers::Requester, event));
     }

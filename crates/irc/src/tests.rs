@@ -1,4 +1,4 @@
-//! Tests the front end against the in-memory network.
+//! Tests the IRC front end against the in-memory service of `IrcServer`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -183,7 +183,7 @@ fn an_idle_client_is_pinged_and_then_disconnected() {
 }
 
 #[test]
-fn a_client_that_sends_too_much_while_it_waits_is_closed_and_others_are_served() {
+fn a_client_that_overflows_its_receive_queue_is_closed_and_others_are_served() {
     let mut lab = Lab::new();
     let (ann, bob) = (lab.connect(1), lab.user(2, "bob"));
     lab.say(ann, "REGISTER ann * :sesame");

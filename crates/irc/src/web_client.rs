@@ -6,11 +6,12 @@
 //! separate range.
 //!
 //! **Embedding.** An agent that already has an [`Irc`] and a service creates the front end with
-//! `WebChat::new(setup.secret(), tls)`, and then calls:
-//! - at startup: `out.serve(PORT, at, WebChat::settings(tls))`
+//! `WebFrontEnd::new(setup.secret(), tls)`, and then calls:
+//! - at startup: `out.serve(PORT, at, WebFrontEnd::settings(tls))`
 //! - on `NetworkEvent::HttpRequest`: `web.request(at, exchange, request, &mut service)`
 //! - on `NetworkEvent::HttpClosed`: `web.closed(exchange)`
-//! - on a timeout: `web.timeout(at, &mut service)`, using the earlier of the two deadlines
+//! - on a timeout: `web.timeout(at, &mut service)`; the agent's deadline is the earlier of `irc.deadline()`
+//!   and `web.deadline()`
 //! - after each input: `web.take_output(at, &mut irc, &mut service)`, passing each result to `out.outside`
 //!
 //! The last call replaces [`Irc::take_output`], since it returns the output of both front ends. The agent
@@ -18,7 +19,7 @@
 //! concerns web sessions. [`Service::admission`] determines whether users must log in.
 //!
 //! **Invariants.**
-//! - A session's mutating requests take effect, and are answered, in the order of their arrival.
+//! - A session's requests that change state take effect, and are answered, in the order of their arrival.
 //! - An event stream that reconnects receives the events that it missed, or is told to reload everything.
 //! - Posting is idempotent: a message that is resent with the same id is posted once.
 //! - All state that a client can create on the server is bounded. The host closes streams that are not being
@@ -223,7 +224,7 @@ impl WebFrontEnd {
         }
         let session = client.and_then(|conn| self.sessions.get_mut(&conn));
         let Some(session) = session else {
-            let why = "this needs a session: POST /v1/session, then send its token (Bearer) or its cookie";
+            let why = "this needs a session: POST /v1/session, then send its bearer token or its cookie";
             return Err(HttpResponse::error(401, why).with_header("www-authenticate", "Bearer"));
         };
         session.used_at = at.now;
@@ -335,7 +336,7 @@ impl WebFrontEnd {
         Ok(())
     }
 
-    /// Runs a session's jobs until a request is deferred.
+    /// Runs a session's jobs until the service defers a request.
     fn advance(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         loop {
             let Some(session) = self.sessions.get_mut(&conn).filter(|session| !session.waits) else { return };

@@ -52,8 +52,8 @@ impl WebSocket {
         self.headers.is_none()
     }
 
-    /// Handles one line of the upgrade request, and writes the response after the last. Returns `false` if
-    /// the request is not a WebSocket handshake, or is cross-origin while `any_page` is not set.
+    /// Handles one line of the upgrade request, and writes the response after the last line. Returns `false`
+    /// if the request is not a WebSocket handshake, or if it is cross-origin and `any_page` is not set.
     pub(super) fn header(&mut self, line: &[u8], any_page: bool, out: &mut Vec<u8>) -> bool {
         let Some(headers) = &mut self.headers else { return false };
         if !line.is_empty() {
@@ -165,8 +165,8 @@ impl Headers {
     /// Whether the request's `Origin` matches its `Host`. Clients other than browsers send no `Origin` and
     /// are allowed.
     ///
-    /// Another site could point its own name at this machine (DNS rebinding). On loopback, the host must
-    /// therefore name this machine, as for HTTP.
+    /// Another site could point its own name at this machine (DNS rebinding). On loopback, the `Host` header
+    /// must therefore name this machine, as it must for ordinary HTTP requests.
     fn is_same_origin(&self, on_loopback: bool) -> bool {
         let host =
             |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase();
@@ -226,7 +226,8 @@ const LAST: u8 = 0x80;
 const PING: u8 = 9;
 const PONG: u8 = 10;
 const HEADERS_MAX: usize = 100;
-/// A longer message closes the connection. A line that is only slightly too long gets an error reply instead.
+/// The maximum size of a WebSocket message. A longer one closes the connection. The limit is twice the line
+/// limit, so that a line that is only slightly too long gets an error reply instead.
 const MESSAGE_BYTES_MAX: usize = 2 * (LINE_BYTES_MAX + TAGS_BYTES_MAX);
 
 #[cfg(test)]
@@ -273,7 +274,10 @@ mod tests {
         for host in ["localhost:6667", "127.0.0.1:6667", "[::1]:6667"] {
             assert!(opens(host, &format!("http://{host}")), "{host}");
         }
-        assert!(opened_at("Host: site.example:6667", true, &[]).is_some(), "no browser");
+        assert!(
+            opened_at("Host: site.example:6667", true, &[]).is_some(),
+            "a client without an Origin is allowed"
+        );
     }
 
     proptest! {

@@ -29,7 +29,7 @@ pub struct Line<'a> {
 /// Why a line cannot be parsed. The line is ignored, and later lines are unaffected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LineError {
-    #[error("a line may have at most 512 bytes, plus 4096 bytes of tags")]
+    #[error("a line is limited to 512 bytes, plus 4096 bytes of tags")]
     TooLong,
     #[error("the line is not valid UTF-8")]
     NotUtf8,

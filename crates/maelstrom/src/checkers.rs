@@ -2,7 +2,8 @@
 //!
 //! A checker sees only the history. It has no access to the network, a clock or files. It returns `Invalid`
 //! only if no correct service could have produced the history, and `Unknown` if the history is inconclusive.
-//! A finding names the incorrect reply and the operations that prove it incorrect.
+//! Each violation is reported as a *finding*, which names the incorrect reply and the operations that prove
+//! it incorrect.
 //!
 //! If Maelstrom's own checker would wrongly accept or reject the same history, the finding says so.
 

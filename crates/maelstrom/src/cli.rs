@@ -1,5 +1,5 @@
-//! `ovid maelstrom`: tests programs that speak Maelstrom's protocol. It takes the same arguments as
-//! Maelstrom.
+//! `ovid maelstrom`: tests programs that speak the protocol of Maelstrom, Jepsen's workbench for toy
+//! distributed systems. It takes the same arguments as Maelstrom.
 
 mod args;
 mod host;

@@ -1,7 +1,7 @@
 //! The history of client requests and replies, and the verdict of a checker.
 //!
-//! Workloads record histories, and checkers see nothing else of a run. Operations are ordered by start time,
-//! and a finding refers to an operation by its index. Each checker is one function in `checkers`:
+//! A workload records the history, which is all that a checker sees of a run. Operations are ordered by start
+//! time, and a finding refers to an operation by its index. Each checker is one function in `checkers`:
 //!
 //! ```text
 //! echo(&[Operation<Value, Value>])

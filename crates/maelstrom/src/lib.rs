@@ -1,4 +1,5 @@
-//! Maelstrom's workloads, for nodes that speak its protocol of one JSON object per line.
+//! An implementation of the workloads of Maelstrom, Jepsen's workbench for toy distributed systems. It tests
+//! nodes that speak Maelstrom's protocol of one JSON object per line.
 //!
 //! A [`run`] sends a workload's requests to the nodes, routes their messages through a simulated [`network`],
 //! and provides the [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the

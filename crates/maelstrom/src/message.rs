@@ -62,8 +62,8 @@ impl fmt::Display for Party {
 /// No node, client or service has this name.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
-    "there is no {0:?}: nodes are n1, n2, ..., clients c1, c2, ..., services lin-kv, seq-kv, lww-kv and \
-     lin-tso"
+    "there is no {0:?}: valid names are nodes (n1, n2, ...), clients (c1, c2, ...) and the services \
+     lin-kv, seq-kv, lww-kv and lin-tso"
 )]
 pub struct UnknownParty(String);
 
@@ -116,8 +116,8 @@ impl Message {
 
     /// The raw text of the body, truncated for display in a trace.
     pub fn text(&self) -> String {
-        // Search for the key, since parsing would cost more than forwarding the message. No party name
-        // contains it.
+        // Search the line for the key `"body":`, since parsing would cost more than forwarding the message.
+        // The key cannot occur in the name of a sender or recipient.
         let start = memchr::memmem::find(&self.line, BODY).map_or(0, |start| start + BODY.len());
         let body = self.line[start..].strip_suffix(b"}").unwrap_or(&self.line[start..]);
         if body.len() <= TEXT_BYTES_MAX {

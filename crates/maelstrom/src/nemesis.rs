@@ -1,4 +1,5 @@
-//! The nemesis, which starts and ends faults at random times while the workload runs.
+//! The nemesis (Jepsen's term for a fault injector), which starts and ends faults at random times while the
+//! workload runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,7 +36,7 @@ pub enum Step {
 
 pub struct Nemesis {
     rng: Rng,
-    /// The mean time between two steps of a fault.
+    /// The mean time from the start of a fault to its end, and from its end to its next start.
     interval: Duration,
     /// For each fault, the time of its next step and whether it is active.
     next: BTreeMap<Fault, (Time, bool)>,

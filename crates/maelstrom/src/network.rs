@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn distributions_have_the_mean() {
+    fn each_distribution_has_the_configured_mean() {
         let mut rng = Rng::new(3);
         for distribution in [Distribution::Constant, Distribution::Uniform, Distribution::Exponential] {
             let latency = Latency { mean: Duration::from_millis(100), distribution };

@@ -165,8 +165,8 @@ impl Run {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Like [`Run::handle`] with a timeout, but also ends the load phase. A host that injects its own faults
-    /// calls this after it has healed them.
+    /// Ends the phase in which clients send their regular requests, and then acts like [`Run::handle`] with a
+    /// timeout. A host that injects its own faults calls this after it has healed them.
     pub fn end_load(&mut self, now: Time) -> Vec<Output> {
         if let Phase::Loading { until } = &mut self.phase {
             *until = now.min(*until);

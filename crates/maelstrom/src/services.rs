@@ -2,7 +2,7 @@
 //! timestamp oracle.
 //!
 //! - `lin-kv` is linearizable and always returns the latest state.
-//! - `seq-kv` is sequentially consistent. A party may read any state that is no older than the last one it
+//! - `seq-kv` is sequentially consistent. A caller may read any state that is no older than the last one it
 //!   saw. Updates are applied to the latest state.
 //! - `lww-kv` has two replicas that merge at random times. The last write wins.
 //! - `lin-tso` returns increasing timestamps, starting at 0.
@@ -180,7 +180,8 @@ mod tests {
         let mut reads = Vec::new();
         for value in 0..200 {
             ask(&mut services, service, 1, json!({"type": "write", "key": "a", "value": value}));
-            // At times the reader is idle for longer than old states are retained.
+            // The reader is sometimes idle for so long that the store no longer retains the state that it saw
+            // last.
             if value % 50 < 10 {
                 let read = ask(&mut services, service, 2, json!({"type": "read", "key": "a"}));
                 reads.push(read["value"].as_i64().unwrap_or(-1));
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_eventual_store_goes_back_but_settles() {
+    fn reads_of_an_eventual_store_can_go_back_but_converge() {
         let reads = reads_of_another(Service::LwwKv);
         assert!(!reads.is_sorted(), "{reads:?}");
         let mut services = services();

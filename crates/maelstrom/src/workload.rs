@@ -32,7 +32,8 @@ use super::message::Body;
 /// A client of one node. It has at most one request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The number in the client's name. After an indeterminate request, a new client replaces this one.
+    /// The number in the client's name. After a request whose outcome is unknown, a new client with a new
+    /// name replaces this one.
     pub name: u32,
     /// The client's slot among the concurrent clients, starting at 0.
     pub place: u32,

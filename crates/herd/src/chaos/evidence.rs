@@ -22,8 +22,8 @@ pub struct Post {
     pub accepted: Option<Duration>,
 }
 
-/// The messages that a web page showed, in order, from when it was opened until its node stopped or the run
-/// ended.
+/// The messages that a node's web client page showed, in order, from the time the page was opened until the
+/// node stopped or the run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     pub member: usize,

@@ -19,8 +19,8 @@ pub struct Findings {
     pub delays: [Duration; 3],
     /// Accepted messages that were lost because all nodes that had them were wiped.
     pub wiped: u64,
-    /// How often a page showed a reply before its parent because no node with the parent was reachable in
-    /// time.
+    /// How often a page showed a reply before its parent (the message that it replies to), because no node
+    /// that had the parent was reachable in time.
     pub forced: u64,
     pub violations: Vec<String>,
 }
@@ -38,7 +38,8 @@ struct Checked<'r> {
 /// A received message is assumed to be on disk after this time, unless its node is killed first.
 const STORED_AFTER: Duration = Duration::from_secs(2);
 
-/// How long a node holds back a reply whose parent is missing. Message lists are always ordered correctly.
+/// How long a node withholds a reply from its web page while the parent is missing. The timeout does not
+/// apply to message lists, which must always be ordered correctly.
 const PARENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Findings {
@@ -102,7 +103,7 @@ impl Checked<'_> {
     fn name(&self, number: u64) -> String {
         match self.evidence.post(number) {
             Some(post) => format!(
-                "#{number} of {} to {} at {:.1} s",
+                "#{number} (sent by {} to {} at {:.1} s)",
                 name_of(post.by),
                 self.groups[post.group].title(),
                 post.sent.as_secs_f64()
@@ -111,7 +112,7 @@ impl Checked<'_> {
         }
     }
 
-    /// Maps each message to a member that stored it and has not been wiped since.
+    /// Maps each message to a node that wrote it to disk and whose disk has not been wiped since.
     fn holders(&self) -> BTreeMap<u64, usize> {
         let ends = |member: usize, from: Duration, until: Duration, is_wipe: bool| {
             let is_end = |what: &What| match what {
@@ -264,7 +265,7 @@ impl Checked<'_> {
             let swapped = known.windows(2).find(|two| order[&two[0]] > order[&two[1]]);
             wrong.extend(swapped.map(|two| {
                 format!(
-                    "{} listed #{} before {} at {:.1} s, and others list it after",
+                    "{} listed #{} before {} at {:.1} s, but others list them in the opposite order",
                     name_of(listing.member),
                     two[0],
                     self.name(two[1]),
@@ -345,25 +346,26 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_lacks_a_message_is_found() {
+    fn a_follower_that_lacks_a_message_is_reported() {
         let mut history = History::new();
         history.last[2].messages = vec![0];
-        assert_eq!(history.violation(), "m03 lacks #1 of m02 to square at 2.0 s, which m02 has");
+        assert_eq!(history.violation(), "m03 lacks #1 (sent by m02 to square at 2.0 s), which m02 has");
     }
 
     #[test]
-    fn a_message_that_is_shown_twice_is_found() {
+    fn a_message_that_is_shown_twice_is_reported() {
         let mut history = History::new();
         history.evidence.pages[2].shown.push((s(5), 1));
-        assert_eq!(history.violation(), "a page of m03 shows #1 of m02 to square at 2.0 s twice");
+        assert_eq!(history.violation(), "a page of m03 shows #1 (sent by m02 to square at 2.0 s) twice");
     }
 
     #[test]
-    fn followers_with_different_orders_are_found() {
+    fn followers_with_different_orders_are_reported() {
         let mut history = History::new();
         history.evidence.posts[1].answers = None;
         history.last[1].messages.reverse();
-        let expected = "m02 listed #1 before #0 of m01 to square at 1.0 s at 9.0 s, and others list it after";
+        let expected = "m02 listed #1 before #0 (sent by m01 to square at 1.0 s) at 9.0 s, but others list \
+                        them in the opposite order";
         assert_eq!(history.violation(), expected);
         // The order must not change during the run either.
         let early = Listing { at: s(4), ..history.last[1].clone() };
@@ -373,10 +375,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_before_its_parent_is_found() {
+    fn a_reply_before_its_parent_is_reported() {
         let mut history = History::new();
         history.evidence.pages[2].shown.reverse();
-        let expected = "a page of m03 shows #1 before #0 of m01 to square at 1.0 s, which it answers";
+        let expected = "a page of m03 shows #1 before #0 (sent by m01 to square at 1.0 s), which it answers";
         assert_eq!(history.violation(), expected);
         for shown in &mut history.evidence.pages[2].shown {
             shown.0 = s(32);
@@ -392,10 +394,13 @@ mod tests {
     }
 
     #[test]
-    fn a_message_shown_to_a_non_member_is_found() {
+    fn a_message_shown_to_a_non_member_is_reported() {
         let mut history = History::new();
         history.evidence.pages[2].shown.push((s(5), 2));
-        assert_eq!(history.violation(), "m03 sees #2 of m01 to tea (private) at 3.0 s, which is not for m03");
+        assert_eq!(
+            history.violation(),
+            "m03 sees #2 (sent by m01 to tea (private) at 3.0 s), which is not for m03"
+        );
         let mut history = History::new();
         history.last[0].messages.push(2);
         history.last[1].messages.push(2);
@@ -411,7 +416,7 @@ mod tests {
         assert!(
             history
                 .violation()
-                .starts_with("#2 of m01 to tea (private) at 3.0 s is lost, although m01 had it")
+                .starts_with("#2 (sent by m01 to tea (private) at 3.0 s) is lost, although m01 had it")
         );
         history.records.push(Record { at: s(6), what: What::Wiped(0) });
         assert!(history.violation().ends_with("although m02 had it and kept its disk"));

@@ -2,7 +2,7 @@
 
 use ovid_testbed::chaos::members::name_of;
 
-/// A group and the members whose users follow it.
+/// A chat group. `people` holds the indexes of the nodes whose users follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     pub kind: Kind,

@@ -88,7 +88,7 @@ impl Node {
         Self { hosts: Arc::clone(hosts), member, invitations: Arc::clone(invitations) }
     }
 
-    /// Moves the calling thread onto the node's host.
+    /// Moves the calling thread onto the node's host, so that the thread's requests come from that host.
     pub fn enter(&self) -> anyhow::Result<()> {
         self.hosts.enter(self.member)
     }
@@ -110,8 +110,8 @@ impl Node {
         serde_json::from_slice(&answer).map_err(|error| HttpError::NoAnswer(anyhow!(error)))
     }
 
-    /// Reads the latest messages of a group. If the node has lost its data, follows the group again. Direct
-    /// conversations are restored automatically.
+    /// Reads the latest messages of a group. If the node has lost its data, this makes it follow the group
+    /// again. That is not necessary for direct conversations, which the node restores by itself.
     pub fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
         let name = group.name_for(self.member);
         match self.command(&format!("log {name} {count}")) {

@@ -129,7 +129,7 @@ pub fn write_to_all(node: &Node, member: usize, shared: &Surroundings) -> anyhow
     let groups = shared.groups.iter().enumerate().filter(|(_, group)| group.people.contains(&member));
     let refusal = |(number, group): (usize, &Group)| {
         let error = post(node, member, shared, number, None).err()?;
-        Some(format!("{} cannot write to {} in the end: {error}", name_of(member), group.title()))
+        Some(format!("{} cannot write to {} after the last fault: {error}", name_of(member), group.title()))
     };
     Ok(groups.filter_map(refusal).collect())
 }

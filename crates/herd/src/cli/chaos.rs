@@ -77,8 +77,8 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
             counts.unknown,
             counts.unsent
         ),
-        format!("{} deliveries to users, after {}", findings.shown, spread(findings.delays)),
-        format!("accepted messages that only wiped nodes had: {}", findings.wiped),
+        format!("{} deliveries to users, with latency {}", findings.shown, spread(findings.delays)),
+        format!("accepted messages lost because every node that had them was wiped: {}", findings.wiped),
         format!("replies shown before a parent that was unreachable for 30 s: {}", findings.forced),
     ];
     lines.extend(first_violations(&findings.violations));

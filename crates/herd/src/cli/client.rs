@@ -20,7 +20,7 @@ use crate::groups::console::{Answer, GroupLine, MessageLine, PersonLine};
 // struct.)
 #[derive(Debug, Args)]
 pub(super) struct NodeArgs {
-    /// The HTTP port of the node [default: 127.0.0.1:8080, or 127.0.0.1:7871 if the node is there]
+    /// The HTTP port of the node [default: 127.0.0.1:8080, or 127.0.0.1:7871 if the node listens there]
     #[arg(long, value_name = "ADDRESS", env = "OVID_HERD")]
     http: Option<SocketAddr>,
 }
@@ -92,7 +92,7 @@ pub(super) struct TellArgs {
     command: Vec<String>,
 }
 
-/// Generous, because listing all groups takes a while.
+/// The timeout is long because listing all groups takes a while.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) fn status(node: &NodeArgs) -> anyhow::Result<()> {
@@ -132,7 +132,7 @@ pub(super) fn groups(args: &ListArgs) -> anyhow::Result<()> {
     }
     let row = |group: &GroupLine| {
         let people =
-            group.people.map_or_else(|| "not followed".to_owned(), |people| format!("{people} there"));
+            group.people.map_or_else(|| "not followed".to_owned(), |people| format!("{people} online"));
         let messages =
             if group.people.is_some() { format!("{} messages", group.messages) } else { String::new() };
         vec![group.name.clone(), people, messages, group.topic.clone()]

@@ -1,4 +1,5 @@
-//! `ovid herd manager`: a manager for clients and nodes of the original Herd.
+//! `ovid herd manager`: runs a manager for the original Herd, the predecessor of `ovid herd` from 2012.
+//! Nodes register with a manager, and clients query it to find them.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

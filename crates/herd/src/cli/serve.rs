@@ -64,7 +64,7 @@ pub(super) struct ServeArgs {
     /// Register this node with a manager of the original Herd, given as `address:port`; can be repeated
     #[arg(long, value_name = "ADDRESS", requires = "control", help_heading = "The original Herd")]
     manager: Vec<SocketAddr>,
-    /// Log more to standard error: -v logs users, -vv each message; `RUST_LOG` overrides it
+    /// Log more to standard error: -v logs events about users, -vv also each message; `RUST_LOG` overrides it
     #[arg(short, long, action = clap::ArgAction::Count, help_heading = "This machine")]
     verbose: u8,
     /// Exit when standard input, a pipe from the parent process, is closed
@@ -226,7 +226,7 @@ fn print_greeting(args: &ServeArgs, advertised: SocketAddr, http: Port) {
     } else if args.join.is_empty() && args.listen.is_none() {
         let _ = writeln!(
             out,
-            "only this machine reaches this node; to accept others, use --lan or --listen 0.0.0.0"
+            "only this machine reaches this node; to accept other machines, use --lan or --listen 0.0.0.0"
         );
     }
     if let Port(Some(irc)) = args.irc {

@@ -1,12 +1,12 @@
 //! Wall-clock time, corrected by the clocks of other nodes.
 //!
-//! Records carry their publication time. A node with a wrong clock would publish records that others reject,
-//! and would reject theirs. Each proof therefore includes the sender's time, and a node corrects its own
-//! clock by the median offset.
+//! DHT records carry their publication time. A node with a wrong clock would publish records that others
+//! reject, and would reject theirs. The signed response with which a node proves its id therefore includes
+//! the sender's time, and the receiver corrects its own clock by the median offset of its peers.
 //!
 //! A local network may have only two or three machines, and they all have to agree. In that case the node's
-//! own clock counts as one of the samples. If two clocks differ, the earlier one wins unless its time is
-//! impossible.
+//! own clock counts as one of the samples. If there are only two clocks, the earlier one wins, unless it is
+//! so far in the past that it cannot be right.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -25,7 +25,8 @@ pub(super) struct Clock {
 }
 
 const SAMPLES_MAX: usize = 15;
-/// With fewer samples from the Internet, a few malicious nodes could set the clock.
+/// The minimum number of samples if any peer is on the Internet. With fewer, a few malicious nodes could
+/// control the clock.
 const SAMPLES_MIN: usize = 5;
 /// Smaller offsets are harmless and are not corrected.
 const TOLERATED: Duration = Duration::from_secs(60);

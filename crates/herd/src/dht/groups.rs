@@ -11,8 +11,9 @@
 //! leaf. These are ordinary records that expire, so inner nodes need no maintenance.
 //!
 //! **Load.** Few publishers write to inner nodes, including the root. A new publisher finds its leaf by
-//! starting in the middle of the tree and halving the depth. Reading the whole directory reads each key once.
-//! Only about [`PUBLISHERS`] followers of a group list it.
+//! starting at a guessed depth and halving that depth while the key there is empty. Reading the whole
+//! directory reads each key once. Only about [`PUBLISHERS`] of the nodes that follow a group publish its
+//! name.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -73,7 +74,7 @@ struct List {
     names: BTreeSet<String>,
 }
 
-/// A tree node, which covers the names whose hashes start with the first `depth` of these bits.
+/// A tree node. It covers the names whose hashes start with the first `depth` bits of `bits`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Prefix {
     bits: u64,
@@ -93,9 +94,9 @@ const DEPTH_MAX: u8 = 24;
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const LISTINGS_MAX: usize = 16_384;
 const LISTS_MAX: usize = 16;
-/// Limits the queued directory reads, to leave room for the owner's searches.
+/// Limits the queued directory reads, to leave room in the queue for searches that the application starts.
 const WAITING_MAX: usize = 256;
-/// Per directory read: the limits on concurrent searches and on the total number of keys.
+/// The limits for one directory read: the number of concurrent searches, and the total number of keys.
 const READING_MAX: usize = 8;
 const KEYS_MAX: usize = 16_384;
 
@@ -244,7 +245,7 @@ impl Dht {
     }
 
     /// Publishes a name at the key that was just read. Continues with the parent if the name is among the
-    /// first at this key.
+    /// first `PROMOTED_NAMES` at this key, in hash order.
     fn publish_at(&mut self, now: Time, name: &str, names: &BTreeMap<u64, Entry>) {
         let Some(listing) = self.groups.listings.get(name) else { return };
         let (prefix, place, leaf) = (listing.prefix(), listing.place, listing.leaf);

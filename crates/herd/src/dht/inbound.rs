@@ -1,4 +1,4 @@
-//! Handles incoming requests.
+//! Handles incoming DHT requests.
 
 use std::net::SocketAddr;
 
@@ -34,8 +34,9 @@ impl Dht {
         let work = rpc.work();
         let own = u64::try_from(self.key.id().short_id().0 >> 64).expect("64 bits");
         let requester = Node { short_id, address: from };
-        // A proof tells a sender that expected a different node here that the node is gone, and tells a
-        // sender that has moved its new address.
+        // Two kinds of sender get a proof (a signed response) without asking for one. A sender that expected
+        // a different node at this address learns that that node is gone, and a sender that has moved learns
+        // its own new address.
         let prove = prove || to != 0 && to != own || self.table.has_moved(requester);
         if prove && !self.spend_signatures(1) {
             return;
@@ -126,7 +127,7 @@ impl Dht {
         let Some(remaining) = record.remaining(key, self.clock.unix_ms(now), self.checker) else {
             return Outcome::Invalid;
         };
-        // The sender stores the record on all of the closest nodes, so assume that they have it.
+        // The sender sends the record to all of the closest nodes, so assume that they have it.
         let others = closest.iter().take(copies).map(|node| node.short_id).filter(|short_id| *short_id != by);
         let holders = others.chain([by]).collect();
         self.store.insert(key, record, now + remaining, holders)

@@ -101,8 +101,8 @@ impl NodeKey {
         }
     }
 
-    /// A pseudorandom number that only this node can compute. Used for request nonces, so that third parties
-    /// cannot forge responses.
+    /// A pseudorandom number that only this node can compute. It is used for request nonces, so that third
+    /// parties cannot forge responses.
     pub(super) fn unguessable(&self, purpose: u64, of: u64) -> u64 {
         if self.scheme == Scheme::StandIn {
             return scramble(word(&self.seed) ^ scramble(of ^ purpose.rotate_left(32)));

@@ -1,10 +1,11 @@
-//! An iterative lookup: queries nodes that are ever closer to a target until the closest ones have responded.
+//! An iterative lookup: queries nodes closer and closer to a target until the closest ones have responded.
 //!
 //! The lookup runs over disjoint paths (S/Kademlia, section 4.4), so a malicious node that returns only its
 //! accomplices misleads only one path. Each path queries one node at a time, and adds another if a response
 //! is slow. Together, the paths provide the concurrency of Kademlia's parallel lookup (section 2.3).
 //!
-//! A path is done when the closest nodes that it knows have responded, on any path.
+//! A path is done when each of the closest nodes that it knows has responded, either on this path or on
+//! another.
 //!
 //! The same id at a different address counts as a different node. Otherwise a malicious node could return the
 //! closest ids with false addresses, and the other paths would never query the real addresses.

@@ -26,7 +26,7 @@ pub(super) struct Maintenance {
     /// When the node next looks up its neighbours.
     refresh_at: Time,
     state: State,
-    /// The number of bootstrap pings that are neither answered nor slow yet.
+    /// The number of bootstrap pings that have not been answered and are not yet overdue.
     bootstrap_pending: usize,
     pub(super) signatures_left: u32,
     pub(super) own_address: OwnAddress,
@@ -54,7 +54,8 @@ const FILL_INTERVAL: Duration = Duration::from_secs(15);
 const REFRESH_FIRST: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(900);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
-/// How many replacements are pinged per second in order to become contacts.
+/// How many nodes from the buckets' replacement caches are pinged per second. Those that respond can become
+/// contacts.
 const VERIFIED_PER_SECOND: usize = 4;
 
 impl Maintenance {
@@ -152,9 +153,9 @@ impl Dht {
         }
     }
 
-    /// Called when a bootstrap ping is answered or becomes slow. The node waits for all of these pings before
-    /// it joins. Otherwise every path of its first lookup would start at the fastest responder, which may be
-    /// malicious.
+    /// Called when a bootstrap ping is answered or becomes overdue. The node waits for all of these pings
+    /// before it joins. Otherwise every path of its first lookup would start at the fastest responder, which
+    /// may be malicious.
     pub(super) fn bootstrap_ping_ended(&mut self, now: Time) {
         self.maintenance.bootstrap_pending = self.maintenance.bootstrap_pending.saturating_sub(1);
         if self.maintenance.bootstrap_pending == 0 {
@@ -209,7 +210,8 @@ pub(super) struct OwnAddress {
 const VOTES_MAX: usize = 5;
 
 impl OwnAddress {
-    /// Records an observation. Returns the address if most recent peers now agree on a new one.
+    /// Records the address at which the peer `by` sees this node. Returns that address if it is new and a
+    /// majority of the recent observations agree on it.
     pub(super) fn seen(&mut self, by: SocketAddr, address: SocketAddr) -> Option<SocketAddr> {
         self.votes.retain(|(voter, _)| !may_share_owner(*voter, by));
         if self.votes.len() >= VOTES_MAX {

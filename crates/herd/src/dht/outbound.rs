@@ -1,4 +1,4 @@
-//! Sends requests and handles their responses.
+//! Sends DHT requests and handles their responses.
 
 use std::net::SocketAddr;
 
@@ -204,8 +204,8 @@ impl Dht {
         }
     }
 
-    /// Records the address at which a peer sees this node. Notifies the owner when most recent peers agree on
-    /// a new address.
+    /// Records the address at which a peer sees this node. Emits `DhtEvent::SeenAt` when a majority of the
+    /// recent observations agree on a new address.
     fn seen_at(&mut self, by: SocketAddr, address: SocketAddr) {
         if !may_name(by, address) {
             return;
@@ -216,7 +216,8 @@ impl Dht {
     }
 }
 
-/// Large enough that any response can carry a proof, even for an IPv6 address.
+/// The minimum request size. It is large enough that the amplification limit always lets the response carry a
+/// proof of the responder's id, even for an IPv6 address.
 const REQUEST_BYTES_MIN: usize = 44;
 /// The maximum number of nodes taken from one response.
 const NAMED_MAX: usize = 20;

@@ -86,7 +86,7 @@ impl Dht {
         self.publications.get(key_slot).is_some_and(|publication| !publication.holders.is_empty())
     }
 
-    /// The first of a key's `slots` slots that this node does not use.
+    /// The lowest slot number below `slots` that this node does not use for this key.
     pub(super) fn free_slot(&self, key: Id, slots: u8) -> Option<u8> {
         (0..slots).find(|slot| !self.publications.contains_key(&(key, *slot)))
     }

@@ -67,7 +67,8 @@ impl Record {
         is_signed.then_some(remaining)
     }
 
-    /// Starts with a domain separator, because the node's key also signs other data.
+    /// The bytes that the signature covers. They start with a domain separator, because the node's key also
+    /// signs other data.
     fn signed_part(&self, key: Id) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(80 + self.value.len());
         bytes.extend_from_slice(b"ovid dht record");
@@ -102,7 +103,11 @@ mod tests {
         assert_eq!(remaining(3_599_000), Some(Duration::from_secs(1)));
         assert_eq!(remaining(3_600_000), None);
         assert_eq!(record().remaining(KEY, NOW_MS - 299_000, CHECKER), Some(HOUR));
-        assert_eq!(record().remaining(KEY, NOW_MS - 301_000, CHECKER), None, "it is from the future");
+        assert_eq!(
+            record().remaining(KEY, NOW_MS - 301_000, CHECKER),
+            None,
+            "the record is dated in the future"
+        );
     }
 
     #[test]

@@ -2,8 +2,8 @@
 //!
 //! Kademlia replicates each record hourly, but with sessions of minutes the closest nodes are gone by then.
 //! Instead, a node scans its records whenever its neighbours change, and sends each record to those closest
-//! nodes that lack it. Only the nodes closest to the key do this (Kademlia, section 2.5). There are two of
-//! them, since one may be malicious.
+//! nodes that lack it. Only the two nodes closest to the key do this (Kademlia, section 2.5). One would not
+//! be enough, since it may be malicious.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -83,8 +83,8 @@ impl Dht {
         }
         let others = &closest[..closest.len().min(self.settings.copies - 1)];
         for kept in self.store.kept_mut(key).filter(|kept| now < kept.expires_at) {
-            // Forget former holders only lazily. A node that dropped out of the closest may just have missed
-            // a request, and still has its copy when it returns.
+            // Forget former holders only when the list has grown long. A node that is no longer among the
+            // closest may just have missed a request, and still has its copy when it returns.
             if kept.copies.len() > 2 * self.settings.copies {
                 kept.copies.retain(|copy| closest.iter().any(|node| node.short_id == *copy));
             }

@@ -13,7 +13,8 @@ use super::keys::NodeKey;
 pub(super) enum Purpose {
     /// Contacts a bootstrap node.
     Bootstrap,
-    /// Checks whether a contact is alive, or whether a replacement can become a contact.
+    /// Checks whether a contact is alive, or whether a node from a bucket's replacement cache can become a
+    /// contact.
     Check,
     /// Finds nodes for a bucket.
     Fill,

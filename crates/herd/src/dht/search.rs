@@ -1,6 +1,6 @@
 //! Drives the lookups in progress, including searches for values.
 //!
-//! A search reports values as they arrive, and continues until the owner stops it or no node is left to
+//! A search reports values as they arrive, and continues until the application stops it or no node is left to
 //! query. A malicious node therefore cannot end a search by returning its own values. The first lookup is
 //! followed by a second one, with more paths and different starting nodes.
 
@@ -43,14 +43,14 @@ pub(super) enum LookupGoal {
 #[derive(Debug)]
 pub(super) struct Values {
     search: Search,
-    /// Whether the group directory started the search, rather than the owner.
+    /// Whether the group directory started the search, rather than the application.
     is_inner: bool,
     is_second: bool,
     /// The newest publication time seen for each value.
     newest: BTreeMap<ValueId, u64>,
     /// A few of the newest records, kept for read repair.
     repair_records: BTreeMap<ValueId, Record>,
-    /// The version (publication time) of each of these records that each node returned.
+    /// For each node, the version (publication time) in which it returned each of the `repair_records`.
     versions_by_node: BTreeMap<ShortId, BTreeMap<ValueId, u64>>,
 }
 
@@ -138,7 +138,8 @@ impl Dht {
 
     /// Looks up this node's neighbours over many paths, in case malicious nodes hid them during the join.
     pub(super) fn refresh_neighbours(&mut self, now: Time) {
-        // Avoid the exact own id, because peers take a lookup for it as a sign of a restart.
+        // Do not look up this node's exact id, because peers take such a lookup as a sign that the node has
+        // restarted.
         let target = self.key.id().random_with_prefix(NEIGHBOUR_BITS, &mut self.rng);
         let lookup = self.second_lookup(target, |_| false);
         self.start(now, Running { lookup, goal: LookupGoal::Join, open: 0 });
@@ -386,7 +387,8 @@ impl Values {
     }
 }
 
-/// For each recent lookup, the distance from its target to the k-th closest node.
+/// The spreads of recent lookups. A lookup's *spread* is the distance from its target to the k-th closest
+/// node that it found.
 ///
 /// Node density is about the same throughout the id space. If a lookup's closest nodes are several times
 /// farther away than usual, closer nodes must exist and the queried nodes have hidden them.

@@ -1,4 +1,5 @@
-//! The `dht` scenario: users of DHT nodes publish and withdraw values and list groups, under all faults.
+//! The `dht` scenario: users of DHT nodes publish and withdraw values and list groups, while the simulator
+//! injects faults.
 //!
 //! Every node repeatedly searches all keys and reads the group directory. The checked properties are:
 //! - *authentic*: a search finds only values that their publisher published under that key.
@@ -8,8 +9,8 @@
 //!   values that live nodes publish.
 //! - *listed*: within the same time, every node reads all groups that live nodes list.
 //!
-//! Checksums replace signatures, since one signature costs as much as the rest of a step. `--wire` uses real
-//! signatures.
+//! Checksums replace signatures, since computing one signature takes as long as all other work in a
+//! simulation step. `--wire` uses real signatures.
 
 mod checkers;
 pub(crate) mod experiments;

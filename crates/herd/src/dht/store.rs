@@ -7,9 +7,9 @@
 //!   records with the smallest hashes, salted per node. Late publishers are therefore found as often as early
 //!   ones, an attacker cannot evict a specific value, and the nodes together hold more values than any one of
 //!   them.
-//! - A node holds at most [`RECORDS_MAX`] records. A full node evicts records of the publishers that have the
-//!   most, starting with the farthest keys, since other nodes are closer to those. A flood from one publisher
-//!   therefore cannot evict the few records of others.
+//! - A node holds at most [`RECORDS_MAX`] records. A full node evicts from the publishers that have the most
+//!   records. It starts with the keys farthest from its id, since other nodes are closer to them. A flood
+//!   from one publisher therefore cannot evict the few records of others.
 
 use std::collections::BTreeMap;
 

@@ -10,8 +10,9 @@
 //! - A contact is pinged after it has been silent for a quarter of the time that it has been known. Contacts
 //!   are therefore checked often when sessions are short, and rarely when they are long.
 //! - An unresponsive contact is evicted if a replacement exists. Otherwise it stays and is retried, because
-//!   the local network may be down, but it is not passed on to other nodes.
-//! - As in discv5, one address range may have at most two contacts per bucket and ten in the whole table.
+//!   the local network may be down, but it is left out of responses to other nodes.
+//! - As in discv5, one address range (a /24 or /48 prefix) is limited to two contacts per bucket and ten in
+//!   the whole table.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -202,7 +203,8 @@ impl RoutingTable {
         }
     }
 
-    /// Whether an unverified node is worth a ping: it would become a contact, or it has moved.
+    /// Whether an unverified node is worth a ping: either its bucket has room for it, or it is a contact that
+    /// has changed its address.
     pub(super) fn wants(&self, node: Node) -> bool {
         if node.short_id == self.own.short_id() || self.ranges.of(Range::of(node.address)) >= RANGE_TABLE_MAX
         {
@@ -234,8 +236,8 @@ impl RoutingTable {
     /// half of their space for nodes that contact this node directly. Malicious nodes return only each other,
     /// so they are overrepresented in the cache.
     pub(super) fn replacements_to_verify(&mut self, count: usize) -> Vec<Node> {
-        // Responses can contain invented ids, so only buckets with verified contacts show how near the
-        // nearest nodes are.
+        // Responses can contain invented ids, so the nearest buckets are determined from verified contacts
+        // only.
         let known =
             self.buckets.iter().rposition(|bucket| !bucket.contacts.is_empty()).map_or(0, |last| last + 1);
         let (size, near) = (self.bucket_size, known.saturating_sub(NEAR_BUCKETS));

@@ -1,4 +1,4 @@
-//! Tests the claims of the papers on small networks, with one test per claim.
+//! Tests the DHT on small networks. Each claim of the Kademlia and S/Kademlia papers has its own test.
 
 mod copies;
 mod groups;

@@ -1,4 +1,4 @@
-//! The `herd` agent, which combines a node with its client interfaces.
+//! The `herd` agent, which combines a node of the serverless group chat with its client interfaces.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,7 +30,8 @@ pub struct Herd {
     rng: Rng,
     clients: Clients,
     original: Original,
-    /// The clients waiting for their message to be stored, by writer token.
+    /// The clients that are waiting for their message to be written to disk, indexed by writer token (the
+    /// number that identifies a write in the node's events).
     writers: BTreeMap<u64, Requester>,
     commands: u64,
     /// The clients waiting for a list of groups.
@@ -41,7 +42,7 @@ pub struct Herd {
 /// A callback that receives each event of the node.
 type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
 
-/// The agent's own settings.
+/// The settings that the agent handles itself rather than passing them to the node.
 #[derive(Clone, Debug)]
 struct Settings {
     http: Option<SocketAddr>,
@@ -51,7 +52,7 @@ struct Settings {
     follow: Vec<String>,
 }
 
-/// The origin of a command, where its response goes.
+/// The client that sent a command and is waiting for the response.
 #[derive(Clone, Copy, Debug)]
 enum Requester {
     Terminal(Request),
@@ -249,7 +250,8 @@ impl Herd {
         }
     }
 
-    /// The groups that this node follows, then the groups in `names`, which other nodes follow.
+    /// Lists the groups that this node follows, and then the groups in `names`, which only other nodes
+    /// follow.
     fn all_groups(&self, names: Vec<String>) -> Vec<GroupLine> {
         let mut lines = self.node.group_lines();
         lines.extend(names.into_iter().map(|name| GroupLine {
@@ -265,7 +267,8 @@ impl Herd {
     fn command(&mut self, now: Time, line: &str, requester: Requester, out: &mut Outbox<NoMessage>) {
         self.commands += 1;
         let writer = self.commands;
-        // Register first, because the message's event can be emitted before the command returns.
+        // Register the requester first, because the message's event can be emitted before the command
+        // returns.
         self.writers.insert(writer, requester);
         match self.node.command(now, line, writer) {
             Outcome::Writing => {}

@@ -1,13 +1,15 @@
-//! Presents a node to its IRC and web clients.
+//! Connects a Herd node to its IRC and web clients.
 //!
-//! - All clients of a node belong to the same user. A message sent from one client appears in the others as
-//!   their own.
-//! - A new client joins all groups immediately. It receives, once each, the messages that the user has not
-//!   seen in any client ([`read_state`]). A message counts as seen once a client has confirmed it.
-//! - Closing a client changes nothing. `PART` unfollows a group. A private group is only hidden in that
-//!   client, because rejoining would need a new invitation.
-//! - Clients receive changes in the order in which the node reports them. They therefore know users by the
-//!   nicknames in [`State::people`], which track the node's names one event at a time.
+//! - All clients of a node belong to the same user. A message sent from one client also appears in the
+//!   others, as a message from that user.
+//! - A new client immediately joins the channels of all groups that the node follows. It receives, once each,
+//!   the messages that the user has not seen in any client ([`read_state`]). A message counts as seen once a
+//!   client has confirmed receiving it.
+//! - Closing a client changes nothing. `PART` unfollows a group, except that it only hides a private group in
+//!   that client, because rejoining would need a new invitation.
+//! - Clients receive changes in the order in which the node reports them. A client may therefore not know a
+//!   user's latest nickname yet. [`State::people`] holds the nicknames that the clients have been told so
+//!   far.
 
 mod events;
 mod history;
@@ -65,7 +67,8 @@ struct State {
     has_nick: bool,
     sessions: BTreeMap<Conn, Session>,
     read_states: BTreeMap<GroupId, ReadState>,
-    /// The groups whose read marker may need storing, and the groups whose backlog is still arriving.
+    /// The groups whose read marker may have to be written to disk, and the groups whose backlog (the history
+    /// from before the user followed them) is still arriving.
     touched: BTreeSet<GroupId>,
     arriving: BTreeSet<GroupId>,
     people: BTreeMap<PersonId, Known>,
@@ -75,7 +78,8 @@ struct State {
     own: (Arc<str>, Option<String>),
     /// The clients whose request has been executed, but whose resulting events have not been reported yet.
     waiting: VecDeque<Conn>,
-    /// The clients waiting for their message to be stored, by writer token.
+    /// The clients that are waiting for their message to be written to disk, indexed by writer token (the
+    /// number that identifies a write in the node's events).
     writers: BTreeMap<u64, Writer>,
     lists: BTreeMap<Search, Listing>,
     /// The group names from the last directory read.
@@ -87,11 +91,11 @@ struct Writer {
     conn: Conn,
     /// The target group, or `None` if the message came from a console command.
     group: Option<GroupId>,
-    /// An extra reply to send once the message is stored.
+    /// An extra reply to send once the message is on disk.
     answer: Option<ovid_irc::Event>,
 }
 
-/// A directory read in progress.
+/// A client's pending request for the list of all groups, which is read from the DHT.
 struct Listing {
     conn: Conn,
     /// The conditions of an IRC `LIST`, or `None` for a console command.
@@ -120,7 +124,8 @@ struct Chat<'a> {
     now: Time,
 }
 
-/// The first writer token of this module. Smaller tokens belong to the node's other clients.
+/// The first writer token that this module uses. Smaller tokens belong to commands from the terminal and from
+/// `POST /v1/command`.
 const WRITERS_FROM: u64 = 1 << 63;
 
 impl Clients {
@@ -371,8 +376,8 @@ fn rules() -> Rules {
 /// The channel mode of a group's founder. It cannot be set.
 const FOUNDER: char = 'f';
 const CLIENTS_MAX: usize = 100;
-/// The maximum number of unconfirmed messages per client and group. Older ones stay unseen and are shown
-/// again.
+/// The maximum number of unconfirmed messages that are tracked per client and group. Older ones remain marked
+/// as unseen and are shown again later.
 const SENT_MAX: usize = 20_000;
 
 fn stored_name(group: GroupId) -> String {

@@ -2,7 +2,7 @@
 //!
 //! Messages carry timestamps and followers drop old messages, so a node with a wrong clock would lose what it
 //! writes. A node therefore uses the median of its own clock and those of its neighbours. With two clocks,
-//! both nodes pick the earlier one. Machines without a battery-backed clock start in 1970, so times from
+//! both nodes pick the earlier time. Machines without a battery-backed clock start in 1970, so times from
 //! before this program existed are ignored.
 
 use std::collections::BTreeMap;
@@ -120,11 +120,11 @@ mod tests {
         assert_eq!(early.compare(Time::ZERO, address(2), NOON + 3_600_000), None);
         assert_eq!(late.compare(Time::ZERO, address(1), NOON), Some(-HOUR));
         assert_eq!(early.at(Time::ZERO).unix_ms, late.at(Time::ZERO).unix_ms);
-        assert_eq!(late.compare(Time::ZERO, address(1), NOON + 20), None, "nearly the same");
+        assert_eq!(late.compare(Time::ZERO, address(1), NOON + 20), None, "a small difference is ignored");
     }
 
     #[test]
-    fn a_machine_that_begins_in_1970_takes_the_time_of_another() {
+    fn a_machine_whose_clock_starts_in_1970_adopts_its_neighbours_time() {
         let mut clock = Clock::new(Calendar::new(5_000));
         clock.compare(Time::ZERO, address(2), NOON);
         assert_eq!(clock.at(Time::ZERO).unix_ms, NOON);
@@ -155,7 +155,7 @@ mod tests {
         for port in 6..100 {
             clock.compare(Time::ZERO, address(port), 0);
         }
-        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON, "nobody lives in 1970");
+        assert_eq!(clock.at(Time::ZERO).unix_ms, NOON, "clocks that show 1970 are ignored");
         assert!(clock.others.len() <= OTHERS_MAX);
     }
 }

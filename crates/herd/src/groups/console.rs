@@ -1,4 +1,5 @@
-//! The text commands used by `ovid herd`, terminals and simulations.
+//! The text commands that a Herd node accepts from the `ovid herd` subcommands, from terminals and from
+//! simulations.
 
 use ovid_agent::time::Time;
 use serde::{Deserialize, Serialize};
@@ -57,7 +58,7 @@ pub struct MessageLine {
 #[derive(Debug)]
 pub enum Outcome {
     Answer(Answer),
-    /// The response follows once the message is stored.
+    /// The response follows once the message has been written to disk.
     Writing,
     /// The response follows once the group directory has been read.
     Listing(Search),

@@ -1,12 +1,13 @@
-//! One node's state in one group: it accepts messages, repairs its neighbours' gaps and tracks who is online.
+//! A *follower* is one node's state in one group. It accepts messages, sends its neighbours the messages that
+//! they lack, and tracks who is online.
 //!
 //! The followers of a group form one overlay, over which new messages are broadcast. In addition, each
 //! follower runs anti-entropy with a random neighbour, in which both send what the other lacks ([`repair`]).
 //! A node that was offline therefore receives every message that any follower still has.
 //!
-//! Most anti-entropy rounds end after two packets, because the fingerprints match. Otherwise the neighbours
-//! exchange inventories. Authors number their messages, so an inventory is a short list of ranges even if a
-//! few messages are missing.
+//! Most anti-entropy rounds end after two packets, because the fingerprints (hashes) of the two histories
+//! match. Otherwise the neighbours exchange inventories of their messages. Authors number their messages, so
+//! an inventory is a short list of ranges even if a few messages are missing.
 
 mod encryption;
 mod repair;
@@ -46,7 +47,8 @@ pub struct Me {
     pub start: u64,
     pub nick: String,
     pub away: Option<String>,
-    /// The call tokens of the users with whom this user wants to open a direct conversation.
+    /// One *call token* for each user with whom this user wants to open a direct conversation. Only those two
+    /// users can compute the token.
     pub calls: Vec<u64>,
 }
 
@@ -61,7 +63,7 @@ pub struct Follower {
     repair: Repair,
     /// The number of messages that this node has written.
     written: u64,
-    /// How many of those were written before the user last left the group.
+    /// How many of the `written` messages date from before the user last left the group.
     written_before: u64,
     last_own: Option<Place>,
     /// When the user's presence is announced next.
@@ -91,12 +93,12 @@ pub enum Transmission {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowerEvent {
-    /// A new message, which the node must store, and must show if it has content.
+    /// A new message. The node must persist it, and must show it if the content is present.
     Message(Arc<Message>, Option<Content>),
     People(Change),
-    /// The keys of a private group have changed and must be stored.
+    /// The keys of a private group have changed and must be persisted.
     Keys,
-    /// The settings have changed and must be stored. The list holds the user-visible changes.
+    /// The group's settings have changed and must be persisted. The list holds the user-visible changes.
     Charter(Vec<policy::Change>),
     /// A user requests direct conversations with the users who recognize these call tokens.
     Calls(PersonId, Vec<u64>),
@@ -109,7 +111,7 @@ pub enum FollowerEvent {
 pub enum WriteError {
     #[error("there is nothing to send")]
     Empty,
-    #[error("a message has at most {TEXT_BYTES_MAX} bytes, but this one has {0}")]
+    #[error("a message is limited to {TEXT_BYTES_MAX} bytes, but this one has {0}")]
     Long(usize),
     #[error("you may not write to this group")]
     Forbidden,
@@ -195,8 +197,8 @@ impl Follower {
         self.encryption.find_unread(at, me, &self.history);
     }
 
-    /// Creates and signs a message. In a private group, messages with a new key may precede it. The caller
-    /// must store the messages and then call [`Follower::publish`] for each.
+    /// Creates and signs a message. In a private group, it may be preceded by messages that distribute a new
+    /// key. The caller must persist the messages and then call [`Follower::publish`] for each.
     pub fn write(&mut self, at: Moment, me: &Me, content: &Content) -> Result<Vec<Message>, WriteError> {
         if content.text.is_empty() {
             return Err(WriteError::Empty);
@@ -235,9 +237,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Rewrites the user's messages that have an impossible timestamp. If `is_sure`, also rewrites the
-    /// messages and settings that are dated in the future. The caller must store the returned messages and
-    /// then call [`Follower::publish`] for each.
+    /// Handles a clock correction by signing the user's messages again if their timestamp is impossibly
+    /// early. If `is_sure` is set, meaning that the correction is trusted, does the same for messages and
+    /// settings that are dated in the future. The caller must persist the returned messages and then call
+    /// [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
@@ -281,7 +284,8 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// Records that a local message could not be stored, so that the next one does not depend on it.
+    /// Records that a local message could not be persisted, so that the next message does not list it as a
+    /// predecessor.
     pub fn not_written(&mut self, id: MessageId) {
         self.last_own.take_if(|last| last.id == id);
     }
@@ -302,7 +306,8 @@ impl Follower {
 
     fn broadcast_presence(&mut self, at: Moment, me: &Me, lasts_ms: u64) {
         let known = self.people.get(me.identity.id()).and_then(|person| person.said_by(me.start));
-        // Ignore a previous announcement from the future, which the other followers have rejected.
+        // Ignore a previous announcement that is dated in the future, since the other followers have rejected
+        // it.
         let known = known.filter(|known| known.time_ms <= at.unix_ms + AHEAD_MS_MAX);
         let what = Presence {
             from: me.stream(),
@@ -421,8 +426,8 @@ impl Follower {
     /// Offers a message to the history, and returns whether it was new.
     fn take(&mut self, at: Moment, message: Message, is_repair: bool) -> bool {
         let author = message.id.stream.author;
-        // A broadcast requires that its author may write now. A repaired message is checked against the time
-        // when it was written.
+        // A broadcast message is accepted only if its author may write now. A message from anti-entropy is
+        // accepted if its author was allowed to write at the message's timestamp.
         let is_allowed = if is_repair {
             self.policy.could_write(author, message.time_ms)
         } else {

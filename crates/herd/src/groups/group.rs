@@ -1,9 +1,10 @@
 //! A group's identity: its name and who may follow it.
 //!
 //! - **Open**, such as `mercury`: anyone may follow and write, and there are no moderators.
-//! - **Founded**, such as `mercury.k3f5w2m7q4xb`: the suffix is a hash of the founder's key and the base
-//!   name. No one else can claim to be the founder, and two users can create groups with the same base name.
-//!   Forging a group with the same full name takes about 2⁶⁰ key attempts.
+//! - **Founded**, such as `mercury.k3f5w2m7q4xb`: public, but moderated by its creator, the founder. The
+//!   suffix is a hash of the founder's key and the base name. No one else can claim to be the founder, and
+//!   two users can create groups with the same base name. Forging a group with the same full name takes about
+//!   2⁶⁰ key attempts.
 //! - **Private**: the id is derived from a random salt, so only invited users know it.
 //! - **Direct**: a conversation between two users, who both derive the same id and secret from their keys.
 //!
@@ -71,7 +72,7 @@ encoded! {
 pub enum NameError {
     #[error("a group needs a name")]
     Empty,
-    #[error("a group name has at most {NAME_BYTES_MAX} bytes; non-ASCII letters take 2 to 4 bytes each")]
+    #[error("a group name is limited to {NAME_BYTES_MAX} bytes; non-ASCII letters take 2 to 4 bytes each")]
     Long,
     #[error("a group name must start with a letter or a digit")]
     Beginning,
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_is_known_by_the_name_alone() {
+    fn the_founder_can_be_verified_from_the_group_name_alone() {
         let [ann, ben, _] = people().map(|person| person.id());
         let [by_ann, by_ben] =
             [ann, ben].map(|founder| GroupRef::founded("Mercury", founder).expect("a name"));

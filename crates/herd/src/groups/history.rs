@@ -1,9 +1,12 @@
-//! A follower's copy of a group's messages, delivered in causal order.
+//! One node's copy of a group's messages, delivered in causal order. The nodes that follow a group are its
+//! *followers*, and a message is *shown* when it is delivered to the user.
 //!
 //! **Rules.**
-//! - A message is shown once, and only after all messages that its author had seen. Until then it waits. Once
-//!   a follower has every message that a neighbour has, it treats the missing ones as lost and shows the
-//!   waiting ones ([`History::release`]). Without such a neighbour, it does so after a timeout.
+//! - A message is shown once, and only after its predecessors, the messages that its author had seen. Until
+//!   then it waits.
+//! - Once a follower has every message that one of its neighbours has, it treats predecessors that are still
+//!   missing as lost, and shows the waiting messages ([`History::release`]). If that never happens, it shows
+//!   them after a timeout.
 //! - Followers keep the most recent messages, limited by count, size and age. No author may use more than
 //!   half of the capacity. All followers order messages identically, so followers with the same limits keep
 //!   the same messages.
@@ -91,7 +94,8 @@ pub enum Refused {
 /// Describes which messages a follower has and which it has evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Sorted. A neighbour that sends unsorted runs merely receives too many or too few messages.
+    /// The runs are sorted. A neighbour that sends unsorted runs merely receives too many or too few
+    /// messages.
     pub runs: Vec<Run>,
     /// The follower does not want messages up to this position.
     pub horizon: Option<Place>,
@@ -114,7 +118,8 @@ encoded! { struct Inventory { runs, horizon, horizons } }
 pub const AHEAD_MS_MAX: u64 = 5 * 60_000;
 /// How long a message waits for its predecessors.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of tracked heads. A new message refers to only some of them.
+/// The maximum number of tracked heads (shown messages without a successor). A new message lists only some of
+/// them as its predecessors.
 const HEADS_MAX: usize = 64;
 
 impl History {
@@ -168,7 +173,8 @@ impl History {
         }
     }
 
-    /// Whether a position is at or before an eviction horizon.
+    /// Whether a position is at or before the newest evicted position, either of the whole history or of its
+    /// author.
     fn is_past(&self, place: Place) -> bool {
         let author = self.authors.get(&place.id.stream.author).and_then(|author| author.horizon);
         Some(place) <= self.horizon || Some(place) <= author
@@ -298,8 +304,8 @@ impl History {
         }
     }
 
-    /// Removes and returns, in order, an author's messages whose timestamp is impossible or later than
-    /// `latest_ms`. Other followers have rejected them.
+    /// Removes and returns, in order, an author's messages whose timestamp is impossibly early or is later
+    /// than `latest_ms`. Other followers have rejected those messages.
     pub fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
         let is_wrong = |place: &&Place| !(POSSIBLE_FROM_MS..=latest_ms).contains(&place.time_ms);
         let author = self.authors.get(&id).into_iter();
@@ -392,7 +398,8 @@ impl History {
                     self.insert(Arc::new(message));
                     self.trim_author(author);
                 }
-                // Delete only messages that are far too old from disk, in case the local clock is wrong.
+                // The local clock may be wrong, so delete a message from disk only if it is older than twice
+                // the age limit.
                 Err(Refused::Old) if message.time_ms < self.oldest_ms(self.oldest_ms(unix_ms)) => {
                     self.to_drop.push(message.id);
                 }
@@ -407,8 +414,8 @@ impl History {
 
 /// Queries.
 impl History {
-    /// The predecessors of the next message, and its minimum timestamp. Skips heads from the future, because
-    /// other followers would reject a message that refers to one.
+    /// The predecessors of the next message, and its minimum timestamp. Skips messages that are dated in the
+    /// future, because other followers would reject a message that refers to one.
     pub fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
         let is_possible = |head: &&Place| head.time_ms <= unix_ms + AHEAD_MS_MAX;
         let heads: Vec<Place> =

@@ -2,10 +2,11 @@
 //!
 //! **Direct conversations** have one permanent key, derived from the two users' shared secret.
 //!
-//! **Private groups** rotate their key whenever a user may have lost access. The policy's epoch changes with
-//! every removal, closed invitation and change of moderators. A writer uses a key of the current epoch that a
-//! current member created, and creates one if none exists. The new key enters the history ahead of the text,
-//! encrypted once for each member. If several keys qualify, every writer picks the one with the greatest id.
+//! **Private groups** rotate their key whenever a user may have lost access. Each key belongs to an *epoch*
+//! of the group's policy, and the epoch changes with every removal, closed invitation and change of
+//! moderators. A writer uses a key of the current epoch that a current member created, and creates one if
+//! none exists. The new key enters the history ahead of the text, encrypted once for each member. If several
+//! keys qualify, every writer picks the one with the greatest id.
 //!
 //! **Guarantees and limits.**
 //! - A removed user cannot read messages whose authors knew of the removal.
@@ -18,9 +19,9 @@
 //! - Settings, requests and presence are encrypted with a key derived from the group's salt ([`Envelope`]).
 //!   Anyone who was ever invited can read them, as long as some follower sends them.
 //!
-//! **Key copies** are encrypted with an ephemeral X25519 key, not with the writer's own key. The writer's
-//! secret key alone therefore cannot open other members' copies, and no two group keys are encrypted with the
-//! same secret. The signature of the message identifies the key's creator.
+//! **The members' copies of a group key** are encrypted with an ephemeral X25519 key, not with the writer's
+//! own key. The writer's secret key alone therefore cannot open other members' copies, and no two group keys
+//! are encrypted with the same secret. The signature of the message identifies the key's creator.
 
 mod exchange;
 mod key;

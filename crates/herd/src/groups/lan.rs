@@ -91,8 +91,8 @@ mod tests {
         assert!(old.deadline() <= minute + Duration::from_millis(500));
         let answer = old.timeout(old.deadline()).expect("it is due");
         assert_eq!(new.received(minute, one, &answer), Some(one));
-        assert_eq!(new.received(minute, other, &hello), None, "its own");
-        assert_eq!(new.received(minute, other, &answer), None, "from somebody else");
+        assert_eq!(new.received(minute, other, &hello), None, "a node ignores its own announcement");
+        assert_eq!(new.received(minute, other, &answer), None, "the address differs from the source");
         assert_eq!(new.received(minute, one, b"hello"), None);
     }
 }

@@ -1,8 +1,9 @@
-//! A group's messages, which are signed by their authors and ordered identically on all followers.
+//! A group's messages, which are signed by their authors and ordered identically on all nodes that follow the
+//! group.
 //!
-//! **Numbering.** A node numbers the messages that it writes to a group, and starts a new [`Stream`] on each
-//! restart. One key can therefore be used on several machines, a crash cannot confuse the numbering, and a
-//! few ranges of numbers describe which messages a follower has.
+//! **Numbering.** A node numbers the messages that it writes to a group, and starts a new [`Stream`] of
+//! numbers on each restart. A user can therefore use one key on several machines, and a crash never causes a
+//! number to be reused. A few ranges of numbers are enough to describe which messages a node has.
 //!
 //! **Order.** A message lists the latest messages that its author had seen, and its timestamp is later than
 //! theirs. Ordering by timestamp therefore never puts a reply before its parent, even if a clock is wrong.

@@ -14,16 +14,16 @@ pub struct Names {
     owned: BTreeMap<PersonId, u32>,
     /// Each user's latest nickname, with its timestamp.
     nicks: BTreeMap<PersonId, (u64, String)>,
-    /// The newly claimed nicknames, which still have to be stored.
+    /// The newly claimed nicknames, which still have to be persisted.
     new: Vec<(String, PersonId)>,
 }
 
 /// Separates a nickname from the key prefix.
 const MARK: char = '^';
-/// Replaces invalid nicknames.
+/// The name that is shown in place of an invalid nickname.
 const SOMEBODY: &str = "somebody";
 const OWNERS_MAX: usize = 100_000;
-/// Keeps one user from claiming all nicknames.
+/// The maximum number of nicknames that one user can own, so that nobody can claim them all.
 const OWNED_MAX: u32 = 8;
 
 /// Whether a nickname is valid. Valid nicknames can be typed in any IRC client.
@@ -107,7 +107,7 @@ mod tests {
         names.note(ann, "anna", 3);
         assert_eq!((names.shown(ann), names.find("ann")), ("anna".to_owned(), None));
         names.note(eve, "ann", 4);
-        assert!(names.shown(eve).contains('^'), "it was another person's");
+        assert!(names.shown(eve).contains('^'), "the nickname still belongs to its first owner");
         names.note(ann, "Ann", 2);
         assert_eq!(names.shown(ann), "anna", "an old message has arrived late");
         assert_eq!(names.take_new(), [("ann".to_owned(), ann), ("anna".to_owned(), ann)]);

@@ -1,8 +1,8 @@
-//! A node: the groups that its user follows, and the discovery of other followers.
+//! A Herd node. It holds the groups that its user follows, and discovers the other nodes that follow them.
 //!
-//! For each group, the node has a [`Follower`](super::follower::Follower) and a member of the group's
-//! overlay. All overlays of a node share one address. The node finds its first peers in a group through the
-//! DHT, which uses the same port number over UDP ([`discovery`]).
+//! For each group, the node has a [`Follower`](super::follower::Follower), which holds the group's state, and
+//! takes part in the group's broadcast overlay. All overlays of a node share one address. The node finds its
+//! first peers in a group through the DHT, which uses the same port number over UDP ([`discovery`]).
 //!
 //! [`Node`] knows nothing about clients. They call its methods and display its [events](NodeEvent).
 
@@ -65,7 +65,8 @@ pub struct NodeSetup {
     pub secret: [u8; 32],
     pub rng: Rng,
     pub calendar: Calendar,
-    /// Whether the host has a log that stores changes, and whether that log snapshots key-value rows.
+    /// Whether the host provides a durable log for the node's state, and whether that log takes snapshots in
+    /// the form of key-value rows.
     pub has_log: bool,
     pub log_keeps_rows: bool,
 }
@@ -93,7 +94,7 @@ pub struct Node {
     ignored: BTreeSet<PersonId>,
     has_log: bool,
     pub(super) stored: Stored,
-    /// The state that the clients stored before the restart, until they take it.
+    /// The state that the client interfaces persisted before the restart. It stays here until they take it.
     pub(super) for_clients: BTreeMap<String, Bytes>,
     has_chosen_nick: bool,
     /// For each group that this node has left since it started, the number of messages that it wrote there.
@@ -101,16 +102,19 @@ pub struct Node {
     /// When messages with wrong timestamps are rewritten next, and the messages that have been rewritten.
     redate_at: Option<Time>,
     redated: BTreeSet<(GroupId, MessageId)>,
-    /// The messages that must be stored before they are sent, by token.
+    /// The messages that must be written to disk before they are sent, indexed by a storage token that counts
+    /// up.
     unsent: BTreeMap<u64, (GroupId, Message)>,
-    /// The writer token of each local message that has not been shown yet.
+    /// The writer token of each local message that has not been shown yet. A client passes this token to
+    /// `write`, and recognizes the resulting event by it.
     writers: BTreeMap<(GroupId, MessageId), u64>,
-    /// The token of the last message queued for storage, and of the last one included in a record.
+    /// The storage token of the last message queued for the log, and of the last one included in a log
+    /// record.
     next_token: u64,
     last_token: u64,
     /// When to retry after the log reported that it is busy.
     store_at: Option<Time>,
-    /// When the call tokens are recomputed next.
+    /// When the call tokens, which invite other users to a direct conversation, are recomputed next.
     call_at: Time,
     events: VecDeque<NodeEvent>,
     requests: VecDeque<NetworkRequest>,
@@ -131,7 +135,7 @@ pub enum NodeEvent {
         content: Content,
         writer: Option<u64>,
     },
-    /// A local message could not be stored and was not sent.
+    /// A local message could not be written to disk and was not sent.
     NotWritten {
         group: GroupId,
         writer: u64,
@@ -171,7 +175,7 @@ pub enum CommandError {
     NotFollowed,
     #[error("this node knows no user with this name")]
     NobodyKnown,
-    #[error("a node follows at most {GROUPS_MAX} groups")]
+    #[error("a node can follow at most {GROUPS_MAX} groups")]
     TooManyGroups,
     #[error(
         "a nickname must start with a letter and have at most {} letters, digits, - and _",

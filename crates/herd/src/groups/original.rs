@@ -1,5 +1,5 @@
-//! Connects a node to the control port and the managers of the original Herd (2012), so that the original
-//! clients can use it.
+//! Makes a node compatible with the original Herd (2012). The node serves the original's control port for its
+//! clients, and registers with its managers, the servers that track who follows each group.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ pub(super) struct Original {
     running: Option<(Control, Registration)>,
 }
 
-/// Adapts the node to the original's interface for the duration of one input.
+/// Adapts the node to the `control::Node` trait for the duration of one input.
 struct Groups<'n> {
     node: &'n mut Node,
     now: Time,
@@ -117,5 +117,6 @@ impl control::Node for Groups<'_> {
     }
 }
 
-/// The writer token for messages that no client waits for.
+/// The writer token, which normally identifies the client that waits for a write. This value is used when no
+/// client waits.
 const NOBODY: u64 = 0;

@@ -1,4 +1,4 @@
-//! The packets that a group's followers exchange over its overlay.
+//! The packets that the nodes of a group exchange over the group's overlay.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Fixed, encoded};
@@ -24,8 +24,8 @@ pub enum Packet {
         /// Whether the link is new, in which case the sender wants the list of online users.
         is_new: bool,
     },
-    /// The reply to `Compare` if the messages match. `is_settled` means that no message is waiting at the
-    /// sender.
+    /// The reply to `Compare` if the message fingerprints match. `is_settled` means that none of the sender's
+    /// messages is waiting for a missing predecessor.
     Same {
         is_settled: bool,
     },

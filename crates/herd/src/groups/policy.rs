@@ -1,9 +1,9 @@
-//! A group's policy: who may do what. It consists of signed settings, which every follower keeps for as long
+//! A group's policy: who may do what. It consists of signed settings, which every node keeps for as long
 //! as it follows the group.
 //!
 //! **Merging.** Each setting writes one register, such as the topic or whether a given user is muted. For
-//! each author and register, only the latest setting is kept, ordered by time and then by hash. Followers
-//! therefore converge even if settings arrive in any order or more than once.
+//! each author and register, only the latest setting is kept, ordered by time and then by hash. The group's
+//! nodes (its followers) therefore converge even if settings arrive in any order or more than once.
 //!
 //! **Permissions.** The founder appoints moderators, and both may set all other registers. A setting is valid
 //! only while its author is *currently* the founder or a moderator. Dismissing a moderator therefore undoes
@@ -11,16 +11,17 @@
 //! and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
-//! invitation. Once any moderator closes an invitation, it stays closed. To keep existing members in the
-//! group, the closing moderator explicitly adds everyone who joined through the invitation, and so does a
-//! founder who dismisses a moderator. Only a user who joined concurrently needs a new invitation. Removing a
-//! user closes all invitations, since that user may have them.
+//! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
+//! a moderator would revoke the memberships that depend on it. To keep those members in the group, whoever
+//! makes such a change also adds them explicitly. Only a user who joined concurrently with the change needs a
+//! new invitation. Removing a user closes all invitations, since that user may know them.
 //!
 //! **Limits.** For each author and kind of register, only a limited number of the most recent settings are
 //! kept. A similar limit applies to the users who joined through one invitation. The retained settings do not
 //! depend on the order of arrival, and an author who reaches a limit loses only their own settings. An
 //! unauthorized setting waits in a small pool, because the setting that authorizes its author may arrive
-//! later. If the pool evicts it, the followers' fingerprints differ and they exchange their settings again.
+//! later. If the pool evicts it too early, anti-entropy detects the difference and the followers exchange
+//! their settings again.
 
 mod changes;
 mod setting;
@@ -133,7 +134,7 @@ const NEWCOMERS_MAX: usize = 100;
 /// follower.
 pub(super) const EPOCH_REMOVED_MAX: usize = 100;
 
-/// A class of settings that share one limit.
+/// A class of settings whose number is capped by one shared limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Quota {
     Leader(PersonId, u8),
@@ -292,7 +293,8 @@ impl GroupPolicy {
         matches!(self.group.access(), Access::Founded | Access::Private { .. })
     }
 
-    /// The name of a founded group can confirm a founder but does not reveal one, so test each author.
+    /// Records `person` as the founder if the group's name confirms it. The name of a founded group contains
+    /// only a hash of the founder's key, so each author has to be tested against it.
     fn learn_founder(&mut self, person: PersonId) {
         if self.view.founder.is_none() && self.group.is_founder(person) {
             self.view.founder = Some(person);

@@ -181,7 +181,8 @@ impl People {
     }
 }
 
-/// The maximum number of presences sent to a new neighbour. It learns the rest from their renewals.
+/// The maximum number of presences sent to a new neighbour. The neighbour learns of the remaining users when
+/// they renew their presence.
 const NEWCOMER_MAX: usize = 500;
 
 impl Person {
@@ -228,7 +229,7 @@ mod tests {
         };
         assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), Some(Change::Came(id)));
         assert_eq!(accept(says(1, 2, "ann", NOON + 1, 50_000)), None);
-        assert_eq!(accept(says(1, 1, "ann", NOON + 2, 0)), None, "the other node is there");
+        assert_eq!(accept(says(1, 1, "ann", NOON + 2, 0)), None, "the user's other node is still online");
         assert_eq!(accept(says(1, 1, "ann", NOON, 9_000)), None, "a replay");
         assert_eq!(accept(says(1, 2, "anna", NOON + 3, 50_000)), Some(Change::Changed(id)));
         assert_eq!(people.expire(NOON + 40_000), []);

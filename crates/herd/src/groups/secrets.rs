@@ -1,5 +1,5 @@
-//! Random bytes for keys. A state machine has no entropy source, so the bytes are derived from a 32-byte
-//! secret that the host supplies at each start.
+//! Random bytes for keys. The agent is a deterministic state machine without an entropy source, so the bytes
+//! are derived from a 32-byte secret that the host supplies at each start.
 
 use std::fmt;
 

@@ -1,8 +1,8 @@
-//! A node's persistent state: named values in the agent's log.
+//! A node's persistent state, which is a set of named values kept in the agent's durable log.
 //!
-//! All changes from one input form one log record. The log's snapshot rows (key-value pairs) are the values
-//! themselves. The agent has its own in-memory state, so this module keeps a value only until the log has
-//! taken it.
+//! All changes from one input form one log record. The log's snapshot consists of rows (key-value pairs),
+//! with one row per value. The agent has its own in-memory state, so this module keeps a value only until it
+//! has been handed to the log.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use ovid_log::values::{self, Change};
 pub struct Stored {
     /// The values from before the restart, until the node takes them.
     former: BTreeMap<String, Bytes>,
-    /// The changes since rows were last taken, or `None` if the log does not take rows.
+    /// The changes since the last call to `take_rows`, or `None` if the log takes no snapshots.
     changed: Option<BTreeMap<String, Option<Bytes>>>,
     /// Changes for the next record.
     new: Vec<(String, Option<Bytes>)>,
@@ -37,8 +37,8 @@ impl Stored {
         self.new.clear();
     }
 
-    /// Builds a record from the pending changes, if there are any. Token 0 means that nothing waits for the
-    /// record.
+    /// Builds a log record from the pending changes, if there are any. `token` is returned by `apply` once
+    /// the record is durable. Token 0 means that nothing waits for the record.
     pub fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
         if self.new.is_empty() && token == 0 {
             return None;

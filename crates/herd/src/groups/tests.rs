@@ -248,7 +248,7 @@ fn two_users_exchange_direct_messages() {
 }
 
 #[test]
-fn a_founder_moderates() {
+fn a_founder_can_moderate_the_group() {
     let mut nodes = Nodes::new(3, false);
     let name = nodes.done(0, "found mercury").rsplit(' ').next().expect("a name").to_owned();
     for node in 1..3 {

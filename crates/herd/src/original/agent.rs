@@ -1,4 +1,5 @@
-//! The `herd-manager` agent: a standalone manager with its own DHT node.
+//! The `herd-manager` agent: a standalone manager with its own DHT node. In the protocol of the original Herd
+//! (2012), a manager tracks which nodes follow each group.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -51,7 +52,7 @@ impl Configure for HerdManager {
         let join: Vec<String> = setup.attr_or("join", Vec::new())?;
         let mut join: Vec<SocketAddr> =
             join.iter().map(|contact| parsed("join", contact)).collect::<Result<_, _>>()?;
-        // Skip the own address, so that all managers can share one list.
+        // Skip this manager's own address, so that all managers can be given the same list.
         join.retain(|contact| *contact != table_at);
         Ok(Self {
             at,

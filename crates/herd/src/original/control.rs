@@ -1,4 +1,5 @@
-//! A node's control port, through which the original clients follow groups and read and write messages.
+//! A node's control port, through which clients of the original Herd (2012) follow groups and read and write
+//! messages.
 //!
 //! The requests and their responses:
 //! - `{"add_group": GROUP}` and `{"remove_group": GROUP}`: `true` or `false` under the same key.
@@ -51,7 +52,7 @@ pub struct Control {
 impl Control {
     pub const PORT: u16 = 8888;
 
-    /// The agent must not use `port` for anything else.
+    /// Creates a control port that listens at `at`. The agent must not use the id `port` for anything else.
     pub fn new(port: PortId, at: SocketAddr) -> Self {
         Self { clients: Clients::new(port, at, b"\n\n") }
     }
@@ -107,7 +108,8 @@ enum Command {
 const SEPARATOR: &str = "<===>";
 
 impl Command {
-    /// Returns `None` where the original would fail and close the connection.
+    /// Parses a request. Returns `None` in the cases in which the original Herd would fail and close the
+    /// connection.
     fn read(request: &[u8]) -> Option<Self> {
         let fields: Map<String, Value> = serde_json::from_slice(request).ok()?;
         let text = |value: &Value| value.as_str().map(str::to_owned);

@@ -1,4 +1,4 @@
-//! A manager tracks which nodes follow each group.
+//! The manager of the original Herd's protocol (2012). A manager tracks which nodes follow each group.
 //!
 //! The requests and their responses:
 //! - `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` registers a follower. The
@@ -13,8 +13,8 @@
 //! **State.** The manager publishes registrations in the DHT ([`followers`]) and searches the DHT to answer
 //! queries ([`query`]). The DHT node belongs to the agent, which may also use it for other purposes.
 //!
-//! **Invariant.** By the time the connection of a `ping` closes, other managers know the follower, unless
-//! none could be reached in time. A manager crash therefore loses no registration.
+//! **Invariant.** By the time the connection of a `ping` closes, the follower is visible to other managers,
+//! unless none of them could be reached in time. A manager crash therefore loses no registration.
 
 mod followers;
 mod query;
@@ -71,8 +71,8 @@ impl Manager {
     /// The default DHT port.
     pub const TABLE_PORT: u16 = 8339;
 
-    /// The agent must not use `port` for anything else. `has_contacts` says whether the DHT node has
-    /// bootstrap nodes.
+    /// Creates a manager. The agent must not use the id `port` for anything else. `has_contacts` says whether
+    /// the DHT node has bootstrap nodes.
     pub fn new(
         now: Time,
         (port, at): (PortId, SocketAddr),
@@ -175,8 +175,8 @@ impl Manager {
         self.clients.end(conn);
     }
 
-    /// The addresses of the online managers. A DHT contact counts as a manager if it uses the same port
-    /// number.
+    /// The addresses of the online managers. A DHT contact counts as a manager if it uses the same DHT port
+    /// number as this manager.
     fn managers(&self, table: &Dht) -> Vec<String> {
         let mut others: Vec<SocketAddr> =
             table.addresses().filter(|address| address.port() == self.table_at.port()).collect();

@@ -1,4 +1,5 @@
-//! Registers a node with managers, as the original's nodes do.
+//! Registers a node with managers (the servers that track who follows each group), as the nodes of the
+//! original Herd (2012) do.
 //!
 //! Every [`PERIOD`], the node sends its address and groups to a manager (`ping`), then asks a manager for the
 //! followers of those groups (`init`). Both managers are chosen at random, so a dead manager costs at most
@@ -160,8 +161,8 @@ impl Registration {
                 }
             }
         }
-        // As in the original, keep the old seeds if the response has none, since that manager may have just
-        // started.
+        // As in the original Herd, keep the known followers if the response lists none, since that manager
+        // may have just started.
         if !seeds.is_empty() {
             self.seeds = seeds;
         }

@@ -1,4 +1,5 @@
-//! Tests the wire protocol of both ports, and managers that share a DHT.
+//! Tests the original Herd's wire protocol on the manager port and the control port, and managers that share
+//! a DHT.
 
 mod control;
 mod managers;

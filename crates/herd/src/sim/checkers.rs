@@ -1,4 +1,4 @@
-//! Checkers of what nodes show to their users. [`followers`] checks the nodes' final state.
+//! The checkers that verify what nodes show to their users. [`followers`] checks the nodes' final state.
 
 mod followers;
 mod members;
@@ -21,7 +21,7 @@ use crate::groups::node::NodeEvent;
 use crate::groups::person::PersonId;
 use crate::groups::policy::Change;
 
-/// Checks the property *once*.
+/// Checks that a node shows each message only once, unless it restarted before the message reached its disk.
 pub(super) struct Once {
     journal: Reader,
     nodes: BTreeMap<Peer, Shown>,
@@ -32,7 +32,7 @@ pub(super) struct Once {
 struct Shown {
     /// Each message, with the index of the last log record at the time it was shown.
     messages: BTreeMap<(GroupId, MessageId), Index>,
-    /// The last record committed since the node started.
+    /// The last log record that has become durable since the node started.
     stored: Index,
 }
 
@@ -95,7 +95,8 @@ fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
     }
 }
 
-/// Checks the property *order*.
+/// Checks that no message is shown before one that its author had seen, and that all nodes of a group end up
+/// with the same order.
 pub(super) struct Order {
     journal: Reader,
     /// When each message was first shown.
@@ -123,7 +124,8 @@ impl Order {
             return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
         }
         let first_shown = *self.first_shown.entry((group, message.id)).or_insert(now);
-        // Skip the first showing. It is by the author, who may still lack the key of a predecessor.
+        // Skip the first time that a message is shown. That happens on the author's node, which may still
+        // lack the key of a predecessor.
         if (first_shown + Duration::from_nanos(1)..first_shown + PREDECESSOR_TIMEOUT).contains(&now) {
             passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
         }
@@ -190,7 +192,8 @@ fn same_order(followers: &Followers<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks the property *for whom*. The text of each direct message names its two users.
+/// Checks that no node shows a direct message between other users, or has its plaintext on disk. The text of
+/// each direct message names its two users.
 pub(super) struct ForWhom {
     journal: Reader,
     ids: Vec<PersonId>,
@@ -199,7 +202,8 @@ pub(super) struct ForWhom {
 }
 
 const PRIVATE: &str = "private-";
-/// The prefix of texts for private groups. Like direct messages, they must not appear on disk.
+/// The prefix of texts for private groups. Like direct messages, these texts must not appear on disk in
+/// plaintext.
 const GROUP_SECRET: &str = "private-group-";
 
 impl ForWhom {
@@ -237,7 +241,7 @@ impl<A: HasHerd> Checker<A> for ForWhom {
             {
                 let author = message.id.stream.author;
                 let author = self.ids.iter().position(|id| *id == author);
-                return Err(format!("node {peer} shows {:?} of person {author:?}", content.text));
+                return Err(format!("node {peer} shows {:?} from user {author:?}", content.text));
             }
         }
         Ok(())

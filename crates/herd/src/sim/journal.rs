@@ -30,8 +30,8 @@ pub(super) struct Secret {
     pub(super) author: PersonId,
     /// All members except the author.
     pub(super) members: BTreeSet<PersonId>,
-    /// The removed users. `None` if the node was paused, because it then writes later and may know of other
-    /// removals.
+    /// The removed users. `None` if the node was paused, because it then writes the message later, when it
+    /// may know of further removals.
     pub(super) removed: Option<BTreeSet<PersonId>>,
 }
 

@@ -7,7 +7,7 @@ use super::*;
 use crate::groups::node::NodeEvent;
 
 #[test]
-fn correct_nodes_keep_all_rules_under_all_faults() {
+fn correct_nodes_pass_all_checkers_under_all_faults() {
     // With seed 895, the only node that has a key loses its disk, and the others keep writing until the key
     // is recovered.
     for seed in [1, 2, 895] {
@@ -159,7 +159,7 @@ fn a_node_that_shows_messages_out_of_order_is_caught() {
 }
 
 #[test]
-fn a_node_that_does_not_listen_is_caught() {
+fn a_node_that_ignores_incoming_data_is_caught() {
     let mut caught = caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::Listen), &[]);
     assert_eq!(caught.next(), Some("kept"));
 }
@@ -231,7 +231,7 @@ fn the_members_checker_detects_too_much_and_too_little_access() {
 }
 
 #[test]
-fn a_node_that_ignores_calls_is_caught() {
+fn a_node_that_ignores_conversation_requests_is_caught() {
     let mut caught =
         caught(|herd, peer, journal| Broken::new(herd, peer, journal, FailsTo::FollowCalls), &[]);
     assert_eq!(caught.next(), Some("called"));

@@ -17,7 +17,7 @@ pub(super) struct Account {
     pub(super) read: BTreeMap<String, u64>,
 }
 
-/// The request that waits for a password computation.
+/// A request that is waiting for a password to be hashed or verified.
 #[derive(Debug)]
 pub(super) enum Check {
     LogIn { client: Conn, account: String },
@@ -76,7 +76,7 @@ impl Network {
         } else if self.accounts.contains_key(&fold(&name)) || is_held_by_other {
             Some(("ACCOUNT_EXISTS", "The name is taken"))
         } else if password.0.is_empty() || password.0.len() > PASSWORD_BYTES_MAX {
-            Some(("UNACCEPTABLE_PASSWORD", "A password must have 1 to 1024 bytes"))
+            Some(("UNACCEPTABLE_PASSWORD", "A password must be 1 to 1024 bytes long"))
         } else if self.accounts.len() >= ACCOUNTS_MAX || self.checks.len() >= CHECKS_MAX {
             Some(("TEMPORARILY_UNAVAILABLE", "Try again later"))
         } else {

@@ -201,8 +201,9 @@ impl Channel {
         is_full.then_some((471, "Cannot join channel (+l)"))
     }
 
-    /// Whether a mask in the list matches the user. An `a:` mask matches an account. An `m:` mask restricts
-    /// only messages, so it applies only if `speaks` is set.
+    /// Whether a mask in the list mode `list` matches the user. A mask with the prefix `a:` matches an
+    /// account. A mask with the prefix `m:` restricts only sending messages, so it applies only if `speaks`
+    /// is set.
     pub(super) fn is_listed(&self, list: char, who: &Person, speaks: Option<()>) -> bool {
         let source = who.source();
         let names = |mask: &str| match mask.split_once(':') {

@@ -19,7 +19,8 @@ pub(super) struct Item {
     pub(super) event: Event,
 }
 
-/// No more than one `CHATHISTORY` response holds, because a single client can fill many channels.
+/// The number of messages kept per conversation. It is only as many as fit into one `CHATHISTORY` response,
+/// because a single client can fill the histories of many channels.
 const HISTORY_MAX: usize = 100;
 /// The maximum number of private conversations with a history.
 const PRIVATE_MAX: usize = 1000;
@@ -172,7 +173,8 @@ impl Network {
             channel.and_then(|channel| channel.members.get(&client)).is_some_and(|status| status.operator);
         let is_own = match (&said.from.account, &by.account) {
             (Some(one), Some(other)) => one == other,
-            // Another user may have taken the nickname since.
+            // Compare the connection time too, since another user may have taken the nickname in the
+            // meantime.
             _ => said.from.nick == by.nick && said.from.since_ms == by.since_ms,
         };
         if !is_own && !is_operator {
@@ -234,7 +236,8 @@ fn subcommand(part: &Part) -> &'static str {
 
 /// Selects the requested part of a history.
 fn select<'a, 'i>(items: &'a [&'i Item], part: &Part, limit: usize) -> &'a [&'i Item] {
-    // `first` finds the first item at or after a reference, and `behind` the first item after it.
+    // `first` finds the first item at or after the referenced message or time, and `behind` finds the first
+    // item after it.
     let first = |place: &Place| match place {
         Place::Id(id) => {
             items.iter().position(|item| item.stamp.id.as_deref() == Some(id)).unwrap_or(items.len())

@@ -1,4 +1,5 @@
-//! Jobs: the service requests that one HTTP request needs, and how their results become the response.
+//! A *job* holds the requests to the chat service that one HTTP request needs, and builds the HTTP response
+//! from their results.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -117,8 +118,8 @@ impl Job {
         channel(client, joined.unwrap_or(asked), service)
     }
 
-    /// The response if the service posted no message, either because it was a command for the service or
-    /// because it was lost.
+    /// The response for a post that produced no message, either because the text was a command for the
+    /// service or because the message was lost.
     fn without_message(&self) -> HttpResponse {
         let why = self.replies.iter().find_map(|event| match event {
             Event::Remark(why) => Some(why),

@@ -52,10 +52,10 @@ struct ErrorView {
 /// A new session. The response also sets a cookie with its token.
 #[derive(Serialize, ToSchema)]
 struct SessionView {
-    /// For the header `Authorization: Bearer TOKEN`.
+    /// The session token. Send it in the header `Authorization: Bearer TOKEN`.
     token: String,
     own: PersonView,
-    /// For the header `Last-Event-ID`, to receive all events since the session started.
+    /// An event id. Send it in the header `Last-Event-ID` to receive all events since the session started.
     events: String,
 }
 

@@ -288,10 +288,10 @@ fn post(to: String, request: &HttpRequest, service: &dyn Service) -> Result<Plan
     }
     let bytes_max = service.text_bytes_max();
     if text.len() > bytes_max {
-        return Err(HttpResponse::error(413, format!("a message has at most {bytes_max} bytes")));
+        return Err(HttpResponse::error(413, format!("a message is limited to {bytes_max} bytes")));
     }
     if id.as_ref().is_some_and(|id| id.is_empty() || id.len() > ID_BYTES_MAX) {
-        return Err(HttpResponse::error(400, format!("an id must have 1 to {ID_BYTES_MAX} bytes")));
+        return Err(HttpResponse::error(400, format!("an id must be 1 to {ID_BYTES_MAX} bytes long")));
     }
     let kind = match kind {
         NewKind::Message => Kind::Message,

@@ -1,5 +1,5 @@
 //! Message search without an index. It scans the client's conversations backwards, one page at a time, until
-//! it has enough results or runs out of budget.
+//! it has enough results or reaches its limit on time or pages.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests the web front end against the in-memory network, together with IRC clients.
+//! Tests the web front end, together with IRC clients, against the in-memory service of `IrcServer`.
 
 use ovid_agent::{Agent, Conn, Exchange, HttpRequest, Input, NetworkEvent, PortId};
 use serde_json::{Value, json};
@@ -105,7 +105,7 @@ fn a_web_client_and_an_irc_client_share_a_channel() {
     let from = ":ann!web@0.0.0.0 PRIVMSG";
     let expected = [format!("{from} #tea :one"), format!("{from} #tea :two"), format!("{from} bob :psst")];
     assert_eq!(lines[lines.len() - 4..lines.len() - 1], expected, "{lines:?}");
-    assert_eq!(lab.events(stream).len(), 2, "other pages of the session show them, too");
+    assert_eq!(lab.events(stream).len(), 2, "the session's other browser tabs get the messages too");
 
     lab.ask(&ann, "DELETE", "/v1/session", &Value::Null);
     assert!(lab.say(bob, "PING x")[0].starts_with(":ann!web@0.0.0.0 QUIT"));
@@ -272,7 +272,11 @@ fn sessions_are_limited_and_expire_when_idle() {
     assert_eq!(lab.ask(&ann, "GET", "/v1/events", &Value::Null).0, 429);
     lab.wait(4000);
     assert_eq!(lab.ask(&bob, "GET", "/v1/channels", &Value::Null).0, 401);
-    assert_eq!(lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0, 200, "its page is open");
+    assert_eq!(
+        lab.ask(&ann, "GET", "/v1/channels", &Value::Null).0,
+        200,
+        "an open stream keeps the session alive"
+    );
 
     // The client abandons the login, so no one could use the session.
     let log_in = HttpRequest::new("POST", "/v1/session")

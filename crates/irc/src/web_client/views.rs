@@ -18,7 +18,7 @@ pub(super) struct ServiceView {
     pub(super) accounts: &'static str,
     /// Whether a server password is required.
     pub(super) password: bool,
-    /// The nickname of every client, if clients cannot choose one.
+    /// The nickname that every client gets, if clients cannot choose their own.
     pub(super) nick: Option<String>,
     /// The maximum size of a message's text, in bytes.
     pub(super) text_bytes_max: usize,

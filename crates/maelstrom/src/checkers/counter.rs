@@ -1,4 +1,5 @@
-//! The checker for g-counter and pn-counter: the final read of each node returns the sum of all additions.
+//! The checker for the `g-counter` and `pn-counter` workloads: the final read of each node must return the
+//! sum of all additions.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +11,9 @@ use crate::history::{CounterCall, Finding, Operation, Outcome, Verdict};
 /// The widest range of possible sums that the checker enumerates.
 const SPREAD_MAX: u64 = 1 << 27;
 
-/// Checks the final reads. Each must equal the sum of all acknowledged additions and any subset of the
-/// indeterminate ones. `present` lists the nodes that are running at the end. If one of them never answered a
-/// final read, the result is unknown.
+/// Checks the final reads. Each must equal the sum of all acknowledged additions plus some subset of the
+/// indeterminate ones (those that may or may not have taken effect). `present` lists the nodes that are
+/// running at the end. If one of them never answered a final read, the result is unknown.
 pub fn counter(history: &[Operation<CounterCall, i64>], present: &[u32]) -> Verdict {
     let mut report = Report::default();
     let (mut acknowledged, mut indeterminate) = (0_i64, BTreeMap::<i64, u64>::new());

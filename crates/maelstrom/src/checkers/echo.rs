@@ -1,4 +1,4 @@
-//! The checker for echo: each reply equals its request.
+//! The checker for the `echo` workload: each reply must equal its request.
 
 use serde_json::Value;
 

@@ -1,9 +1,10 @@
-//! The checker for kafka: one append-only log per key, in which each message has an offset.
+//! The checker for the `kafka` workload, which has one append-only log per key in which each message has an
+//! offset.
 //!
 //! A message is *known* at an offset if a send was acknowledged with that offset, or if a poll returned the
 //! message there. Offsets may have gaps, so a poll counts as a skip only if it jumps over the offset of a
-//! known message. It does not matter when the message became known, because a client continues after the last
-//! message it polled and never goes back.
+//! known message. That holds even if the message became known only after the poll, because a client continues
+//! after the last message it polled and never goes back.
 
 mod commits;
 
@@ -16,8 +17,8 @@ use crate::history::{Finding, KafkaAnswer, KafkaCall, Operation, Outcome, Verdic
 
 type KafkaOperation = Operation<KafkaCall, KafkaAnswer>;
 
-/// Checks that no acknowledged message is lost, unseen or duplicated, that no poll skips a message or moves
-/// backwards, and that committed offsets do not move backwards.
+/// Checks that every acknowledged message is eventually returned by a poll and appears at only one offset,
+/// that no poll skips a message or moves backwards, and that committed offsets do not move backwards.
 pub fn kafka(history: &[KafkaOperation]) -> Verdict {
     let mut report = Report::default();
     let mut logs: BTreeMap<&str, Log> = BTreeMap::new();

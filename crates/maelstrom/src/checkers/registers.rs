@@ -1,6 +1,7 @@
-//! The checker for lin-kv: each key is linearizable.
+//! The checker for the `lin-kv` workload: the operations on each key must be linearizable.
 //!
-//! The search in [`ovid_sim::linear`] is bounded. If a key exceeds the bound, the result is unknown.
+//! The search in [`ovid_sim::linear`] is bounded. If the search for one key exceeds the bound, the result is
+//! unknown.
 
 use std::collections::BTreeMap;
 
@@ -135,7 +136,7 @@ fn describe_nonlinearizable(
     let (found, written) = effect(operation);
     let done = match (found, written) {
         (ReadResult::Value(found), None) => format!("read {found} from key {key}"),
-        (ReadResult::Value(found), Some(written)) => format!("swapped {found} for {written} in key {key}"),
+        (ReadResult::Value(found), Some(written)) => format!("replaced {found} with {written} in key {key}"),
         (ReadResult::NoValue, _) => format!("was told that key {key} does not exist"),
         (ReadResult::Anything, _) => format!("wrote {} to key {key}", written.unwrap_or_default()),
     };
@@ -167,7 +168,7 @@ fn describe_nonlinearizable(
             operations.push(*newer);
             let other = &history[*newer];
             format!(
-                ", but client {} had written {} on n{} before, from {} to {}.",
+                ", but client {} had already written {} on n{}, between {} and {}.",
                 other.client,
                 wrote(*newer).unwrap_or_default(),
                 other.node,
@@ -212,8 +213,8 @@ impl Model for KeyModel {
             }
             (RegisterCall::Write { value, .. }, _) => Some(Some(*value)),
             (RegisterCall::Cas { from, to, .. }, _) if *state == Some(*from) => Some(Some(*to)),
-            // A cas that finds a different value changes nothing and returns an error, so it cannot have
-            // succeeded.
+            // A compare-and-swap that finds a different value changes nothing and returns an error, so it
+            // cannot have a successful reply.
             (RegisterCall::Cas { .. }, Some(_)) => None,
             (RegisterCall::Read { .. } | RegisterCall::Cas { .. }, _) => Some(*state),
         }

@@ -1,4 +1,5 @@
-//! The checker for broadcast and g-set: the final read of each node returns every added value exactly once.
+//! The checker for the `broadcast` and `g-set` workloads: the final read of each node must return every added
+//! value exactly once.
 //!
 //! A value is *known* once a node has acknowledged it or a read has returned it. A known value is *lost* if
 //! it is missing from the final read of a node. A value that is missing only temporarily is *stale*, which
@@ -85,8 +86,8 @@ impl Element {
 struct Elements<'a> {
     history: &'a [SetOperation],
     all: Vec<Element>,
-    /// Indexes the elements that are small integers. There are many long reads, so map lookups would dominate
-    /// the running time.
+    /// A direct index for the elements that are small integers. There are many long reads, so map lookups
+    /// would dominate the running time.
     small: Vec<Option<usize>>,
     others: BTreeMap<OrderedValue, usize>,
 }
@@ -218,10 +219,10 @@ impl<'a> Elements<'a> {
             1 => String::new(),
             count => {
                 let others: Vec<_> = missing[1..].iter().map(|element| self.value(*element)).collect();
-                format!(" It misses {count} known values; the others are {}.", list(&others))
+                format!(" The read lacks {count} known values in total; the others are {}.", list(&others))
             }
         };
-        // Maelstrom checks only the read that started last, on whichever node that was.
+        // Maelstrom checks only the one read that started last, whichever node served it.
         let elsewhere = match element.seen_by {
             Some(seen) if seen > read.index => {
                 format!(" A later read from another node has it. {MAELSTROM_ACCEPTS}")

@@ -1,12 +1,14 @@
-//! The checker for txn-rw-register and txn-list-append: transactions satisfy an isolation level.
+//! The checker for the `txn-rw-register` and `txn-list-append` workloads: transactions must satisfy an
+//! isolation level.
 //!
 //! Each value is written at most once per key, so a read identifies the transaction that it depends on.
 //! [`lists`] and [`registers`] infer the version order of each key, which yields the dependency [`graph`] of
 //! the transactions. An isolation level forbids certain [`cycles`] in that graph, as well as anomalies that
 //! are visible in a single read ([`reads`]).
 //!
-//! An indeterminate transaction counts as committed if another transaction read one of its writes. This does
-//! not apply to `read-uncommitted`, where it may still have been rolled back.
+//! An indeterminate transaction (one whose outcome the client never learned) counts as committed if another
+//! transaction read one of its writes. This does not apply to `read-uncommitted`, where it may still have
+//! been rolled back.
 //!
 //! Sources: Adya, "Weak Consistency" (1999), defines the anomalies G0 to G2 and the levels that forbid them.
 //! Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020),

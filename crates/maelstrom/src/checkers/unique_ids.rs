@@ -1,4 +1,4 @@
-//! The checker for unique-ids: no ID is generated twice.
+//! The checker for the `unique-ids` workload: no ID may be generated twice.
 
 use serde_json::Value;
 

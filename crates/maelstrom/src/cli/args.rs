@@ -30,7 +30,7 @@ pub struct TestArgs {
     /// Arguments for the program; put them after -- if they start with a dash
     #[arg(value_name = "ARGUMENT")]
     pub(super) arguments: Vec<OsString>,
-    /// The number of nodes, named from n0 [default: 5, n1 to n5]
+    /// The number of nodes, which are then named n0, n1, ... [default: 5 nodes, named n1 to n5]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) node_count: Option<u32>,
     /// The names of the nodes, such as n1,n2,n3
@@ -42,8 +42,8 @@ pub struct TestArgs {
     /// The average number of requests per second, across all clients
     #[arg(long, default_value_t = 5.0)]
     pub(super) rate: f64,
-    /// The number of concurrent clients: a total, or a number per node such as 2n [default: 1n, for lin-kv
-    /// 2n]
+    /// The number of concurrent clients: a total, or a number per node such as 2n [default: 1n, or 2n for
+    /// lin-kv]
     #[arg(long, value_name = "COUNT")]
     pub(super) concurrency: Option<String>,
     /// The mean latency of messages between nodes, in milliseconds

@@ -24,7 +24,7 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// `work` is the CPU time that this process used for the run.
+    /// Builds the report of a run. `work` is the CPU time that this process used for the run.
     pub(super) fn of(run: &Run, args: &TestArgs, work: Duration) -> Self {
         let present = run.present();
         let Verdict { validity, findings, figures } = run.load().check(&present);

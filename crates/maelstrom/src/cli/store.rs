@@ -1,5 +1,5 @@
-//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. The store
-//! already observes the run, so it also draws the progress bar.
+//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. [`Store`]
+//! receives all events of the run anyway, so it also draws the progress bar.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -177,5 +177,5 @@ fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
     unreachable!("some number is free")
 }
 
-/// A larger trace would overwhelm a browser.
+/// The size limit of the trace file. A larger trace would overwhelm the browser that displays it.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

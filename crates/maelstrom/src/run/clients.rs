@@ -131,7 +131,7 @@ impl Run {
         while self.clients.next <= now {
             let Some(place) = self.clients.free_slot(&self.nodes, &mut self.rng) else { return };
             self.begin(now, place, Asking::Usual);
-            // Do not catch up on more than `LATE_MAX` of lag.
+            // If sending has fallen behind schedule, make up for at most `LATE_MAX` of the lag.
             let base = self.clients.next.max(now - LATE_MAX);
             self.clients.next = base + self.rng.duration(Duration::ZERO, interval * 2);
         }
@@ -240,7 +240,7 @@ impl Run {
         }
     }
 
-    /// Replaces a client whose last request may still be answered with a new client in the same slot.
+    /// Puts a new client into a slot, because the previous client's last request may still be answered.
     fn replace(&mut self, place: usize) {
         let name = self.clients.next_name();
         self.clients.slots[place].client.name = name;
@@ -267,6 +267,6 @@ pub(super) fn shown(line: &[u8]) -> String {
 
 const CHARS_MAX: usize = 400;
 const LATE_MAX: Duration = Duration::from_millis(10);
-/// The delay between a client's final requests, to which the rate does not apply.
+/// The delay between a client's final requests. The configured request rate does not apply to them.
 const FINAL_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);

@@ -78,7 +78,8 @@ impl Run {
                 return self.note_loss(now, &message, "the node does not run");
             }
             // Hold messages back until the node is initialized, since its peers may have started earlier.
-            // Replies from services pass, because a node may wait for them before it answers `init`.
+            // Replies from services are not held back, because a node may wait for them before it answers
+            // `init`.
             let is_awaited = matches!(message.from, Party::Service(_))
                 || message.from == Party::Client(self.clients.first);
             if self.nodes.is_uninitialized(node) && !is_awaited {

@@ -1,4 +1,4 @@
-//! Carries out the steps of the nemesis.
+//! Starts and ends the faults that the nemesis (the fault injector) has chosen.
 
 use ovid_agent::time::Time;
 use ovid_trace::What;

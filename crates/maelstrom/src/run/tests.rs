@@ -166,7 +166,7 @@ fn nodes_that_gossip_are_valid_even_if_messages_are_late_and_repeated() {
 }
 
 #[test]
-fn faults_end_with_the_load() {
+fn faults_end_when_the_load_phase_ends() {
     let conditions = Conditions { loss: Probability::percent(20), ..Conditions::default() };
     let faults = BTreeSet::from([Fault::Partition, Fault::Pause]);
     let world = World::new(Settings { conditions, faults, ..settings(5) }, broadcast(), gossiping).finish();

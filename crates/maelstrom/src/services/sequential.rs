@@ -1,4 +1,5 @@
-//! `seq-kv`: a store in which all parties observe the same sequence of states, each at its own pace.
+//! `seq-kv`: a sequentially consistent store. All callers observe the same sequence of states, each at its
+//! own pace.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +16,7 @@ pub(super) struct Sequential {
     changes: u64,
     /// An undo log of the most recent changes: each key with its previous value.
     former: VecDeque<(String, Option<Value>)>,
-    /// The version of the last state that each party has seen.
+    /// The version of the last state that each caller has seen.
     seen: BTreeMap<Party, u64>,
 }
 

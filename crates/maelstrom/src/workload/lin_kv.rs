@@ -12,8 +12,8 @@ use crate::codes::Code;
 use crate::history::{Operation, RegisterAnswer, RegisterCall, Verdict};
 use crate::message::{Body, body};
 
-/// Clients form groups with two clients per node, and each group uses its own key. Half of a group reads, and
-/// the other half writes.
+/// The clients are divided into groups, each of which has two clients per node and uses its own key. Half of
+/// a group's clients read, and the other half write.
 pub struct LinKv {
     node_count: u32,
     request_timeout: Duration,
@@ -31,8 +31,9 @@ impl LinKv {
 
     fn key(&mut self, client: Client) -> u64 {
         let group = self.groups.entry(client.place / (2 * self.node_count)).or_default();
-        // Each replaced client leaves an indeterminate request that may take effect at any time. A few of
-        // these make a key useless for checking, so the group then moves to a new key.
+        // A client is replaced when it leaves behind an indeterminate request, which may take effect at any
+        // time. A few such requests make a key useless for checking, so the group moves to a new key once too
+        // many clients have used the current one.
         let is_full = group.1.len() >= CLIENTS_PER_KEY.max(2 * self.node_count as usize);
         if group.1.is_empty() || is_full && !group.1.contains(&client.name) {
             *group = (self.next_key, BTreeSet::new());

@@ -71,7 +71,7 @@ impl Workload for Transactions {
         let steps = field(reply, "txn", "an array of steps", Value::as_array)?;
         if steps.len() != call.len() {
             return Err(format!(
-                "the field \"txn\" has {} steps, and the request has {}",
+                "the field \"txn\" has {} steps, but the request has {}",
                 steps.len(),
                 call.len()
             ));

@@ -70,7 +70,8 @@ impl Published {
     }
 }
 
-/// Checks the properties *authentic* and *current*.
+/// Checks that a search finds only values that were really published (*authentic*), and that it stops finding
+/// a replaced or withdrawn value within the value's lifetime (*current*).
 #[derive(Debug)]
 pub(super) struct Authentic {
     published: Published,
@@ -121,7 +122,7 @@ impl Checker<Node> for Authentic {
 /// An upper bound on how long a node shows a search result, even if the node is paused for a long time.
 const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(45);
 
-/// Checks the property *found*.
+/// Checks that, after the faults have ended, every node finds exactly the values that live nodes publish.
 #[derive(Debug)]
 pub(super) struct Found(Published);
 
@@ -162,7 +163,8 @@ impl Checker<Node> for Found {
     }
 }
 
-/// Checks the property *listed*.
+/// Checks that, after the faults have ended, every node sees all groups that live nodes list in the
+/// directory.
 #[derive(Debug, Default)]
 pub(super) struct Listed(BTreeSet<(Peer, String)>);
 
@@ -185,7 +187,7 @@ impl Checker<Node> for Listed {
         for peer in world.peers() {
             let Some(node) = world.agent(peer) else { continue };
             if let Some((lister, name)) = self.0.iter().find(|(_, name)| !node.groups.contains(name)) {
-                return Err(format!("node {peer} does not read {name}, which node {lister} lists"));
+                return Err(format!("node {peer} does not see the group {name}, which node {lister} lists"));
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use ovid_overlay::sim::experiments::{
 
 use self::network::{Conditions, Measured};
 
-/// The DHT experiments, in the order of their results page.
+/// The DHT experiments, in the order in which `docs/results` presents them.
 pub(crate) fn all() -> [&'static dyn Experiment; 2] {
     [&Churn { name: "sessions", hostile: 0 }, &Churn { name: "hostile", hostile: 20 }]
 }
@@ -141,8 +141,8 @@ impl Churn {
             return String::new();
         }
         format!(
-            "{} % are hostile and collude: they return only other hostile nodes, return no values, and \
-             drop the records that they acknowledge.",
+            "{} % of the nodes are hostile and collude: they return only other hostile nodes, \
+             return no values, and drop the records that they acknowledge.",
             self.hostile
         )
     }

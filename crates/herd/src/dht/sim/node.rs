@@ -1,4 +1,4 @@
-//! Wraps a DHT node as an agent of the simulated world, with a user who repeatedly searches all keys.
+//! Wraps a DHT node as an agent for the simulator. The agent repeatedly searches all keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,7 +28,7 @@ const UNIX_MS: u64 = 1_700_000_000_000;
 pub(super) enum Flaw {
     /// Corrupts the values that it reports.
     Misreads,
-    /// Reports values under the next key.
+    /// Reports each key's values under the following key.
     Confuses,
     /// Never forgets a value that it has found.
     Clings,

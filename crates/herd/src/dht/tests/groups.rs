@@ -12,7 +12,10 @@ impl Network {
         let now = self.sim.now;
         let list = self.node(reader).groups(now).expect("there is room");
         self.run(Duration::from_secs(60));
-        assert!(self.events.contains(&(reader, DhtEvent::Done { search: list })), "the list does not end");
+        assert!(
+            self.events.contains(&(reader, DhtEvent::Done { search: list })),
+            "the directory read did not finish"
+        );
         let names = self.events.iter().filter_map(|(_, event)| match event {
             DhtEvent::Groups { search, names } if *search == list => Some(names.clone()),
             _ => None,
@@ -41,7 +44,7 @@ fn every_follower_sees_the_few_groups_of_a_small_network() {
 }
 
 #[test]
-fn a_node_can_list_more_groups_than_it_has_values_for_a_key() {
+fn a_node_can_list_more_groups_than_it_has_slots_per_key() {
     let mut network = Network::new(12);
     let names: BTreeSet<String> = (0..30).map(|number| format!("group {number}")).collect();
     for name in &names {
@@ -55,7 +58,7 @@ fn a_node_can_list_more_groups_than_it_has_values_for_a_key() {
 }
 
 #[test]
-fn the_list_grows_with_the_number_of_groups_and_no_key_has_many_records() {
+fn the_directory_grows_with_the_number_of_groups_and_no_key_has_many_records() {
     let mut network = Network::new(30);
     let names: BTreeSet<String> = (0..600).map(|number| format!("group {number}")).collect();
     for (number, name) in names.iter().enumerate() {

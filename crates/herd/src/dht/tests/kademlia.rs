@@ -53,7 +53,7 @@ fn section_2_2_a_new_node_takes_the_place_of_a_contact_that_does_not_answer() {
 }
 
 #[test]
-fn section_4_1_a_contact_that_does_not_answer_stays_while_nobody_could_replace_it() {
+fn section_4_1_an_unresponsive_contact_stays_while_it_has_no_replacement() {
     let (mut table, nodes) = full_bucket();
     table.silent(at(100), nodes[1].1);
     table.silent(at(110), nodes[1].1);
@@ -74,7 +74,7 @@ fn section_2_3_a_lookup_finds_the_closest_of_all_nodes() {
 }
 
 #[test]
-fn section_2_3_a_lookup_asks_several_nodes_at_once_and_does_not_wait_for_slow_ones() {
+fn section_2_3_a_lookup_queries_nodes_in_parallel_and_does_not_wait_for_slow_ones() {
     let nodes: Vec<Node> = (0..9)
         .map(|number| Node {
             short_id: Id::of("test", &[number]).short_id(),
@@ -84,7 +84,7 @@ fn section_2_3_a_lookup_asks_several_nodes_at_once_and_does_not_wait_for_slow_on
     let mut lookup = Lookup::new(Id::ZERO, 3, 8, &nodes);
     let asked = lookup.next();
     assert_eq!(asked.len(), 3);
-    assert!(lookup.next().is_empty(), "it waits for answers");
+    assert!(lookup.next().is_empty(), "the lookup waits for responses");
     lookup.slow(asked[1].0, asked[1].1);
     assert_eq!(lookup.next().len(), 1, "another node is queried in place of the slow one");
     assert!(!lookup.is_done());
@@ -113,7 +113,7 @@ fn section_2_3_a_node_that_joins_is_known_to_its_neighbours() {
     let neighbours = network.closest(own, 6);
     for neighbour in neighbours.into_iter().filter(|neighbour| *neighbour != new) {
         let contacts = network.node(neighbour).table.closest(own, 1);
-        assert_eq!(contacts[0].short_id, own.short_id(), "node {neighbour} does not know it");
+        assert_eq!(contacts[0].short_id, own.short_id(), "node {neighbour} does not know the new node");
     }
 }
 
@@ -127,7 +127,7 @@ fn section_2_5_a_new_node_gets_the_values_of_keys_that_it_is_close_to() {
     let new = network.add();
     network.run(Duration::from_secs(15));
     let its: Vec<Id> = keys.into_iter().filter(|key| network.closest(*key, 7).contains(&new)).collect();
-    assert!(!its.is_empty(), "the test needs another number of keys");
+    assert!(!its.is_empty(), "the new node is close to none of the keys; use more keys");
     assert!(its.iter().all(|key| network.holders(*key).contains(&new)));
 }
 

@@ -105,7 +105,7 @@ impl Network {
         let now = self.sim.now;
         let search = self.node(number).find(now, key).expect("there is room");
         self.run(Duration::from_secs(20));
-        assert!(self.events.contains(&(number, DhtEvent::Done { search })), "the search does not end");
+        assert!(self.events.contains(&(number, DhtEvent::Done { search })), "the search did not finish");
         let found = self.found(search).into_iter();
         let newest: BTreeMap<_, _> =
             found.map(|found| ((found.publisher, found.slot), found.value)).collect();

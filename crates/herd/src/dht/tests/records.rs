@@ -81,7 +81,7 @@ fn nodes_that_keep_no_records_of_a_key_find_long_values_too() {
 }
 
 #[test]
-fn a_node_that_lies_about_the_time_of_a_record_does_not_stop_the_next_ones() {
+fn a_node_that_lies_about_a_records_timestamp_does_not_block_updates() {
     let next_year = UNIX_MS + 365 * 24 * 3_600_000;
     for published_ms in [next_year, u64::MAX] {
         let mut network = Network::new(20);
@@ -196,9 +196,9 @@ fn a_full_key_keeps_a_random_sample_that_differs_from_node_to_node() {
         (0..1_000).filter(kept).collect::<Vec<usize>>()
     });
     let late = samples[0].iter().filter(|publisher| **publisher >= 500).count();
-    assert!((40..90).contains(&late), "{late} of the later half");
+    assert!((40..90).contains(&late), "{late} records come from the later half of the publishers");
     let both = samples[0].iter().filter(|publisher| samples[1].contains(publisher)).count();
-    assert!(both < KEY_RECORDS_MAX / 2, "{both} in both");
+    assert!(both < KEY_RECORDS_MAX / 2, "{both} records are in both samples");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_full_node_evicts_records_of_the_largest_publishers() {
     assert_eq!(
         (count(near(0)), count(near(PUBLISHER_RECORDS_MAX - 1))),
         (5, 1),
-        "the farthest keys go first"
+        "the farthest keys are evicted first"
     );
     store.expire(LATER);
     assert_eq!(store.len(), 0);

@@ -77,7 +77,7 @@ fn a_timeout_on_one_path_does_not_count_as_a_response_on_others() {
     let mut lookup = Lookup::new(Id::ZERO, 2, 1, &[silent, last]);
     assert_eq!(lookup.next(), [(0, silent), (1, last)]);
     lookup.answered(1, last, &[silent, next]);
-    assert!(lookup.next().is_empty(), "the closest node that it knows is asked already");
+    assert!(lookup.next().is_empty(), "the path's closest node has already been queried");
     lookup.silent(0, silent);
     assert_eq!(lookup.next(), [(1, next)]);
 }
@@ -106,7 +106,7 @@ fn a_lookup_ends_even_if_hostile_nodes_keep_returning_closer_nodes() {
 }
 
 #[test]
-fn one_node_with_many_invented_ids_sets_neither_the_clock_nor_the_address_of_another() {
+fn a_node_with_many_invented_ids_cannot_set_another_nodes_clock_or_address() {
     let mut network = Network::new(12);
     let (thief, false_address) = (([66, 0, 0, 1], 666).into(), ([66, 0, 0, 2], 666).into());
     let (victim, key) = (network.node(1).id().short_id(), network.key(500));

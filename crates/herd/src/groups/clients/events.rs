@@ -1,4 +1,4 @@
-//! Translates the node's events into events for clients.
+//! Translates a Herd node's events into events for its IRC and web clients.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,7 +55,8 @@ impl Chat<'_> {
 
     fn followed(&mut self, id: GroupId, events: &mut Events) {
         let Some(group) = self.node.group(id) else { return };
-        // The other user may have been writing for a while, so no direct message counts as backlog.
+        // No direct message counts as backlog (old history that is mostly skipped), because the other user
+        // may have been writing for a while before this node joined the conversation.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
         self.state.read_states.insert(id, ReadState::new(since_ms));
@@ -129,8 +130,8 @@ impl Chat<'_> {
         None
     }
 
-    /// Handles a local message that has been stored and sent. The client that wrote it receives it as its
-    /// response.
+    /// Handles a message of the local user that has been written to disk and broadcast. The client that wrote
+    /// the message receives it as the response to its request.
     fn own_message(
         &mut self,
         id: GroupId,
@@ -158,7 +159,8 @@ impl Chat<'_> {
         conn
     }
 
-    /// Sends the clients their missing messages of a group, ahead of a message that may reply to them.
+    /// Sends the clients the messages of a group that they have not received yet. This is called before a
+    /// message of the local user is shown, since that message may reply to them.
     fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
         let is_arriving = self.state.read_states.get_mut(&id).is_some_and(ReadState::end_arrival);
         for conn in self.state.viewers(id) {
@@ -201,7 +203,7 @@ impl Chat<'_> {
             HerdKind::Notice => Kind::Notice,
             HerdKind::Action => Kind::Action,
         };
-        // Strip the CTCP delimiter. Clients would execute the text between two of them as a command.
+        // Strip the CTCP delimiter. Clients would execute the text between two delimiters as a command.
         let mut text = content.text.replace('\u{1}', "");
         if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
             text = with_short_invitations(&text, &self.person(author).nick);
@@ -240,7 +242,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Queues each backlog that has finished arriving.
+    /// For each group whose old history (its backlog) has finished arriving, queues the unseen messages for
+    /// the clients.
     pub(super) fn show_backlog(&mut self) {
         for id in self.state.arriving.clone() {
             let read_state = self.state.read_states.get_mut(&id);
@@ -306,7 +309,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Reports changes to the local user's nickname or away status, from whichever client they came.
+    /// Reports changes to the local user's nickname or away status to all clients, whichever client made
+    /// them.
     pub(super) fn follow_own_changes(&mut self, events: &mut Events) {
         let me = self.node.me();
         if *self.state.own.0 == *me.nick && self.state.own.1 == me.away {

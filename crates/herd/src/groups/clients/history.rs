@@ -1,4 +1,4 @@
-//! Serves `CHATHISTORY` requests and updates the read state.
+//! Serves IRC `CHATHISTORY` requests, and records which messages the user has seen.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use super::Chat;
 use crate::groups::message::{GroupId, MessageId, MessageName, Place, Stream};
 use crate::groups::person::PersonId;
 
-/// A range of the history. If it has too many messages, `is_backwards` keeps the newest instead of the
-/// oldest.
+/// A range of the history. If the range holds more messages than the limit, the oldest are returned, or the
+/// newest if `is_backwards` is set.
 struct Range {
     from: Bound<Place>,
     to: Bound<Place>,
@@ -94,7 +94,8 @@ impl Chat<'_> {
         })
     }
 
-    /// The bound that selects the messages after an anchor, or those before it.
+    /// The bound that selects the messages after `place` if `is_behind` is set, and otherwise those before
+    /// it.
     fn bound(&self, id: GroupId, place: &irc::Place, is_behind: bool) -> Option<Bound<Place>> {
         match place {
             irc::Place::Id(id_of_message) => {

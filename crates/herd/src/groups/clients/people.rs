@@ -1,4 +1,4 @@
-//! How users are presented to the clients.
+//! Determines how a Herd node presents users to its IRC and web clients.
 
 use std::sync::Arc;
 
@@ -130,7 +130,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The author and time of the latest setting that matches `matches`.
+    /// The author and time of the latest policy setting for which `matches` returns `true`.
     pub(super) fn setter(
         &self,
         group: GroupId,

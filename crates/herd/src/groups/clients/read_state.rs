@@ -3,8 +3,8 @@
 //! Messages can arrive out of order, for example from an author who wrote during a partition. A single
 //! position is therefore not enough to describe what was seen, because earlier messages may still be missing.
 //!
-//! A new follower receives the group's existing history, its *backlog*. Only the end of the backlog counts as
-//! unseen.
+//! A node that starts following a group receives its existing history, the *backlog*. Only the last messages
+//! of the backlog count as unseen.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,8 @@ pub(super) struct ReadState {
     last_seen: Option<Place>,
     /// When the user started following the group. Older messages are backlog.
     since_ms: u64,
-    /// Set while the backlog is arriving: when it will count as complete, and the upper bound on that time.
+    /// Set while the backlog is arriving. Holds the time at which the backlog counts as complete if nothing
+    /// more arrives, and the latest time to which that deadline can be postponed.
     arrival: Option<(Time, Time)>,
     has_changed: bool,
 }
@@ -119,7 +120,7 @@ impl ReadState {
         was_arriving
     }
 
-    /// Marks all but the end of the backlog as seen.
+    /// Marks the backlog as seen, except for its last [`BACKLOG_SHOWN`] messages.
     fn skip_backlog(&mut self) {
         let since_ms = self.since_ms;
         let old = self.unseen.iter().take_while(|place| place.time_ms < since_ms).count();
@@ -130,7 +131,7 @@ impl ReadState {
         }
     }
 
-    /// Marks a message that the user has seen or written.
+    /// Marks a message as seen, because the user has read or written it.
     pub(super) fn saw(&mut self, place: Place) {
         let was_unseen = self.unseen.remove(&place);
         self.has_changed |= was_unseen || Some(place) > self.last_seen;
@@ -194,14 +195,14 @@ mod tests {
         for time in 0..200 {
             assert!(!read_state.add(NOW, place(time)));
         }
-        assert!(!read_state.add(NOW, place(1_001)), "it comes after the old ones");
+        assert!(!read_state.add(NOW, place(1_001)), "a new message waits until the backlog is complete");
         assert!(!read_state.has_arrived(NOW) && read_state.has_arrived(seconds(1)));
         assert_eq!((read_state.len(), times(&read_state)[0]), (BACKLOG_SHOWN + 1, 150));
         assert!(read_state.add(seconds(2), place(1_002)));
         for second in 3..14 {
             read_state.add(seconds(second), place(300 + second));
         }
-        assert!(read_state.deadline() <= Some(seconds(13)), "it does not wait for ever");
+        assert!(read_state.deadline() <= Some(seconds(13)), "the wait for the backlog is bounded");
     }
 
     #[test]

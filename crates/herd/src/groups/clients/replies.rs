@@ -47,9 +47,9 @@ const HELP: [&str; 16] = [
     "say tea hello, do tea waves, to ann hello: send a message",
     "topic tea Earl Grey: same as /topic",
     "moderator tea ann, dismiss tea ann: same as /op and /deop",
-    "mute tea ann 10: ann cannot write for 10 minutes, or indefinitely without a number. unmute tea ann",
-    "remove tea ann: same as /kick, and ann cannot rejoin. readmit tea ann",
-    "ignore ann: hide ann's messages, only for you. unignore ann",
+    "mute tea ann 10: mute ann for 10 minutes (indefinitely without a number). Undo: unmute tea ann",
+    "remove tea ann: same as /kick, and ann cannot rejoin. Undo: readmit tea ann",
+    "ignore ann: hide ann's messages, only for you. Undo: unignore ann",
     "nick ann: set your nickname in all clients, same as /nick",
     "key: show your public key, with which others can verify your identity",
     "help: show this list",
@@ -79,8 +79,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Starts reading the group directory. If that is not possible, replies with the known groups
-    /// immediately.
+    /// Starts reading the list of all groups from the DHT. If that is not possible, replies immediately with
+    /// the groups that the node already knows.
     pub(super) fn look_for_groups(
         &mut self,
         client: Conn,

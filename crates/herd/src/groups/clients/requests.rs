@@ -1,4 +1,4 @@
-//! Executes client requests.
+//! Executes the requests of a Herd node's IRC and web clients.
 
 use ovid_agent::Conn;
 use ovid_irc::wire::{beginning, matches_mask};
@@ -330,7 +330,11 @@ impl Chat<'_> {
         let person = person.ok_or(CommandError::NobodyKnown)?;
         let id = self.node.follow_person(self.now, person)?;
         let known = self.person(person);
-        let why = if known.is_online { known.away.as_deref() } else { Some("offline: messages wait") };
+        let why = if known.is_online {
+            known.away.as_deref()
+        } else {
+            Some("offline: messages will be delivered later")
+        };
         if let Some(why) = why {
             events.numeric(301, &[&known.nick], why);
         }
@@ -351,7 +355,7 @@ impl Chat<'_> {
         self.state.next_writer += 1;
         let writer = self.state.next_writer;
         let written = id.and_then(|id| {
-            // Register first, because the event can be emitted before `write` returns.
+            // Register the client first, because the message's event can be emitted before `write` returns.
             self.state.writers.insert(writer, Writer { conn: client, group: Some(id), answer });
             self.node.write(self.now, id, kind, text, writer)
         });

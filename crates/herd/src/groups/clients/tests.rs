@@ -185,7 +185,7 @@ fn users_send_group_and_direct_messages() {
     lab.say(ann, "PRIVMSG bob :yes?");
     lab.run(2_000);
     assert_eq!(lab.messages(bob), ["ann>bob :yes?"]);
-    assert!(!lab.ask(ann, "LIST").iter().any(|line| line.contains("bob")), "a conversation is no channel");
+    assert!(!lab.ask(ann, "LIST").iter().any(|line| line.contains("bob")), "LIST omits direct conversations");
 }
 
 #[test]
@@ -265,14 +265,14 @@ fn a_reply_to_the_backlog_is_shown_after_it() {
     while !lab.command(2, "log mercury").contains("are you there?") {
         lab.run(10);
     }
-    assert_eq!(lab.messages(carol), [""; 0], "there may be more");
+    assert_eq!(lab.messages(carol), [""; 0], "the node is still waiting for more backlog");
     lab.command(2, "say mercury yes");
     lab.run(100);
     assert_eq!(lab.messages(carol), ["ann>#mercury :are you there?", "carol>#mercury :yes"]);
 }
 
 #[test]
-fn a_nickname_belongs_to_its_first_user() {
+fn a_nickname_belongs_to_the_first_user_who_takes_it() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     assert!(lab.ask(bob, "NICK Ann")[0].contains(" 433 bob Ann :"));
     assert!(lab.ask(bob, "NICK herd")[0].contains(" 433 "));

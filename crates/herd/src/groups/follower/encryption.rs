@@ -32,8 +32,8 @@ pub(super) struct Encryption {
     /// The keys in the last request, and when it was sent.
     requested: BTreeSet<KeyId>,
     requested_at: Option<Time>,
-    /// The neighbours asked in the current round. Each is asked before backing off, since only one of them
-    /// may have the key.
+    /// The neighbours that have been asked for keys in the current round. All neighbours are asked before
+    /// backing off, since perhaps only one of them has the key.
     asked: BTreeSet<SocketAddr>,
     /// When keys are requested next, and the backoff after the current round.
     request_at: Option<Time>,
@@ -41,7 +41,8 @@ pub(super) struct Encryption {
     clean_at: Time,
 }
 
-/// The bounds of the backoff between key requests. It is possible that no follower has the key.
+/// The bounds of the backoff between key requests. Requests back off because it is possible that no follower
+/// has the key.
 const REQUEST_BACKOFF_MIN: Duration = Duration::from_secs(3);
 const REQUEST_BACKOFF_MAX: Duration = Duration::from_secs(600);
 /// How often unused keys are dropped.
@@ -109,8 +110,8 @@ impl Encryption {
         }
     }
 
-    /// After a restart, finds the messages that could not be shown earlier. The user's own messages were
-    /// always shown immediately.
+    /// After a restart, finds the messages that could not be shown earlier because a key was missing. The
+    /// user's own messages are not among them, since those are always shown immediately.
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
         let waits_until = at.now + KEY_TIMEOUT;
         for message in history.range(Unbounded, Unbounded) {
@@ -137,7 +138,8 @@ impl Encryption {
     /// Records that a message needs a missing key.
     fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
         self.unread.lock(Arc::clone(message), key, now + KEY_TIMEOUT);
-        // Request a new key soon. It must not inherit the backoff of keys that this user will never receive.
+        // Request a newly missing key soon. The request must not inherit the backoff that has built up for
+        // keys that this user will never receive.
         if self.request_at.is_none() || !self.requested.contains(&key) {
             self.reset_backoff(now);
         }
@@ -171,7 +173,7 @@ impl Follower {
         self.encryption.keys.read(message.id.stream.author, &message.body).content()
     }
 
-    /// Decrypts the messages that the history has released, and emits their events.
+    /// Decrypts the messages that the history has cleared for display, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn an_own_reply_is_not_shown_again_after_a_restart() {
+    fn the_users_own_reply_is_not_shown_again_after_a_restart() {
         let at = Moment { now: Time::ZERO, unix_ms: 1_000, own_ms: 1_000 };
         let (mut elsewhere, me) = follower();
         let [key, question] = &say(&mut elsewhere, at, &me, "is it?")[..] else { panic!("a key and a text") };

@@ -17,7 +17,7 @@ use crate::groups::packet::Packet;
 pub(super) struct Repair {
     rng: Rng,
     neighbours: BTreeSet<SocketAddr>,
-    /// The neighbours to compare with next, each with a flag for whether it is new.
+    /// The neighbours to compare histories with next, each with a flag for whether the link is new.
     next: VecDeque<(SocketAddr, bool)>,
     asked: Option<Round>,
     /// The number of unanswered `Want` packets per neighbour. Unsolicited messages are ignored.
@@ -59,7 +59,7 @@ impl Repair {
         }
     }
 
-    /// Returns whether this is the only neighbour.
+    /// Adds a neighbour, and returns whether it is the only one.
     pub(super) fn link_up(&mut self, neighbour: SocketAddr) -> bool {
         self.neighbours.insert(neighbour);
         self.next.push_back((neighbour, true));
@@ -73,7 +73,8 @@ impl Repair {
         self.asked.take_if(|asked| asked.neighbour == neighbour);
     }
 
-    /// Returns whether a `Want` to this neighbour is unanswered, and counts it as answered.
+    /// Returns whether a `Want` packet sent to this neighbour is still unanswered. If so, marks it as
+    /// answered.
     fn is_awaited(&mut self, neighbour: SocketAddr) -> bool {
         let open = self.senders.get_mut(&neighbour).filter(|open| **open > 0);
         open.map(|open| *open -= 1).is_some()
@@ -117,7 +118,8 @@ impl Repair {
         self.neighbours.iter().nth(place).map(|neighbour| (*neighbour, false))
     }
 
-    /// Resets the interval. A message has arrived, so others may have been lost.
+    /// Resets the interval between rounds to its minimum. Called when a message arrives, since other messages
+    /// may have been lost.
     pub(super) fn reset_backoff(&mut self, now: Time) {
         self.interval = PERIOD_MIN;
         self.next_at = self.next_at.min(now + self.rng.duration(PERIOD_MIN * 3 / 4, PERIOD_MIN * 5 / 4));
@@ -176,8 +178,9 @@ impl Follower {
             }
             Packet::Same { is_settled } => {
                 let Some(asked) = self.repair.asked(from) else { return };
-                // A message that arrived during the round may depend on one that is still in flight, so
-                // release only if nothing changed.
+                // Release the messages that wait for a predecessor only if the history has not changed during
+                // the round. A message that arrived in the meantime may depend on one that is still in
+                // flight.
                 if is_settled && asked.messages == self.history.fingerprint() {
                     self.history.release();
                 }
@@ -232,8 +235,8 @@ impl Follower {
         }
         let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_some()) else { return };
         if is_all || new == 0 {
-            // This node now has all of the neighbour's messages, so those that the neighbour has shown need
-            // not wait here.
+            // This node now has all of the neighbour's messages. Any of them that the neighbour has shown can
+            // be shown here too, without waiting for missing predecessors.
             if let Some(inventory) = asked.inventory.take().filter(|_| is_all && is_settled) {
                 self.history.release_all_in(&inventory);
             }

@@ -1,8 +1,8 @@
 //! Holds back messages whose key is missing, and the messages that depend on them.
 //!
 //! A reply must not be shown before its parent, so the successors of an undecryptable message wait for its
-//! key. The wait is limited, because this user may never receive some keys. Each message's timeout starts at
-//! its own arrival, no matter how long the key has been missing.
+//! key. The wait has a timeout, because this user may never receive some keys. Each message's timeout starts
+//! at its own arrival, no matter how long the key has been missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::groups::message::{Content, Message, Place};
 
 #[derive(Debug, Default)]
 pub(super) struct Unread {
-    /// The messages whose key is missing.
+    /// The *locked* messages: those whose key is missing.
     locked: BTreeMap<Place, Locked>,
     /// The messages that depend on a locked message.
     behind: BTreeMap<Place, Behind>,
@@ -34,16 +34,16 @@ struct Locked {
 #[derive(Debug)]
 struct Behind {
     message: Arc<Message>,
-    /// `None` if there is nothing to show, because the message carries a key or the local user wrote it. Its
-    /// successors still wait.
+    /// `None` if there is nothing to show, because the message carries a key or the local user wrote it. The
+    /// message's successors still have to wait.
     content: Option<Content>,
     waits_until: Time,
 }
 
 /// How long a message waits for a predecessor's key.
 pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of waiting messages. Any others appear only in the history once their keys have
-/// arrived.
+/// The maximum number of waiting messages. Further messages are not tracked: once their keys have arrived,
+/// they are readable in the history but are not shown as new.
 const UNREAD_MAX: usize = 10_000;
 
 impl Unread {
@@ -62,7 +62,7 @@ impl Unread {
         message.after.iter().any(holds_up)
     }
 
-    /// Holds a message back. Returns its content if the queue is full.
+    /// Holds a message back. If the queue is full, returns the content instead, to be shown immediately.
     pub(super) fn hold(
         &mut self,
         waits_until: Time,

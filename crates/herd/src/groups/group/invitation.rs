@@ -11,7 +11,7 @@ use thiserror::Error;
 use super::{Access, GroupRef, GroupSecret};
 use crate::groups::person::{PersonId, letters, to_base32};
 
-/// Admits its holder to a private group for as long as the group's policy keeps it open.
+/// Admits its holder to a private group until a moderator closes the invitation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     group: GroupRef,

@@ -118,7 +118,7 @@ fn a_reply_waits_for_its_parent_until_the_timeout() {
     let question = ann.write(NOON);
     ben.take(NOON, &question);
     let answer = ben.write(NOON - 50_000);
-    assert!(answer.time_ms > question.time_ms, "although his clock is slow");
+    assert!(answer.time_ms > question.time_ms, "the reply is later despite Ben's slow clock");
     for is_gone in [false, true] {
         let mut reader = Writer::new(3, Limits::default());
         reader.take(NOON, &answer);

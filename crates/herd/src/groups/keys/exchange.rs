@@ -1,4 +1,5 @@
-//! Key requests, for members who joined after a key was created.
+//! Key requests, with which a member of a private group obtains keys that were created before the member
+//! joined.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded as _, Reader, Rest, encoded};
@@ -42,8 +43,8 @@ impl Keyring {
         Some(Envelope::of(&self.group)?.seal(&request.encoded(), fresh))
     }
 
-    /// Builds the responses to a request. There are none if the requester is not a member or may not have any
-    /// of the keys.
+    /// Builds the responses to a request. There are none if the requester is not a member, or is not entitled
+    /// to any of the requested keys.
     pub fn answer(
         &self,
         policy: &GroupPolicy,
@@ -58,7 +59,8 @@ impl Keyring {
         if wanted.len() > WANTED_MAX || !requester.has_signed(&signed(self.group.id(), &wanted), &signature) {
             return Vec::new();
         }
-        // The local policy may lack a removal that the key's creator knew about.
+        // Check the key's own list of removed users, because the local policy may lack a removal that the
+        // key's creator knew about.
         let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(requester));
         let is_wanted = |key: &&GroupKey| wanted.is_empty() || wanted.contains(&key.id);
         let keys: Vec<_> = self.keys.iter().filter(may_have).filter(is_wanted).cloned().collect();

@@ -31,7 +31,7 @@ pub(super) struct NewKey {
     pub id: KeyId,
     pub epoch: Epoch,
     pub signature: Signature,
-    /// The ephemeral public key, used only for these copies.
+    /// The ephemeral public key with which `copies`, one copy of the group key per member, were encrypted.
     pub ephemeral: BoxKey,
     pub copies: Vec<(Mark, [u8; COPY_BYTES])>,
 }
@@ -42,7 +42,8 @@ encoded! { struct NewKey { id, epoch, signature, ephemeral, copies } }
 
 /// The size of an encrypted group key.
 pub(super) const COPY_BYTES: usize = 32 + 16;
-/// The number of copies that fit into one message body. Larger groups need several messages per key.
+/// The number of encrypted copies of a key (one per member) that fit into one message body. Larger groups
+/// need several messages per key.
 pub(super) const COPIES_MAX: usize = 250;
 
 impl GroupKey {

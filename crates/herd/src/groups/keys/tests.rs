@@ -117,7 +117,7 @@ fn members_read_what_members_write_and_nobody_else_does() {
     let ([mut ann, mut ben], mut history) = (nodes(), History::new());
     assert_eq!(ann.write("hello", &mut history), 1);
     assert_eq!(ben.read(&history), ["hello"]);
-    assert_eq!(ben.write("hello ann", &mut history), 0, "ann's key serves all");
+    assert_eq!(ben.write("hello ann", &mut history), 0, "ben reuses ann's key");
     assert_eq!(ann.read(&history), ["hello", "hello ann"]);
 
     // Eve is not a member, but follows the group and even knows its salt.
@@ -168,7 +168,7 @@ fn a_key_created_by_a_removed_user_is_not_used() {
 }
 
 #[test]
-fn two_moderators_remove_two_people_at_the_same_time() {
+fn two_moderators_remove_two_users_concurrently() {
     let ([mut ann, mut ben, mut eve, mut dan], mut history) = (nodes(), History::new());
     ann.change_policy(PolicyChange::Moderator { person: ben.me.id(), yes: true });
     ben.hear_from(&ann);
@@ -206,7 +206,7 @@ fn a_newcomer_reads_the_history() {
     let (author, body) = history.last().expect("a text");
     assert!(matches!(fay.ring.open(&fay.me, *author, body), Opened::Missing(_)));
     ben.hear_from(&ann);
-    assert_eq!(fay.ask(&mut ben), 2, "from any follower");
+    assert_eq!(fay.ask(&mut ben), 2, "any follower can supply the keys");
     assert_eq!(fay.read(&history), ["one", "two"]);
     assert_eq!(fay.write("three", &mut history), 0);
     assert_eq!(ben.read(&history), ["one", "two", "three"]);
@@ -235,7 +235,7 @@ fn forged_bodies_and_answers_change_nothing() {
     assert_eq!(
         ring.open(&ben.me, eve.me.id(), key),
         Opened::Missing(ann.ring.keys[0].id),
-        "eve says it is hers"
+        "eve passes off ann's key as her own"
     );
     ring.open(&ben.me, ann.me.id(), key);
     assert_eq!(ring.open(&ben.me, eve.me.id(), text), Opened::Damaged, "eve repeats ann's text as hers");
@@ -316,7 +316,7 @@ proptest! {
     /// For any sequence of writes and removals, a user can read exactly the messages whose authors considered
     /// that user a member.
     #[test]
-    fn members_read_everything_and_removed_people_nothing_new(steps in prop::collection::vec((0..5_usize, 0..8_u8), 1..20)) {
+    fn members_read_everything_and_removed_users_read_nothing_new(steps in prop::collection::vec((0..5_usize, 0..8_u8), 1..20)) {
         let (mut nodes, mut history) = (nodes::<5>(), History::new());
         let mut readable = vec![Vec::new(); 5];
         for (number, (at, kind)) in steps.into_iter().enumerate() {

@@ -19,8 +19,8 @@ use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
 use crate::groups::lan::{GROUP, Lan};
 use crate::groups::message::GroupId;
 
-/// The backoff between searches for a group's followers: its initial value, and its maximum without and with
-/// a neighbour.
+/// The backoff between searches for a group's followers: its initial value, its maximum while the node has no
+/// neighbour in the group, and its maximum once it has one.
 pub(super) const SEARCH_BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const SEARCH_BACKOFF_ALONE: Duration = Duration::from_secs(30);
 const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
@@ -167,7 +167,8 @@ impl Node {
         others.retain(|address| *address != own);
         self.rng.shuffle(&mut others);
         self.members.act(group.member, |member| {
-            // With a neighbour already, one contact is enough to reconnect a separated part of the overlay.
+            // If the node already has a neighbour, one contact is enough to reconnect a separated part of the
+            // overlay.
             let asked = if member.peers().is_empty() { ASKED_MAX } else { 1 };
             let new = others.into_iter().filter(|other| !member.peers().contains(other));
             for other in new.take(asked).collect::<Vec<_>>() {

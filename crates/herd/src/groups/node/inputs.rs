@@ -124,8 +124,9 @@ impl Node {
                 MemberEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
                 MemberEvent::LinkDown(peer, why) => {
                     group.follower.link_down(peer);
-                    // A demoted node finds a new neighbour without the DHT. A search would displace another
-                    // node, which would search in turn, and so on forever.
+                    // If a neighbour has only demoted this node to its passive view, the overlay finds a
+                    // replacement without the DHT. Joining through a DHT search would displace another node,
+                    // which would search in turn, and so on forever.
                     if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
                         group.find_at = group.find_at.min(now + SEARCH_BACKOFF_FIRST);
                         group.search_backoff = SEARCH_BACKOFF_FIRST;
@@ -147,7 +148,7 @@ impl Node {
         }
     }
 
-    /// Sends a group's pending packets, and stores and shows its new messages.
+    /// Sends a group's pending packets, and persists and shows its new messages.
     pub(super) fn settle_group(&mut self, now: Time, id: GroupId) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         while let Some(sent) = group.follower.next_transmission() {
@@ -170,7 +171,7 @@ impl Node {
         match event {
             FollowerEvent::Message(message, content) => {
                 let writer = self.writers.remove(&(id, message.id));
-                // Local messages were already stored before they were sent.
+                // Local messages were already persisted before they were sent.
                 if writer.is_none() || !self.has_log {
                     self.stored.set(message_name(id, message.id), Some(message.encoded().into()));
                 }
@@ -212,8 +213,8 @@ impl Node {
         }
     }
 
-    /// Adds the DHT's time as a sample, since it reflects more clocks. With only its neighbours' clocks, each
-    /// node might choose a different time.
+    /// Adds the DHT's corrected time as a clock sample, since it is based on more clocks than the neighbours
+    /// provide. With only its neighbours' clocks, each node might choose a different time.
     fn sample_dht_time(&mut self, now: Time) {
         if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
             self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
@@ -231,8 +232,8 @@ impl Node {
         }
     }
 
-    /// Handles a user's call tokens. If one of them is meant for the local user, follows the direct
-    /// conversation.
+    /// Handles another user's call tokens, which are requests for direct conversations. If one of them is
+    /// meant for the local user, follows that conversation.
     fn called(&mut self, now: Time, id: GroupId, person: PersonId, calls: &[u64]) {
         if self.is_ignored(person) || self.find_direct(person).is_some() {
             return;

@@ -30,14 +30,16 @@ impl Node {
             return self.follow_invitation(now, &invitation);
         }
         let group: GroupRef = text.strip_prefix('#').unwrap_or(text).parse()?;
-        // The label may belong to a private group with the same name as an open one.
+        // Check the local names (labels) first, since the name may refer to a followed private group rather
+        // than to the open group of that name.
         if let Some(id) = self.labels.get(group.name()) {
             return Ok(*id);
         }
         self.add_new(now, group, &[])
     }
 
-    /// Creates a group, either private or public. A public group's name gets the founder suffix.
+    /// Creates a group, either private or public. A public group's name gets a suffix that is derived from
+    /// the founder's key.
     pub fn found(&mut self, now: Time, name: &str, is_private: bool) -> Result<GroupId, CommandError> {
         let me = self.me.identity.id();
         if !is_private {
@@ -52,7 +54,8 @@ impl Node {
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
         self.introduce(now, id, Some(invitation))?;
-        // Store the introduction explicitly: it triggers no event until the founder's settings have arrived.
+        // Persist the user's membership setting explicitly, because it triggers no event until the founder's
+        // settings have arrived.
         self.store_settings(id);
         Ok(id)
     }
@@ -91,7 +94,8 @@ impl Node {
         Ok(id)
     }
 
-    /// An unused label: the name itself if it is free, or the name with a numeric suffix.
+    /// An unused label (local name) for a group: the group's name if that is free, or the name with a numeric
+    /// suffix.
     fn free_label(&self, name: &str) -> String {
         let further = (2..).map(|number| format!("{name}-{number}"));
         let mut labels = std::iter::once(name.to_owned()).chain(further);

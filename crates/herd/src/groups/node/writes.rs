@@ -1,4 +1,4 @@
-//! Writing to a group. Each message is stored before it is sent.
+//! Writes messages to a group. Each message is persisted in the node's local log before it is broadcast.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::groups::policy::{PolicyChange, PolicyError};
 use crate::groups::presence::CALLS_MAX;
 
 impl Node {
-    /// Writes a message. Once it is stored and sent, the node emits an event with the token `writer`.
+    /// Writes a message. Once it is persisted and broadcast, the node emits an event that carries the
+    /// caller's token `writer`.
     pub fn write(
         &mut self,
         now: Time,
@@ -42,7 +43,7 @@ impl Node {
         Ok(written)
     }
 
-    /// Sends messages to a group as soon as they are stored.
+    /// Broadcasts messages to a group as soon as they are persisted.
     fn send(&mut self, now: Time, id: GroupId, messages: Vec<Message>) {
         let at = self.at(now);
         for message in messages {
@@ -84,7 +85,7 @@ impl Node {
         self.stored.take_record(token)
     }
 
-    /// Handles a committed record by sending the messages up to its token.
+    /// Handles a log record that has become durable, by broadcasting the messages that were waiting for it.
     pub fn committed(&mut self, now: Time, record: &[u8]) {
         let Some(token) = self.stored.apply(record) else { return };
         let later = self.unsent.split_off(&(token + 1));
@@ -106,8 +107,8 @@ impl Node {
         }
     }
 
-    /// Handles a record that could not be stored. Retries if the log was busy, and otherwise fails the
-    /// record's messages.
+    /// Handles a log record that could not be persisted. Retries if the log was busy, and otherwise reports
+    /// the record's messages as not written.
     pub fn not_committed(&mut self, now: Time, record: &[u8], why: &Refusal) {
         if *why == Refusal::Busy {
             self.stored.put_back(record);
@@ -158,7 +159,7 @@ impl Node {
         Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(PolicyError::Public))
     }
 
-    /// Introduces the user to a private group.
+    /// Announces the user as a member of a private group, by signing a membership setting.
     pub(super) fn introduce(
         &mut self,
         now: Time,
@@ -188,8 +189,8 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// Calls the users who have not joined their direct conversation with this user yet, by adding call
-    /// tokens to the user's presence.
+    /// Notifies the users who have not yet joined their direct conversation with this user. For each of them,
+    /// the user's presence announcement gets a *call token* that only that user recognizes.
     pub(super) fn call_others(&mut self, now: Time) {
         let me = self.me.identity.id();
         let waiting = self.groups.values().filter_map(|group| {
@@ -235,5 +236,5 @@ impl Node {
 
 /// The retry delay when the log is busy.
 const STORE_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The maximum number of messages that wait to be stored.
+/// The maximum number of messages that are waiting to be persisted.
 const UNSENT_MAX: usize = 1000;

@@ -1,4 +1,5 @@
-//! Creates settings: checks the author's permission, and adds the other settings that a change implies.
+//! Creates the signed settings for a change to a group's policy. Checks the author's permission, and adds any
+//! further settings that the change implies.
 
 use thiserror::Error;
 
@@ -32,7 +33,7 @@ pub enum PolicyError {
     Outsider,
     #[error("this invitation is closed: ask for a new one")]
     Closed,
-    #[error("a private group has at most {MEMBERS_MAX} members")]
+    #[error("a private group is limited to {MEMBERS_MAX} members")]
     Crowded,
     #[error("the text must be a single line of at most {0} bytes")]
     Text(usize),
@@ -145,7 +146,8 @@ impl GroupPolicy {
             PolicyChange::Removed { person, yes: true } => {
                 let dismissal = PolicyChange::Moderator { person, yes: false };
                 let dismissal = (self.role(person) == Role::Moderator).then_some(dismissal);
-                // The removed user may have the invitations, and could rejoin under a new identity.
+                // Close all invitations, because the removed user may know them and could rejoin under a new
+                // identity.
                 let invitations = self.view.open_invitations();
                 let closings = invitations.map(|key| PolicyChange::Invitation { key, is_open: false });
                 dismissal.into_iter().chain([change]).chain(closings).collect()
@@ -212,8 +214,9 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Prepares for the limit to evict the author's oldest setting of this kind: renews the oldest settings
-    /// that are still in effect, until the oldest one has no effect.
+    /// Makes room for a new setting. At the limit, adding one evicts the author's oldest setting of the same
+    /// kind. This therefore signs again, oldest first, the settings that are still in effect, until the
+    /// oldest remaining one can be evicted safely.
     fn make_room(&mut self, register: Register) -> Result<(), PolicyError> {
         let is_mine = |other: Register, author| author == self.me.id() && other.kind() == register.kind();
         let mine = self.policy.settings.iter().filter(|((other, author), _)| is_mine(*other, *author));
@@ -236,7 +239,7 @@ impl Draft<'_> {
         match change {
             PolicyChange::Moderator { yes, .. } => *yes,
             PolicyChange::Invitation { key, is_open: true } => !view.closed.contains(key),
-            // A closing matters only if another moderator opened the invitation.
+            // A setting that closes an invitation matters only if another moderator opened that invitation.
             PolicyChange::Invitation { key, is_open: false } => view.opened.contains(key),
             PolicyChange::Removed { person, yes } => *yes && view.is_removed(*person),
             PolicyChange::Muted { person, until_ms } => {

@@ -168,7 +168,7 @@ impl Register {
         }
     }
 
-    /// Registers of the same kind share a limit.
+    /// A number that identifies the register's kind. Registers of the same kind share one limit.
     pub(super) fn kind(self) -> u8 {
         match self {
             Self::Moderator(_) => 0,

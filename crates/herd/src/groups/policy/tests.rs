@@ -125,7 +125,7 @@ fn dismissing_a_moderator_undoes_their_settings() {
 }
 
 #[test]
-fn forged_settings_and_those_from_the_future_are_refused() {
+fn forged_and_future_dated_settings_are_rejected() {
     let [ann, eve, ..] = people();
     let mut policy = founded();
     let ahead = Setting::new(policy.id, &ann, NOW + AHEAD_MS_MAX + 60_000, topic("later"));
@@ -219,7 +219,7 @@ fn members_stay_when_the_moderator_who_invited_them_is_dismissed() {
 }
 
 #[test]
-fn two_moderators_remove_two_people_at_the_same_time() {
+fn two_moderators_remove_two_users_concurrently() {
     let [ann, ben, eve, dan, fay] = people();
     let mut at_ann = private();
     let invitation = at_ann.invite(&ann, 50);
@@ -298,7 +298,7 @@ fn effective_settings_are_renewed_before_the_limit_evicts_them() {
     });
     policy.merge(dismissals.collect::<Vec<_>>(), NOW);
     let settings = policy.set(&ann, NOW + 1_000, appoint(&ben)).expect("room");
-    assert_eq!(settings.len(), 2, "the oldest one, and the new one");
+    assert_eq!(settings.len(), 2, "the oldest setting is renewed, and the new one is added");
     policy.merge(settings, NOW + 1_000);
     assert!([&ben, &eve].map(|person| policy.role(person.id())) == [Role::Moderator; 2]);
     assert_eq!(policy.settings().count() as u64, limit);

@@ -29,7 +29,7 @@ pub(super) struct View {
 struct Candidate<'s> {
     /// The latest setting by a moderator or the founder.
     named: Option<&'s Stored>,
-    /// The user's own introduction.
+    /// The membership setting that the user signed for themselves.
     own: Option<&'s Stored>,
 }
 
@@ -137,7 +137,7 @@ impl View {
                 self.moderators.insert(*person);
             }
             PolicyChange::Invitation { key, is_open } => {
-                // A closing wins regardless of timestamps, so a false timestamp cannot reopen an invitation.
+                // Closing an invitation wins regardless of timestamps, so a false timestamp cannot reopen it.
                 if *is_open { &mut self.opened } else { &mut self.closed }.insert(*key);
             }
             PolicyChange::Removed { person, yes } => keep_latest(&mut self.removed, *person, version, *yes),

@@ -1,7 +1,7 @@
 //! The followers that have registered with this manager, and their DHT records.
 //!
-//! A publisher has only a few slots per key, so each value packs the addresses of many followers. An address
-//! never moves to another slot, and a value is updated only when its addresses change.
+//! The DHT allows a publisher only a few values (slots) per key, so each value packs the addresses of many
+//! followers. An address never moves to another slot, and a value is updated only when its addresses change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

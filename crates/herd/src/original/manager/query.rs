@@ -15,7 +15,7 @@ use crate::dht::{Dht, DhtEvent, Found, Search};
 pub(super) struct Query {
     /// The groups whose followers are requested, or `None` for the names of all groups.
     groups: Option<Vec<String>>,
-    /// When the client gets the partial results.
+    /// The deadline, at which the client gets whatever results have arrived.
     pub(super) due: Time,
     is_started: bool,
     open: BTreeMap<Search, Subject>,
@@ -34,8 +34,8 @@ enum Subject {
 /// When each group was first registered, as far as this manager knows.
 pub(super) type FirstPings = BTreeMap<String, u64>;
 
-/// The timeout of a query for followers. Results arrive one by one and most are in by then; only dead nodes
-/// take longer.
+/// The timeout of a query for followers. Results arrive one by one, and most have arrived by then. Only
+/// queries to dead nodes take longer.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout of a query for group names. The original client gives up after 10 s.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(5);

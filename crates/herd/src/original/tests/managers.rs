@@ -1,4 +1,4 @@
-//! Tests managers in the simulated world: each request of their port, and what survives a crash.
+//! Tests managers in the simulator: each request that they accept, and what survives a crash.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ impl Managers {
         self.world.outside(NetworkRequest::Connect { token, to, stream });
         let (limit, mut answer) = (self.world.now() + SECOND * 10, Vec::new());
         loop {
-            assert!(self.world.step(limit), "no end of the connection within 10 s: {request:?}");
+            assert!(self.world.step(limit), "the connection was not closed within 10 s: {request:?}");
             for event in self.world.take_happened().outside {
                 match event {
                     OutsideEvent::Opened { conn, by: Opening::Dialled(by), .. } if by == token => {
@@ -95,7 +95,7 @@ impl Managers {
 }
 
 #[test]
-fn scenario_1_there_are_no_groups_until_nodes_name_theirs() {
+fn scenario_1_there_are_no_groups_until_nodes_register() {
     let mut managers = Managers::new(2);
     assert_eq!(managers.groups(ONE), "null");
     managers.ping(ONE, "127.0.0.3:14922", &["drizzt51", "phalliday"]);
@@ -105,7 +105,7 @@ fn scenario_1_there_are_no_groups_until_nodes_name_theirs() {
 }
 
 #[test]
-fn scenario_2_a_group_that_one_manager_was_told_of_is_known_to_the_other() {
+fn scenario_2_a_group_registered_with_one_manager_is_known_to_the_other() {
     let mut managers = Managers::new(2);
     managers.ping(TWO, "127.0.0.8:8338", &["phalliday"]);
     assert_eq!(managers.groups(ONE), r#"["phalliday"]"#);
@@ -207,7 +207,7 @@ fn a_manager_answers_as_the_original() {
 }
 
 #[test]
-fn a_group_has_more_followers_than_one_value_has_room_for() {
+fn a_group_can_have_more_followers_than_fit_into_one_dht_value() {
     let mut managers = Managers::new(2);
     let addresses: Vec<String> = (0..100).map(|number| format!("127.0.0.{number}:14922")).collect();
     for address in &addresses {

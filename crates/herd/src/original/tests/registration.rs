@@ -1,4 +1,4 @@
-//! Tests how a node registers with the original's managers.
+//! Tests how a node registers with managers of the original Herd.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ fn a_node_registers_and_fetches_followers_every_5_s() {
 }
 
 #[test]
-fn a_manager_that_is_gone_hangs_or_talks_nonsense_does_no_harm() {
+fn an_unreachable_hung_or_malformed_manager_is_tolerated() {
     let mut host = Host::new();
     host.wait();
     assert!(matches!(host.registration.next_request(), Some(NetworkRequest::Connect { .. })));

@@ -1,4 +1,4 @@
-//! Feeds arbitrary bytes to both ports.
+//! Feeds arbitrary bytes to the manager port and the control port.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! Checkers of the followers' final state.
+//! The checkers of the final state of each group's followers (the nodes that follow it).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -32,15 +32,16 @@ pub(super) fn followers<A: HasHerd>(world: &World<A>) -> BTreeMap<GroupId, Follo
     groups
 }
 
-/// Checks the property *kept*.
+/// Checks that, soon after the last fault, every follower has every message that any follower has, and still
+/// has its own acknowledged messages.
 pub(in crate::sim) struct Kept {
     journal: Reader,
     /// The texts of acknowledged messages. Texts are used because a message gets a new id after a clock
     /// correction.
     answered: BTreeMap<(Peer, GroupId), BTreeSet<String>>,
     healed_at: Option<Time>,
-    /// When each node started following each group. A node may be called to a conversation after the last
-    /// fault.
+    /// When each node started following each group. A node may be drawn into a direct conversation after the
+    /// last fault, and its time limit starts then.
     followed_at: BTreeMap<(Peer, GroupId), Time>,
     /// The violation that remained when the time limit expired.
     late: Option<String>,
@@ -69,7 +70,7 @@ impl Kept {
                     all.iter().filter(|(id, _)| may_write(id.stream.author) && !has.contains(id));
                 if let Some((missing, by)) = missing.next() {
                     let what =
-                        format!("node {peer} does not show {missing} of {label:?}, but node {by} does");
+                        format!("node {peer} does not show {missing} in {label:?}, but node {by} does");
                     return Err((*peer, id, what));
                 }
                 let answered = self.answered.get(&(*peer, id));
@@ -79,7 +80,7 @@ impl Kept {
                 let texts = group.messages(Unbounded, Unbounded).map(|(_, content)| content.text);
                 let texts: BTreeSet<String> = texts.collect();
                 if let Some(lost) = answered.difference(&texts).next() {
-                    let what = format!("node {peer} does not show its own {lost:?} of {label:?}");
+                    let what = format!("node {peer} does not show its own message {lost:?} in {label:?}");
                     return Err((*peer, id, what));
                 }
             }
@@ -154,7 +155,8 @@ impl<A: HasHerd> Checker<A> for Kept {
     }
 }
 
-/// Checks the property *called*.
+/// Checks that the recipient of a direct message follows the conversation, provided that the two users share
+/// a group.
 pub(in crate::sim) struct Called;
 
 impl<A: HasHerd> Checker<A> for Called {
@@ -183,7 +185,7 @@ impl<A: HasHerd> Checker<A> for Called {
     }
 }
 
-/// Checks the property *agree*.
+/// Checks that all followers of a group have the same settings, and know who is online under which nickname.
 pub(in crate::sim) struct Agree;
 
 impl<A: HasHerd> Checker<A> for Agree {
@@ -203,14 +205,14 @@ impl<A: HasHerd> Checker<A> for Agree {
                 let (follower, label) = (group.follower(), group.label());
                 if follower.policy().fingerprint() != settings {
                     let first = followers[0].0;
-                    return Err(format!("nodes {first} and {peer} have different settings of {label:?}"));
+                    return Err(format!("nodes {first} and {peer} have different settings for {label:?}"));
                 }
                 let online = follower.people().online();
                 let known: BTreeMap<PersonId, String> =
                     online.map(|(id, person)| (id, person.nick.clone())).collect();
                 if known != people {
                     let what = format!("{:?} in {label:?} instead of {:?}", known.values(), people.values());
-                    return Err(format!("node {peer} knows {what}"));
+                    return Err(format!("node {peer} sees the users {what}"));
                 }
             }
         }

@@ -15,8 +15,8 @@ use crate::groups::policy::{Change, Role};
 use crate::sim::HasHerd;
 use crate::sim::journal::{Entry, Journal, Reader, Secret};
 
-/// Checks the property *members*. It considers every text that a follower can decrypt, not only those that it
-/// shows.
+/// Checks that the members of a private group, and nobody else, can read its messages. It considers every
+/// text that a node can decrypt, not only the texts that the node shows.
 pub(in crate::sim) struct Members {
     journal: Reader,
     ids: Vec<PersonId>,
@@ -102,7 +102,7 @@ impl<A: HasHerd> Checker<A> for Members {
                         && removed.is_some_and(|removed| !removed.contains(&person))
                 };
                 if let Some((id, text)) = all.iter().filter(is_due).find(|(id, _)| !read.contains_key(id)) {
-                    return Err(format!("node {peer} cannot read {id}, {text:?}, of {:?}", group.label()));
+                    return Err(format!("node {peer} cannot read {id}, {text:?}, in {:?}", group.label()));
                 }
             }
         }

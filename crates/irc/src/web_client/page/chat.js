@@ -281,7 +281,7 @@ const listeners = {
   message(message) {
     const conversation = conversationOf(placeOf(message));
     const own = isOwn(message.from);
-    // The event for an own message can arrive before the response to its POST.
+    // The event for the user's own message can arrive before the response to its POST.
     const sent = own && conversation.outbox.find(({ text, error }) => text.trimEnd() === message.text && !error);
     if (sent) drop(conversation, sent);
     addMessage(conversation, message);

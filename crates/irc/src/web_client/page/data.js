@@ -46,7 +46,7 @@ function conversationOf(name) {
   return conversation;
 }
 
-/** Moves a conversation, including its unsent messages, to the user's new nickname. */
+/** Moves a direct conversation, including its unsent messages, to the other user's new nickname. */
 function renameConversation(from, to) {
   const conversation = chat.conversations.get(from);
   if (!conversation || from === to) return;

@@ -1,4 +1,4 @@
-//! Checks committed offsets, from which a new consumer resumes.
+//! Checks the committed offsets of the `kafka` workload, from which a new consumer resumes.
 //!
 //! Several clients commit offsets for the same key, and a lagging client may move the offset backwards. A
 //! returned offset is therefore too low only if it is below every commit that could have been the latest. It
@@ -73,8 +73,8 @@ fn check_answer(
             let returned = returned
                 .map_or("no committed offset".to_owned(), |offset| format!("the committed offset {offset}"));
             let what = format!(
-                "n{node} told client {client} {returned} of key {key} at {at}, although {lowest} or more \
-                 had been committed. {MAELSTROM_ACCEPTS}"
+                "n{node} returned {returned} for key {key} to client {client} at {at}, although {lowest} \
+                 or more had been committed. {MAELSTROM_ACCEPTS}"
             );
             finding(what, [index, by])
         });
@@ -84,8 +84,8 @@ fn check_answer(
     if let Some(returned) = returned.filter(|returned| *returned > highest) {
         report.violation("never committed", || {
             let what = format!(
-                "n{node} told client {client} the committed offset {returned} of key {key} at {at}, but \
-                 no client had committed more than {highest}. {MAELSTROM_ACCEPTS}"
+                "n{node} returned the committed offset {returned} for key {key} to client {client} at \
+                 {at}, but no client had committed more than {highest}. {MAELSTROM_ACCEPTS}"
             );
             finding(what, [index])
         });

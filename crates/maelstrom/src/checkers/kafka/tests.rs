@@ -138,7 +138,7 @@ fn committed_offsets_do_not_go_back() {
     );
     assert_eq!(
         verdict.findings[0].what,
-        "n1 told client 1 the committed offset 1 of key k at 0.009 s, although 2 or more had been \
+        "n1 returned the committed offset 1 for key k to client 1 at 0.009 s, although 2 or more had been \
          committed. Maelstrom would accept this."
     );
     expect(&with(&[commit(1, 6, 1), listed(7, None)]), &["committed offset went back"]);

@@ -42,15 +42,15 @@ fn a_stale_read() {
     expect(
         &[write(1, 1, 2), write(2, 3, 4), read(Some(1), 5, 6)],
         Some(
-            "Client 0 read 1 from key 5 on n1 at 6.0 s, but client 0 had written 2 on n1 before, from \
-             3.0 s to 4.0 s.",
+            "Client 0 read 1 from key 5 on n1 at 6.0 s, but client 0 had already written 2 on n1, between \
+             3.0 s and 4.0 s.",
         ),
     );
     expect(
         &[write(1, 1, 2), read(None, 5, 6)],
         Some(
-            "Client 0 was told that key 5 does not exist on n1 at 6.0 s, but client 0 had written 1 on \
-             n1 before, from 1.0 s to 2.0 s.",
+            "Client 0 was told that key 5 does not exist on n1 at 6.0 s, but client 0 had already \
+             written 1 on n1, between 1.0 s and 2.0 s.",
         ),
     );
     // Overlapping requests may take effect in any order.
@@ -70,7 +70,7 @@ fn cas_requires_the_expected_value() {
     expect(&[write(1, 1, 2), cas(1, 2, 3, 4), read(Some(2), 5, 6)], None);
     expect(
         &[write(1, 1, 2), cas(3, 2, 3, 4)],
-        Some("Client 0 swapped 3 for 2 in key 5 on n1 at 4.0 s, but no client had written 3."),
+        Some("Client 0 replaced 3 with 2 in key 5 on n1 at 4.0 s, but no client had written 3."),
     );
     // Two concurrent cas operations expect the same value, so only one of them can succeed.
     let both = [write(1, 1, 2), cas(1, 2, 3, 5), cas(1, 3, 4, 6)];

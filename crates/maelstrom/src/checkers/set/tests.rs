@@ -39,7 +39,7 @@ fn expect(history: &[SetOperation], validity: Validity, violation: Option<&str>)
 }
 
 #[test]
-fn every_value_is_there_in_the_end() {
+fn final_reads_with_every_value_are_valid() {
     let history =
         [add(0, 0, 1), add(1, 1, 5), read(0, &[0], 20), read(0, &[1, 0], 1000), read(1, &[0, 1], 1000)];
     let verdict = expect(&history, Validity::Valid, None);

@@ -2,7 +2,7 @@
 
 use crate::history::Model;
 
-/// A transactional anomaly. [`Anomaly::name`] follows Elle's naming.
+/// A transactional anomaly. [`Anomaly::name`] follows the naming of Elle, Jepsen's transaction checker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Anomaly {
     /// A read returned a value that was never written.
@@ -58,9 +58,12 @@ impl Anomaly {
             Self::AbortedRead => "G1a, an aborted read",
             Self::IntermediateRead => "G1b, an intermediate read: the value was not its writer's final write",
             Self::FutureRead => "a future read",
-            Self::CircularInformation => "G1c, circular information flow: each saw effects of the other",
+            Self::CircularInformation => {
+                "G1c, circular information flow: the transactions saw each other's effects"
+            }
             Self::ObservedTransactionVanishes => {
-                "OTV, observed transaction vanishes: one of its writes was seen and another then missed"
+                "OTV, observed transaction vanishes: a reader saw one write of a transaction, then missed \
+                 another"
             }
             Self::Internal => "an internal anomaly: a read contradicts an earlier step of its transaction",
             Self::LostUpdate => "a lost update",
@@ -70,13 +73,14 @@ impl Anomaly {
             Self::NonadjacentAntiDependencies => {
                 "G-nonadjacent, long fork: two transactions saw writes in opposite orders"
             }
-            Self::AntiDependencies => "G2-item, write skew: each missed what the other wrote",
+            Self::AntiDependencies => "G2-item, write skew: the transactions missed each other's writes",
         }
     }
 
-    /// Follows Adya's levels and, for `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015).
-    /// Unlike Elle, this also forbids `internal` under repeatable read, since that level is named after the
-    /// guarantee that a second read of a key returns the same value.
+    /// Whether `model` forbids this anomaly. This follows Adya's isolation levels and, for the anomaly
+    /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this also forbids
+    /// `internal` under repeatable read, since that level is named after the guarantee that a second read of
+    /// a key returns the same value.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
             Self::GarbageRead | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,

@@ -1,4 +1,4 @@
-//! Finds and describes cycles in the dependency graph.
+//! Finds and describes cycles in the dependency graph of transactions.
 
 use super::Anomaly;
 use super::graph::{Dependency, Edge, Graph, ReadWrite, View};
@@ -9,7 +9,8 @@ use crate::history::{Finding, Model};
 /// The maximum number of steps of a cycle that a finding prints.
 const STEPS_MAX: usize = 8;
 
-/// The views of the graph that must be acyclic under `model`, from the most severe anomaly to the least.
+/// The views of the graph (subsets of its edges) that must be acyclic under `model`, from the most severe
+/// anomaly to the least.
 fn views(model: Model) -> Vec<View> {
     let view = |write_read, read_write| View { write_read, read_write, real_time: false };
     let mut views = vec![view(false, ReadWrite::Ignored)];
@@ -103,7 +104,8 @@ fn describe<F: ReadResult>(
     kind: Anomaly,
     view: View,
 ) -> Finding {
-    // A dependency may pass through relays. It ends at the transaction where the next dependency starts.
+    // A dependency may pass through relays, which are helper nodes of the graph. It ends at the transaction
+    // where the next dependency starts.
     let steps: Vec<&Edge> = cycle.iter().filter(|edge| edge.dependency != Dependency::FromRelay).collect();
     let mut numbers: Vec<usize> = Vec::new();
     let mut sentences = Vec::new();
@@ -126,7 +128,7 @@ fn describe<F: ReadResult>(
             }
             Dependency::WriteRead => format!("{from} wrote {old} to key {key}, and {other} read it"),
             Dependency::ReadWrite => {
-                format!("{from} found {old} in key {key}, and not yet the {new} that {other} wrote")
+                format!("{from} found {old} in key {key}, and so missed the {new} that {other} wrote")
             }
             Dependency::RealTime | Dependency::FromRelay => format!("{from} completed before {other} began"),
         });

@@ -110,8 +110,8 @@ impl Builder {
         let few = readers.len().min(writers.len()) <= 4;
         let is_both = |writer: &&usize| readers.binary_search(writer).is_ok();
         // A transaction does not precede itself, so the relay must not lead to a writer that is also a
-        // reader. Such writers get direct edges. More than one implies a lost update, which is detected
-        // without the graph, so two are enough here.
+        // reader. Such writers get direct edges instead. If there is more than one of them, the history has a
+        // lost update, which is detected without the graph, so edges to two of them are enough.
         let direct: Vec<usize> =
             if few { writers.to_vec() } else { writers.iter().filter(is_both).take(2).copied().collect() };
         for reader in readers {

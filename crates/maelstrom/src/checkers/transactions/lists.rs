@@ -23,7 +23,8 @@ struct List<'a> {
 /// Infers the order of appends and adds the resulting dependencies to the graph.
 pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
     let mut lists: BTreeMap<u64, List> = BTreeMap::new();
-    // At the weakest levels, other values may still be ordered before the reader's own uncommitted appends.
+    // At the weakest isolation levels, another transaction's append may still be ordered before the reader's
+    // own uncommitted appends, so the position of those is not final.
     let may_move =
         matches!(check.model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView);
     for (number, transaction) in check.transactions.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Detects anomalies that are visible in a single read.
+//! Detects the transactional anomalies that are visible in a single read.
 
 use std::collections::BTreeMap;
 
@@ -168,7 +168,7 @@ fn check_values<F: ReadResult>(
         } else if !writer.is_last && found.last() == Some(*value) {
             let what = || {
                 let last = by.written(key).unwrap_or_default();
-                format!("{}, but {} went on and wrote {last} there.", describe(*value), by.describe())
+                format!("{}, but {} then overwrote it with {last}.", describe(*value), by.describe())
             };
             check.anomaly(Anomaly::IntermediateRead, &shown_by, what);
         }
@@ -217,7 +217,7 @@ fn check_atomic_view<F: ReadResult>(check: &mut Check<F>, writers: &Writers, num
         if let Some(writer) = missed {
             check.anomaly(Anomaly::ObservedTransactionVanishes, &[number, *writer], || {
                 format!(
-                    "{} read a value of {}, and then {} from key {key}, without the later write of that \
+                    "{} read a value written by {}, and then read {} from key {key}, missing a write of that \
                      transaction. {MAELSTROM_ACCEPTS}",
                     reader.describe(),
                     transactions[*writer].describe(),

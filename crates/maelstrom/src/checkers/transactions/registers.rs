@@ -99,9 +99,10 @@ fn add_reads(
     }
 }
 
-/// Detects a write of another transaction between two writes of this one (G0). That is the case if this
-/// transaction wrote a value, read a newer value from another transaction, and wrote again. The other value
-/// is provably newer if either transaction had already read this transaction's value.
+/// Detects a dirty write (G0): a write of another transaction that falls between two writes of the
+/// transaction `number`. That is the case if the transaction wrote a value, read a newer value from another
+/// transaction, and wrote again. The value that it read is provably newer if either of the two transactions
+/// had read the first value beforehand.
 fn find_dirty_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: usize) {
     let transactions = check.transactions;
     let transaction = &transactions[number];
@@ -132,7 +133,7 @@ fn find_dirty_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: 
                 };
                 check.anomaly(Anomaly::WriteCycle, &[number, other], || {
                     format!(
-                        "{} wrote {before} to key {key}, then found {found} of {} there, and then wrote \
+                        "{} wrote {before} to key {key}, then read {found} (written by {}), and then wrote \
                          {value}. {MAELSTROM_ACCEPTS}",
                         transaction.describe(),
                         transactions[other].describe(),

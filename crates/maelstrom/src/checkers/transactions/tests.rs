@@ -1,4 +1,5 @@
-//! Short histories in the notation of Elle's own tests:
+//! Helpers that build short histories from the notation used in the tests of Elle, Jepsen's transaction
+//! checker:
 //!
 //! - `wx1` writes 1 to x, and `ax1` appends 1 to x.
 //! - `rx12` reads the list `[1, 2]`, and `rx` reads an empty list.

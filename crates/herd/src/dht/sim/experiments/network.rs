@@ -1,8 +1,8 @@
-//! Simulates thousands of nodes under churn. It has its own event loop, because the simulated world would
-//! need several times the time and memory.
+//! Simulates thousands of DHT nodes under churn. This module has its own event loop, because the general
+//! simulator (`World`) would need several times as much time and memory.
 //!
-//! Nodes exchange real packets, except that checksums of the same length replace the signatures and keys
-//! solve no puzzle.
+//! Nodes exchange real packets, with two exceptions: checksums of the same length replace the signatures, and
+//! keys do not have to solve the crypto puzzle.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -88,8 +88,8 @@ const TRAVEL_MS: std::ops::RangeInclusive<u64> = 10..=150;
 const LIFETIME: Duration = Duration::from_secs(3_600);
 /// The initial nodes start one after another during this period.
 pub(super) const FOUNDING: Duration = Duration::from_secs(60);
-/// If a search is still open when its node leaves or the measurement ends, it counts as missed if it is older
-/// than this.
+/// A search that is still running when its node leaves or the measurement ends counts as missed if it is
+/// older than this.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 const UNIX_MS: u64 = 1_700_000_000_000;
 

@@ -13,8 +13,8 @@ use crate::checkers::transactions::graph::{Dependency, Evidence};
 use crate::checkers::transactions::reads::Writers;
 use crate::checkers::transactions::{Anomaly, Check};
 
-/// The maximum number of successors that a value is compared with. There are more only if more than this many
-/// transactions write one key concurrently, in which case some cycles may be missed.
+/// The maximum number of later values that a value is compared with. The limit is reached only if more than
+/// this many transactions write one key concurrently, in which case some cycles may be missed.
 const NEXT_MAX: usize = 64;
 
 /// Bounds on the time during which the key held a value.
@@ -43,7 +43,8 @@ pub(super) fn add_order(check: &mut Check<Option<u64>>, writers: &Writers, key: 
         report_version_cycle(check, key, one, other);
         return;
     }
-    // For each suffix of `zones`, keep the three earliest writes, since two may be the pair being compared.
+    // For each suffix of `zones`, keep the three values that were written earliest. Two of them may be the
+    // pair being compared, and a third is needed to see whether a value lies between them.
     let mut earliest = vec![Vec::new(); zones.len() + 1];
     for index in (0..zones.len()).rev() {
         let mut first: Vec<usize> = earliest[index + 1].clone();

@@ -1,4 +1,5 @@
-//! Tests for txn-list-append. Unless noted otherwise, the histories and anomalies come from Elle's tests.
+//! Tests for `txn-list-append`, in the notation that the parent module explains. Unless noted otherwise, the
+//! histories and anomalies come from the tests of Elle, Jepsen's transaction checker.
 
 use super::*;
 
@@ -17,8 +18,8 @@ fn serializable_histories_are_valid() {
 fn g0_dirty_write() {
     expect(LISTS, &concurrent(LISTS, &["ax1ay1", "ax2ay2", "rx12ry21"]), &MODELS, "G0");
     expect(LISTS, &concurrent(LISTS, &["ax1ay1", "ax2ay2", "rx12ry12"]), &[], "");
-    // A value missing from the longest read was appended after it, so y received 2 first and x received 1
-    // first.
+    // A value that is missing from the longest read must have been appended after the values in that read. So
+    // 2 was appended to y before 1, while 1 was appended to x before 2.
     expect(LISTS, &concurrent(LISTS, &["ax1ay1", "ax2ay2", "ax3ay3", "rx12", "ry2"]), &MODELS, "G0");
 }
 

@@ -1,4 +1,5 @@
-//! Tests for txn-rw-register. Unless noted otherwise, the histories and anomalies come from Elle's tests.
+//! Tests for `txn-rw-register`, in the notation that the parent module explains. Unless noted otherwise, the
+//! histories and anomalies come from the tests of Elle, Jepsen's transaction checker.
 
 use super::*;
 
@@ -38,7 +39,7 @@ fn g1_dirty_reads() {
 #[test]
 fn g_single_read_skew() {
     expect(REGISTERS, &concurrent(REGISTERS, &["rx_ry1", "wy1wx2"]), &FROM_REPEATABLE_READ, "G-single");
-    // The first transaction replaced the 1 in y.
+    // The first transaction overwrote the value 1 in key y.
     let overwritten = concurrent(REGISTERS, &["ry1wx1wy2", "rx1ry1", "wy1"]);
     let forbidden_by =
         [MonotonicAtomicView, RepeatableRead, SnapshotIsolation, Serializable, StrictSerializable];
@@ -93,7 +94,7 @@ fn a_finding_explains_each_dependency() {
         finding.what,
         "T1 (client 1 on n0 at 0.001 s) wrote 1 to key 121, and T2 (client 0 on n0 at 0.001 s) read it; \
          T2 wrote 1 to key 120, and T1 read it. These dependencies form a cycle. This is G1c, circular \
-         information flow: each saw effects of the other."
+         information flow: the transactions saw each other's effects."
     );
     assert_eq!(finding.operations, [1, 0]);
 }

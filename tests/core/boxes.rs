@@ -219,7 +219,10 @@ fn agents_on_different_boxes_exchange_messages_by_their_routes() {
     assert_eq!(lines(&mut world, second), expected);
     assert_eq!(lines(&mut world, third), expected);
     world.send(first, b"count\nwhat?\ncount\n");
-    assert_eq!(lines(&mut world, first), ["2 lines", "error agent r0 does not understand that", "2 lines"]);
+    assert_eq!(
+        lines(&mut world, first),
+        ["2 lines", "error agent r0 does not recognize this command", "2 lines"]
+    );
 }
 
 #[test]
@@ -360,7 +363,7 @@ fn an_agent_with_changed_attributes_is_restarted() {
     assert_eq!(lines(&mut world, session), ["0 lines"]);
     world.ask(0, "reload {}");
     world.send(session, b"stop\n");
-    assert_eq!(lines(&mut world, session), ["error agent a is gone"], "and the box goes on");
+    assert_eq!(lines(&mut world, session), ["error agent a is no longer on this box"], "and the box goes on");
 }
 
 #[test]

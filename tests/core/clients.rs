@@ -149,7 +149,7 @@ fn agents_dial_each_other_and_notice_faults_of_the_network() {
     let cut = world.part(&[0], &[1]);
     world.send(one, b"dial 10.0.0.2:80\n");
     world.run_for(Duration::from_secs(6));
-    assert_eq!(lines(&mut world, one), ["unreachable 7 nobody has answered in time"]);
+    assert_eq!(lines(&mut world, one), ["unreachable 7 the peer did not respond in time"]);
     world.heal(cut);
 }
 

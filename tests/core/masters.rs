@@ -165,7 +165,7 @@ fn a_line_that_is_too_long_is_answered_in_order_unless_it_is_a_broadcast() {
     world.send(master, format!("alive\nsend {long}\nalive\n  broadcast {long}\nget\n").as_bytes());
     world.run_ms(2_000);
     let answers = String::from_utf8(world.take(master)).expect("UTF-8");
-    let expected = "alive 0\nerror length a line has at most 1000 bytes\nalive 0\nmessages \n";
+    let expected = "alive 0\nerror length the line exceeds the limit of 1000 bytes\nalive 0\nmessages \n";
     assert_eq!(answers, expected);
 }
 

@@ -297,7 +297,7 @@ fn the_result_of_a_dial_is_reported_once() {
     for (end, expected) in [
         ("succeeds", "opened dialled 7 10.0.0.1:80"),
         ("fails", "unreachable 7 refused"),
-        ("takes too long", "unreachable 7 nobody has answered in time"),
+        ("takes too long", "unreachable 7 the peer did not respond in time"),
     ] {
         host.command("dial");
         let actions = host.take_actions();

@@ -78,11 +78,11 @@ fn pending_requests_are_answered_when_their_agent_is_removed() {
     let session = host.session("a");
     assert!(host.ask(session, "later\ncount").is_empty(), "answers keep the order of the commands");
     host.reload(&pair(2, ""));
-    assert_eq!(host.lines(session), ["error agent a was restarted before it answered", "0 lines", "up"]);
+    assert_eq!(host.lines(session), ["error agent a was restarted before it replied", "0 lines", "up"]);
     assert!(host.ask(session, "later").is_empty());
     host.reload("{}");
-    assert_eq!(host.lines(session), ["error agent a is gone, and has not answered"]);
-    assert_eq!(host.ask(session, "count"), ["error agent a is gone"]);
+    assert_eq!(host.lines(session), ["error agent a was removed from this box before it replied"]);
+    assert_eq!(host.ask(session, "count"), ["error agent a is no longer on this box"]);
 }
 
 #[test]

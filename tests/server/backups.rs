@@ -139,7 +139,7 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     // The last box starts empty, and copies from the others.
     for id in [0, 1] {
         let text = boxes.ovid(&format!("backup restore grid.json --box {}", boxes.address(id)));
-        assert!(text.ok().contains("the last moment that all shards of store have"));
+        assert!(text.ok().contains("the latest time that the backups of all shards of store cover"));
     }
     start(&mut boxes, &MEMBERS);
     let mut front = boxes.attach(2, "store@3");

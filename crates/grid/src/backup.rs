@@ -46,7 +46,7 @@ pub struct LogsArgs {
 /// A log in the configuration, and its backup.
 struct Log<'a> {
     backup: Backup,
-    /// Never empty.
+    /// The agents that share the log. Never empty.
     members: Vec<(&'a AgentId, &'a Entry)>,
     histories: Vec<History>,
     own_fronts: Option<OwnFronts>,
@@ -88,11 +88,11 @@ impl LogsArgs {
             log.members.push((id, entry));
         }
         let file = self.file.display();
-        ensure!(!logs.is_empty(), "{file} has no log with a \"backup\"");
+        ensure!(!logs.is_empty(), "{file} has no log with a \"backup\" attribute");
         let mut names: Vec<String> = logs.keys().map(|(name, ..)| name.clone()).collect();
         names.dedup();
         logs.retain(|(name, ..), _| self.log.as_ref().is_none_or(|wanted| wanted == name));
-        ensure!(!logs.is_empty(), "--log: {file} has no such log; it has {}", names.join(", "));
+        ensure!(!logs.is_empty(), "--log: {file} has no such log; its logs are {}", names.join(", "));
         for log in logs.values_mut() {
             let _spinner = spinner("listing {msg}: {elapsed}", &log.backup);
             log.histories = History::all(&open_backup(&log.backup)?).with_context(|| log.title())?;

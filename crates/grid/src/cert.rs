@@ -30,7 +30,7 @@ pub struct CertArgs {
     days: u32,
 }
 
-/// The file names, each with a flag that makes the file readable only by its owner.
+/// The file names, each with a flag that says whether only the file's owner may read it.
 const FILES: [(&str, bool); 4] =
     [("authority.pem", false), ("authority-key.pem", true), ("certificate.pem", false), ("key.pem", true)];
 
@@ -89,7 +89,7 @@ fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
     }
     let mut params = CertificateParams::new(names).context("--name")?;
     params.distinguished_name.push(DnType::CommonName, "ovid");
-    // A box can be either the TLS client or the TLS server of a link.
+    // On a connection between two servers, either server can be the TLS client.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

@@ -1,4 +1,4 @@
-//! Helpers for daemons, which run a single agent on a dedicated box.
+//! Helpers for daemons. A daemon runs a single agent in a box (server process) of its own.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 

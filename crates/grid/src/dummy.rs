@@ -1,4 +1,4 @@
-//! An agent that counts messages and never replies. Useful as the target of a route.
+//! An agent that counts messages and never replies. Useful as a sink for the messages of other agents.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Setup, Text};

@@ -1,6 +1,8 @@
-//! `ovid grid`: operates a grid of boxes whose agents and routes are defined in a configuration file.
+//! `ovid grid`: operates a grid, which is a set of server processes called *boxes*. A configuration file
+//! defines the agents that each box hosts and the routes between the agents.
 //!
-//! Only `run` hosts a box. The other commands work with the file and the boxes' control ports.
+//! Only `ovid grid run` runs a box in its own process. The other subcommands work with the file and with the
+//! boxes' control ports, which accept administrative commands.
 
 mod attach;
 mod check;

@@ -13,7 +13,8 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
-/// How long a command waits for a default port to show whether the daemon that it looks for listens there.
+/// How long a command waits for a response when it probes a default port to find out whether its daemon
+/// listens there.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request failed.

@@ -1,4 +1,5 @@
-//! `ovid log`: inspects a server's on-disk logs without modifying them.
+//! `ovid log`: inspects a server's on-disk logs without modifying them. Besides its entries, a log stores
+//! *rows*: the key-value pairs of the service's snapshot.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +13,7 @@ use super::grid::show;
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
 pub enum LogCommand {
-    /// Show the contents of a log: segments, terms, the saved state, rows and damage
+    /// Show the contents of a log: segments, terms, the saved state, snapshot rows and any damage
     Inspect(InspectArgs),
     /// Check a log for damage; the exit status is 1 if there is any
     Verify(VerifyArgs),
@@ -164,11 +165,10 @@ fn is_local_log(seen: &Inspection) -> bool {
 }
 
 const LOST_REPLICATED: &str = "a server with this log neither votes nor leads until it has recovered any \
-    lost entries from the others; start it, and check `log status` there";
+    lost entries from the other members; start it, and check `log status` there";
 const LOST_LOCAL: &str = "no other server has this log, and its agent continues without these records; \
     restore the folder from a backup if there is one";
-const ROWS_REPLICATED: &str =
-    "move rows.redb elsewhere: the next start rebuilds it from the log or gets it from the others";
+const ROWS_REPLICATED: &str = "move rows.redb elsewhere: at its next start, the server rebuilds it from the log or fetches it from the other members";
 const ROWS_LOCAL: &str = "restore the folder from a backup; if the log still starts with entry 1, it is \
     enough to move rows.redb elsewhere";
 const IN_USE: &str = "in use by a server: the last write may be incomplete, and the rows are not read";

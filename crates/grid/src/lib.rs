@@ -1,5 +1,7 @@
-//! The commands that operate grids (`ovid grid`, `backup`, `log` and `cert`), helpers shared with the other
-//! crates' commands, and small example agents.
+//! The commands that operate a grid, which is the set of all servers of one running system: `ovid grid`,
+//! `ovid backup`, `ovid log` and `ovid cert`.
+//!
+//! The crate also contains helpers that the commands of other crates use, and a few small example agents.
 
 pub mod backup;
 pub mod cert;

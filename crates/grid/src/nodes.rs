@@ -1,4 +1,5 @@
-//! Converts a chat's nodes file to a grid configuration. Both `ovid chat` and `ovid grid` read nodes files.
+//! Converts a nodes file, which lists the servers of a chat cluster, to a grid configuration. Both
+//! `ovid chat` and `ovid grid` read nodes files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -16,7 +17,7 @@ use ovid_server::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format
 /// Options of `ovid chat serve` that are not in the nodes file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServeOptions {
-    /// Whether to serve the client from the 2017 class.
+    /// Whether to be compatible with the chat client that was used in the 2017 course.
     pub quirks: bool,
     /// Whether unencrypted connections are allowed on addresses other than loopback.
     pub plain: bool,
@@ -54,7 +55,8 @@ pub fn control_on_loopback(on: BoxAddress) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), on.port().saturating_add(CONTROL_PORT_ABOVE))
 }
 
-/// Parses an IP address, or returns the placeholder address for a host name.
+/// Parses an IP address. For a host name, returns the placeholder IP address that stands for the name until
+/// it is resolved.
 pub fn address_of(host: &str) -> anyhow::Result<IpAddr> {
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     hosts::address_of(bare).with_context(|| format!("{host:?} is neither an IP address nor a host name"))

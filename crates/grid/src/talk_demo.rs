@@ -88,7 +88,7 @@ impl Wire for ChatMessage {
     }
 }
 
-/// The agent `chat`.
+/// The agent of type `chat`: one participant.
 #[derive(Debug)]
 pub struct Chat {
     name: String,
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_all_contacts_and_is_answered() {
+    fn the_who_command_queries_all_contacts_and_shows_their_replies() {
         let mut alice = alice();
         assert_eq!(
             type_line(&mut alice, "/who"),

@@ -29,7 +29,7 @@ const BYTES_MAX: usize = 1 << 20;
 const HELP: &str = "/history [n]: list recent lines; !!: repeat the last line; !n: repeat line n; \
     anything else is sent to the application, and //help is sent as /help";
 
-/// The agent `tty`.
+/// The agent of type `tty`.
 #[derive(Debug)]
 pub struct Tty {
     history: History,
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_handled_in_order_up_to_one_with_an_answer() {
+    fn lines_are_handled_in_order_until_one_needs_a_reply() {
         let mut tty = tty("{}").expect("right");
         let taken = Taken::default();
         let commands = Commands::new(b"a\nb\n/help\nc\n", true, REQUEST, &taken);

@@ -1,5 +1,5 @@
-//! Configurations: the agents of each box, with their attributes and routes. This module does no I/O; the
-//! command line reads the files.
+//! Configurations, which list the agents of each box (server process) with their attributes and routes. This
+//! module does no I/O; the command line reads the files.
 //!
 //! **Format.** A JSON object that maps each agent id to an entry:
 //!
@@ -8,11 +8,11 @@
 //!  "routes": {"<virtual destination>": {"<physical agent>": <port>, ..}}}
 //! ```
 //!
-//! Several physical agents under one virtual destination form a multicast. An entry of the reserved type
-//! `box` is not an agent: its attributes are the settings of that box. TOML with the same structure is
-//! equivalent.
+//! An agent sends to a virtual destination, which is the name of a route, and the message goes to each
+//! physical agent listed under that name. An entry of the reserved type `box` is not an agent: its attributes
+//! are the settings of that box. TOML with the same structure is equivalent.
 //!
-//! **Logs.** The host interprets an agent's `log` attribute. It is `"local"`, `"memory"`, or
+//! **Logs.** The box itself interprets an agent's `log` attribute. It is `"local"`, `"memory"`, or
 //! `{"members": ["<agent>", ..]}` for a log that is replicated among those agents. Each member gets an
 //! implicit route `log` to all the others, so links, reloads and diagrams need no special case for logs.
 //!
@@ -63,9 +63,9 @@ pub use self::service::{PART_ATTR, Part, Reported, Shards};
 
 /// The type of an entry that holds the settings of a box.
 pub const BOX_TYPE: &str = "box";
-/// The attribute that selects an agent's log. The host removes it, so the agent never sees it.
+/// The attribute that selects an agent's log. The box removes it, so the agent never sees it.
 pub const LOG_ATTR: &str = "log";
-/// The attribute that puts an agent on an overlay. The host removes it, so the agent never sees it.
+/// The attribute that puts an agent on an overlay. The box removes it, so the agent never sees it.
 pub const OVERLAY_ATTR: &str = "overlay";
 
 #[cfg(test)]

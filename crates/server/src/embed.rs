@@ -26,7 +26,7 @@ type Call<A> = Box<dyn FnOnce(&mut A, Time) + Send>;
 
 /// The agent has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the agent has ended")]
+#[error("the agent has stopped")]
 pub struct Ended;
 
 /// The capacity of the call queue. Further callers block until there is room.
@@ -54,7 +54,7 @@ where
         let run = move || {
             let mut server = Server::of_agent(agent, CONNECTIONS_MAX, reactor.now());
             if let Err(error) = reactor.run(&mut server) {
-                log::error!("embed: the agent has ended why=\"{error:#}\"");
+                log::error!("embed: the agent has stopped why=\"{error:#}\"");
             }
         };
         let thread = thread::Builder::new()

@@ -1,5 +1,5 @@
-//! Membership as a library: a program joins an overlay and keeps links to a few neighbours. See the
-//! documentation of `ovid::member` for an example.
+//! Membership as a library: a program joins an overlay, which is a network in which each member connects to
+//! only a few neighbours. See the documentation of `ovid::member` for an example.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ pub enum MemberError {
     #[error(transparent)]
     NotSent(#[from] SendError),
     /// The member's thread has stopped.
-    #[error("the member has ended")]
+    #[error("the member has stopped")]
     Ended,
 }
 

@@ -12,7 +12,8 @@
 //!    its actions, and flush the connections that it queued data for.
 //! 3. Let the server handle its timeouts.
 //!
-//! Connections that used up their budget, and masters under back-pressure, stay in a list for the next turn.
+//! A connection that has used up its budget stays in a list for the next turn. So does the connection of a
+//! master (a client that sends commands) while back-pressure pauses it.
 
 #[cfg(not(feature = "full"))]
 mod absent;
@@ -209,7 +210,8 @@ impl Reactor {
         self.trace = Some(trace);
     }
 
-    /// Makes standard input a master of `server`. Returns the id of that connection.
+    /// Makes `server` read commands from standard input, as it does from a master. Returns the id of that
+    /// connection.
     pub fn open_console(&mut self, server: &mut Server) -> anyhow::Result<ConnId> {
         let waker = self.waker()?;
         let conn = server.accepted(PortKind::Console, self.now());
@@ -279,7 +281,7 @@ impl Reactor {
     }
 
     /// Updates the server's wall-clock time, since the system clock may have been adjusted. Returns that
-    /// time, or `None` if the server has no calendar.
+    /// time, or `None` if the server does not keep wall-clock time.
     fn update_calendar(&self, server: &Server) -> Option<u64> {
         let (calendar, unix_ms) = (server.calendar()?, unix_ms());
         calendar.set(self.now(), unix_ms);

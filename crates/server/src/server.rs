@@ -1,5 +1,6 @@
-//! The server as a state machine: its links to other servers, its masters, and the agents that it hosts. It
-//! uses no sockets, clocks or threads.
+//! The server as a state machine. It manages the links to other servers, the connections of *masters*
+//! (clients that send commands, such as a lab's test driver), and the agents that the server runs. It uses no
+//! sockets, clocks or threads: its *host*, the event loop or the simulator, provides those.
 //!
 //! **How a host drives it.** The host reports one event: a connection opened, bytes arrived, a connection
 //! closed, or time passed. It then executes [`Server::next_action`] until no action is left, and flushes the
@@ -8,18 +9,19 @@
 //! [`Server::next_touched_outside`] need not be flushed until the host is about to sleep, which batches the
 //! output of several events into one write.
 //!
+//! **Roles.** A server has one of three roles, and `core` contains the logic that they share.
+//! - A *lab server* (`lab`) runs the chat room and speaks the lab's line protocol.
+//! - A *box* (`boxes`) runs the agents of a configuration and exchanges framed messages with other boxes.
+//! - An *overlay member* (`overlay`) also runs the chat room, but is connected to only a few neighbours.
+//!
 //! **The path of a message.**
 //! 1. `link_manager` identifies the peer of the connection.
 //! 2. `core` splits the bytes into messages and delivers them to an agent.
-//! 3. The role (`lab`, `boxes` or `overlay`) interprets the agent's outputs.
+//! 3. The role interprets the agent's outputs.
 //! 4. `link_manager` queues outgoing messages, and `outputs` collects the actions for the host.
 //!
-//! Masters' commands enter through `master`, and also reach the agents through the core. The agents' own
+//! Masters' commands enter through `master`, and also reach the agents through `core`. The agents' own
 //! connections go through `network`.
-//!
-//! **Roles.** A lab server hosts the chat room and speaks the lab's line protocol. A box hosts the agents of
-//! a configuration and exchanges frames. An overlay member also hosts the chat room, but is connected to only
-//! a few neighbours.
 
 mod agents;
 mod boxes;
@@ -296,8 +298,8 @@ impl Server {
         })
     }
 
-    /// The links that are up, each with its connection. Includes suspected peers. Overlay members have no
-    /// server ids, so there the ids only distinguish the links.
+    /// The links that are up, each with its connection. Includes links to peers that are suspected to have
+    /// failed. An overlay member does not know its peers by server id, so its ids only distinguish the links.
     pub fn links_up(&self) -> Vec<(ServerId, ConnId)> {
         match &self.core {
             AnyCore::Overlay(core) => core.links_of_overlay(),
@@ -430,8 +432,8 @@ impl Server {
         if let AnyCore::Box(core) = &self.core { Some(core.role.calendar()) } else { None }
     }
 
-    /// Reports the result of a DNS lookup: the name behind the placeholder address `host` now resolves to
-    /// `at`. See [`ovid_agent::grid::hosts`].
+    /// Reports the result of a DNS lookup: a host name now resolves to `at`. `host` is the placeholder IP
+    /// address that stands for the name; see [`ovid_agent::grid::hosts`].
     pub fn located(&mut self, host: IpAddr, at: &[IpAddr], now: Time) {
         with_core!(&mut self.core, core => core.links.locate(host, at));
         if let AnyCore::Overlay(core) = &mut self.core {
@@ -508,8 +510,8 @@ impl Server {
     }
 
     /// Processes the consequences of an event, and passes the agents' outputs to the masters. The number of
-    /// inputs per call is bounded, because agents could message each other forever. The rest wait for the
-    /// next event.
+    /// inputs per call is bounded, because agents could message each other forever. The remaining inputs wait
+    /// for the next event.
     fn settle(&mut self, now: Time) {
         let Self { masters, core } = self;
         with_core!(core, core => {

@@ -5,7 +5,7 @@
 //! message that b received, or if a chain of such steps connects them. A crash does not end a server's
 //! sequence: events after the restart follow those before it.
 //!
-//! Storing a vector clock (Fidge 1988, Mattern 1989) for every event would take servers times events numbers,
+//! Storing a vector clock (Fidge 1988, Mattern 1989) for every event would take O(servers × events) space,
 //! so only Lamport clocks are stored. The vector clock of a single event is computed on demand, by walking
 //! back over the receives in its past. The vector clocks of all events can be computed in one pass, which
 //! keeps one sparse vector per server and one per message in flight.
@@ -309,7 +309,7 @@ mod tests {
         }
 
         #[test]
-        fn one_pass_gives_the_same_vectors_as_single_requests(trace in runs()) {
+        fn one_pass_gives_the_same_vectors_as_computing_each_on_demand(trace in runs()) {
             let clocks = clocks(&trace);
             let mut seen = Vec::new();
             let walked: Result<(), ()> = clocks.each_vector(|event, vector| {

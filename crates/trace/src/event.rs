@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An event on one server (a box, or a single agent of the simulated world).
+/// An event on one server, which is either a server process or a single agent in a simulation.
 ///
 /// A send matches a receive if both have the same `id`. Without ids, the n-th send of a given kind from one
 /// server to another over one `link` matches the n-th such receive. A send without a matching receive was

@@ -1,11 +1,12 @@
-//! The kinds of messages between boxes. Only the sending agent knows a frame's kind, so it is copied from the
-//! send to the receive when the trace is read.
+//! Fills in the kinds (message types) of received messages. Only the sending agent knows the kind of a frame
+//! that travels between servers, so the kind is copied from the send event to the receive event when the
+//! trace is read.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Event, What};
 
-/// The placeholder that a box records if it does not know a message's kind.
+/// The placeholder that a server records if it does not know a message's kind.
 pub const FRAME: &str = "frame";
 
 /// Gives each received [`FRAME`] the kind of the send at the same position on its link, if their contents

@@ -1,5 +1,8 @@
-//! Traces: the events of a real or simulated run, one JSON object per line, and the tools that order and draw
-//! them. Logical clocks are computed afterwards, since the lab's messages have no room for them.
+//! Traces, and the tools that order and draw them. A trace records the events of a real or simulated run, one
+//! JSON object per line.
+//!
+//! Logical clocks are computed after the run, because the message formats that the labs prescribe have no
+//! field for them.
 
 #![warn(missing_docs)]
 mod clocks;

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drop_without_id_means_the_latest_message_that_did_not_arrive() {
+    fn a_drop_without_an_id_matches_the_latest_undelivered_message() {
         let events = [
             sent(0, "a", "b", None),
             dropped(0, "a", "c", None),

@@ -1,4 +1,5 @@
-//! Renders a history as a self-contained web page with a space-time diagram. The page needs no network.
+//! Renders a history (a trace with its matched messages and logical clocks) as a self-contained web page with
+//! a space-time diagram. The page needs no network.
 //!
 //! Its HTML template, styles and scripts are in `page/`. This module assembles them, together with the parts
 //! that all pages share (`web`). Messages are matched and Lamport clocks are computed in Rust; the scripts
@@ -59,7 +60,7 @@ fn write_parts(data: &Data<'_>, styles: &[&str], scripts: &[&str], mut out: impl
 
 const FRAME: &str = include_str!("page/page.html");
 const STYLES: &[&str] = &[web::STYLE, include_str!("page/page.css")];
-/// In dependency order.
+/// The page's scripts, in dependency order.
 const SCRIPTS: &[&str] = &[
     web::SCRIPT,
     include_str!("page/model.js"),

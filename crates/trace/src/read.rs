@@ -149,7 +149,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, ReadError> {
                 }
             }
             if found.is_empty() {
-                return Err(ReadError::Empty(format!("{}: it holds no *.jsonl", path.display())));
+                return Err(ReadError::Empty(format!("{}: the folder has no *.jsonl file", path.display())));
             }
             found.sort();
             files.extend(found);
@@ -271,7 +271,7 @@ fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
         let Some(at_ns) = noticed.or(restarted_at) else { continue };
         let section = &mut sections[number];
         remarks.push(format!(
-            "{}: server {server} ended without a stop event; a crash is shown where it was noticed",
+            "{}: server {server} ended without a stop event; it is shown as crashed from the time at which its absence was noticed",
             section.path.display()
         ));
         section.events.push(Event { at_ns, server, what: What::Crash });

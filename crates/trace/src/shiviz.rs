@@ -8,7 +8,7 @@
 //! `ShiViz` draws an arrow to an event from each event that newly appears in its clock
 //! (`js/model/modelGraph.js`, `initParentChild`). It computes all other entries itself and does not check
 //! them. So each clock is written with only the event's own entry and, for a receive, the entry of its send.
-//! Full clocks would take servers times events entries.
+//! Full clocks would take O(servers × events) space.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

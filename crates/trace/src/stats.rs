@@ -1,4 +1,4 @@
-//! Summary statistics of a history, printed as a table.
+//! Summary statistics of a history (a trace with its matched messages), printed as a table.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

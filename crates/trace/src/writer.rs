@@ -37,7 +37,7 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Adds an event. It is written by the end of the turn at the latest.
+    /// Adds an event. It is written at the latest by the next call to [`Writer::end_turn`].
     pub fn write(&mut self, event: &Event) {
         if !matches!(self.state, State::Writing) {
             return;
@@ -56,9 +56,9 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Writes out all events so far. Call it at the end of each turn of the event loop, before the messages
-    /// of that turn are sent. The trace then contains the send of every message that was received, even if
-    /// this process is killed next.
+    /// Writes out all events so far. Call it at the end of each turn (iteration) of the event loop, before
+    /// the messages of that turn are sent. The trace then contains the send of every message that was
+    /// received, even if this process is killed next.
     pub fn end_turn(&mut self) -> io::Result<()> {
         self.write_out();
         match std::mem::replace(&mut self.state, State::Ended) {

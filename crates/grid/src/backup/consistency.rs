@@ -19,7 +19,8 @@ pub(super) struct ShardFacts {
 
 enum Contents {
     Keys(MoveHistory),
-    /// The state of a service that has its own fronts, and a constructor for an empty state.
+    /// The state of a service that provides its own fronts (the proxies between clients and shards), and a
+    /// constructor for an empty state.
     Own(Box<dyn RestoredShard>, fn() -> Box<dyn RestoredShard>),
 }
 

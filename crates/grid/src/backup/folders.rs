@@ -21,7 +21,8 @@ pub(super) struct LogFolder {
     unfinished: PathBuf,
 }
 
-/// Fails if the box `on` would be unable to back up its logs, or if the restore of one of them is unfinished.
+/// Fails if the box (server process) at the address `on` would be unable to back up its logs, or if the
+/// restore of one of those logs is unfinished.
 pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     for (id, entry) in configuration.agents_on(on) {
         if let Some(backup) = entry.backup(id) {
@@ -97,7 +98,8 @@ impl LogFolder {
         Ok(LogStore::open(&self.unfinished)?.store)
     }
 
-    /// Writes the receipt, which marks all logs as written and tells the user where this log came from.
+    /// Writes the receipt file. It records that the restore has written all logs, and tells the user which
+    /// backup this log came from.
     pub(super) fn write_receipt(&self, text: &str) -> anyhow::Result<()> {
         let write = || {
             let mut file = File::create(self.unfinished.join(RECEIPT))?;

@@ -1,5 +1,6 @@
 //! `ovid backup restore` and `ovid backup verify`: choose a restore point for each log, and read its backup
-//! up to that point.
+//! up to that point. A backup consists of histories, each a gapless sequence of log entries. A log starts a
+//! new history when it cannot continue the previous one, for example after a restore.
 
 use std::path::PathBuf;
 
@@ -65,7 +66,7 @@ pub(super) fn verify(
         let facts = shards.iter().map(|plan| Ok(plan.run(&mut [])?.1));
         check_consistency(shards, facts.collect::<anyhow::Result<_>>()?)?;
     }
-    show(&["all of this can be restored".to_owned()])
+    show(&["all logs listed above can be restored".to_owned()])
 }
 
 pub(super) fn restore(
@@ -103,14 +104,17 @@ pub(super) fn restore(
         );
         show(&["finishing the interrupted restore, using its original restore point".to_owned()])?;
     } else {
-        ensure!(!missing.is_empty(), "no box with such a log belongs to this machine; name one with --box");
+        ensure!(
+            !missing.is_empty(),
+            "no box on this machine hosts one of the selected logs; choose a box with --box"
+        );
         write(&args.moment.plans(&logs)?, &folders)?;
     }
     missing.iter().try_for_each(|folder| folder.finish())?;
     let mut lines: Vec<String> =
         missing.iter().map(|folder| format!("restored {}", folder.path.display())).collect();
     if logs.iter().flat_map(|log| &log.members).any(|(_, entry)| !boxes.contains(&entry.on)) {
-        lines.push("restore the other boxes to the same moment before you start any".to_owned());
+        lines.push("restore the other boxes to the same point in time before you start any box".to_owned());
     }
     show(&lines)
 }
@@ -193,7 +197,7 @@ impl MomentArgs {
         for Plan { log, history, at } in shards {
             let (name, until) = (log.backup.log(), history.until());
             if until < *at && *at != Moment::END {
-                notes.push(format!("the backup of {name} has nothing between {until} and {at}"));
+                notes.push(format!("the backup of {name} has no data between {until} and {at}"));
             }
             let is_longer = |other: &&History| other.from().is_some() && other.last() > history.last();
             if let Some(other) = log.histories.iter().rfind(is_longer).filter(|_| self.at.is_none()) {
@@ -203,15 +207,18 @@ impl MomentArgs {
         }
         let Some(Plan { log: Log { backup, .. }, at, .. }) = shards.last() else { return Ok(notes) };
         if shards.len() > 1 && shards.iter().any(|plan| plan.history.until() < *at) {
-            notes.push(format!("the shards of {} end at different moments", backup.name));
+            notes.push(format!("the backups of the shards of {} end at different times", backup.name));
         } else if shards.len() > 1 && self.at.is_none() {
-            notes.push(format!("{at} is the last moment that all shards of {} have", backup.name));
+            notes.push(format!(
+                "{at} is the latest time that the backups of all shards of {} cover",
+                backup.name
+            ));
         }
         let next = Backup { shard: backup.shard + 1, ..backup.clone() };
         if let Ok(history) = choose(&History::all(&open_backup(&next)?)?, *at) {
             let (name, until) = (next.log(), history.until());
             notes.push(format!(
-                "{name} has a backup until {until} and is left out: the configuration has fewer shards"
+                "{name} has a backup up to {until} but is skipped, because the configuration has fewer shards"
             ));
         }
         Ok(notes)
@@ -266,8 +273,8 @@ impl Plan<'_> {
     }
 
     /// Derives the id of the restored log. Machines that restore the same data derive the same id without
-    /// coordination. Once the restored log has run, it has its own history, so a later restore derives a
-    /// different id and cannot be mistaken for one of its members.
+    /// coordination. Once the restored log has run, it has its own history. A later restore therefore derives
+    /// a different id, and its servers cannot be mistaken for members of the log that was restored first.
     fn log_id(&self, last: Restored) -> u64 {
         let newest = self.log.histories.last().unwrap_or(self.history).id;
         let voters = self.log.voters().unwrap_or_default().join(" ");

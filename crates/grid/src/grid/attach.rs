@@ -19,7 +19,7 @@ use super::file;
 
 #[derive(Debug, Args)]
 pub(super) struct AttachArgs {
-    /// The configuration, or the nodes file of a chat, in JSON or TOML
+    /// The configuration file, or the nodes file of `ovid chat`, in JSON or TOML
     file: PathBuf,
     /// The id of the agent, or of a service on several boxes
     agent: AgentId,
@@ -63,16 +63,16 @@ fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<
 fn attach(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
     let Some(entry) = configuration.agents.get(agent) else {
         let known: Vec<&str> = configuration.agents.keys().map(AgentId::as_str).collect();
-        bail!("the configuration has no agent {agent}; it has {}", known.join(", "));
+        bail!("the configuration has no agent {agent}; its agents are {}", known.join(", "));
     };
     let on = entry.on;
     let asked = Control::connect(configuration, on).and_then(|mut control| {
         let answer = control.ask(&format!("attach {agent}"))?;
         Ok((control, answer))
     });
-    let (control, answer) = asked.with_context(|| format!("the box {on} of {agent}"))?;
+    let (control, answer) = asked.with_context(|| format!("box {on}, which hosts {agent}"))?;
     if answer != format!("attached {agent}") {
-        bail!("the box {on} of {agent} sent an unexpected response: {answer:?}");
+        bail!("box {on}, which hosts {agent}, sent an unexpected response: {answer:?}");
     }
     Ok(control)
 }
@@ -101,12 +101,12 @@ mod tests {
             let agent = agent.parse().expect("an id");
             format!("{:#}", attach(&configuration, &agent).expect_err("refused"))
         };
-        assert_eq!(error("a"), "the box 127.0.0.1:1 of a: refused: gone");
-        assert_eq!(error("b"), "the configuration has no agent b; it has a");
+        assert_eq!(error("a"), "box 127.0.0.1:1, which hosts a: refused: gone");
+        assert_eq!(error("b"), "the configuration has no agent b; its agents are a");
     }
 
     #[test]
-    fn a_service_is_attached_at_the_first_box_that_answers() {
+    fn attaching_to_a_service_uses_the_first_box_that_responds() {
         let control = fake::start(|line| Some(format!("{}\n", line.replacen("attach", "attached", 1))));
         let unused = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let unused = unused.expect("a port");

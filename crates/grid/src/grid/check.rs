@@ -111,8 +111,8 @@ fn services(configuration: &Configuration) -> Vec<String> {
     lines
 }
 
-/// Whether a route belongs to a replicated log or a front. Such routes are summarized in one line instead of
-/// being listed.
+/// Whether a route was generated for a replicated log or for a front (the proxy that forwards requests to a
+/// service's shards). Such routes are summarized in one line instead of being listed.
 fn is_implied(entry: &Entry, route: &str) -> bool {
     entry.is_replicated() && route == LOG_ROUTE || entry.part().is_some_and(|part| part.shard.is_none())
 }

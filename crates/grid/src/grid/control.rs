@@ -1,4 +1,5 @@
-//! A client for the line-based text protocol of a box's control port.
+//! A client for the control port of a box (a server process that hosts agents). The port accepts
+//! administrative commands in a line-based text protocol.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read as _, Write as _};
@@ -106,7 +107,7 @@ pub struct Control {
 }
 
 impl Control {
-    /// Connects to the box `on` of `configuration`.
+    /// Connects to the box that has the address `on` in `configuration`.
     pub fn connect(configuration: &Configuration, on: BoxAddress) -> Result<Self, ControlError> {
         let address = configuration.settings_of(on).control_of(on).ok_or(ControlError::NoPort)?;
         let open = |ip| {
@@ -315,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_box_that_closes_the_connection_is_silent() {
+    fn a_closed_connection_is_reported_as_no_response() {
         let closed = status_of(|_| None);
         assert!(matches!(closed, Err(ControlError::NoResponse(..))), "{closed:?}");
     }

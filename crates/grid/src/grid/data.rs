@@ -1,4 +1,4 @@
-//! Locates the data folder of a box.
+//! Locates the data folder of a box (a server process that hosts agents).
 //!
 //! Data belongs to a box's identity, not to its address. A box that has moved or has been given a name adopts
 //! its agents' logs from its old folder, and leaves the logs of other boxes alone.
@@ -149,7 +149,7 @@ impl DataFolder {
                 for found in others.iter().filter(|found| found.same_port || found.owner.is_none()) {
                     let (other, own) = (found.path.join(log), self.path.join(log));
                     warn!(
-                        "server: starts with an empty log path={} why=\"{} may belong to this server; if \
+                        "server: starting with an empty log path={} why=\"{} may belong to this server; if \
                          so, stop the server and move that log here\"",
                         own.display(),
                         other.display()

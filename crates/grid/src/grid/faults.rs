@@ -1,4 +1,5 @@
-//! Options that inject network faults into the links of a box.
+//! Options that inject network faults into the connections between boxes (server processes). The faults apply
+//! to frames, each of which carries one message between agents.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -46,7 +47,7 @@ impl FaultArgs {
     }
 
     /// The command-line arguments that pass these options on to box `number`. Each box gets a different seed,
-    /// or all boxes would drop the same frames.
+    /// because otherwise all boxes would drop the same frames.
     pub(super) fn arguments(&self, number: u64) -> Vec<OsString> {
         let seed = self.seed.map(|seed| seed.wrapping_add(number));
         let options = [

@@ -38,7 +38,8 @@ pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, Fi
     read_as(path, |text, format| config::read(text, format, registry))
 }
 
-/// Reads and validates the configuration of running boxes. Also accepts the nodes file of a chat.
+/// Reads and validates the configuration of a running grid. Also accepts a nodes file, which lists the
+/// servers of `ovid chat`.
 pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
     let as_grid = match read(path, registry) {
         Ok(configuration) => return Ok(configuration),
@@ -64,7 +65,7 @@ pub fn read_as<T>(
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| unreadable(error.to_string()))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has more than {FILE_BYTES_MAX} bytes")));
+        return Err(unreadable(format!("it is larger than {FILE_BYTES_MAX} bytes")));
     }
     let text = text::plain(&bytes).map_err(|error| unreadable(error.to_string()))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -1,4 +1,5 @@
-//! Draws a grid: boxes with their agents, and an arrow for each target of each route.
+//! Draws a configuration: each box (server process) with its agents, and an arrow from each agent to every
+//! agent that it has a route to.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,8 +16,8 @@ struct Arrow<'a> {
 
 fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
     let mut arrows = Vec::new();
-    // Omit the routes of fronts. Each front routes to all members of its service, which would clutter the
-    // picture.
+    // Omit the routes of fronts (the proxies for a service). Each front routes to all members of its service,
+    // which would clutter the picture.
     let is_front = |entry: &Entry| entry.part().is_some_and(|part| part.shard.is_none());
     for (from, entry) in configuration.agents.iter().filter(|(_, entry)| !is_front(entry)) {
         for (name, targets) in &entry.routes {
@@ -225,8 +226,8 @@ impl<'a> Layout<'a> {
     }
 }
 
-/// Places `count` points on a circle, with neighbours `apart` from each other. With only two points, they are
-/// side by side.
+/// Places `count` points on a circle so that the distance between neighbours is `apart`. If there are only
+/// two points, they are placed side by side.
 fn circle(count: usize, apart: f64) -> Vec<(f64, f64)> {
     let parts: f64 = (0..count).map(|_| 1.0).sum();
     let turn = std::f64::consts::TAU / parts;
@@ -373,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn two_members_of_a_log_are_connected_once() {
+    fn two_members_of_a_log_are_connected_by_a_single_arrow() {
         let text = r#"{
             "a": {"type": "ledger", "box": "127.0.0.1:1", "attrs": {"log": {"members": ["a", "b"]}}},
             "b": {"type": "ledger", "box": "127.0.0.1:2", "attrs": {"log": {"members": ["a", "b"]}}}

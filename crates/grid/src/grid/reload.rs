@@ -1,4 +1,4 @@
-//! `ovid grid reload`: applies a changed configuration to running boxes.
+//! `ovid grid reload`: applies a changed configuration to the running boxes (server processes).
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -36,7 +36,8 @@ pub(super) fn run(args: &ReloadArgs, registry: &Registry) -> anyhow::Result<Exit
     Ok(if all_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Polls the boxes and prints each new pending move, until none is left.
+/// Polls the boxes until all data has moved to its new shards and boxes. Prints each pending move when it
+/// first appears.
 #[expect(clippy::disallowed_methods, reason = "the boxes move their data in real time")]
 fn wait(configuration: &Configuration) -> anyhow::Result<()> {
     let mut shown = Vec::new();
@@ -44,14 +45,14 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
         std::thread::sleep(Duration::from_secs(1));
         let responses = control::status_of_all(configuration);
         let answered = responses.iter().filter(|(_, status)| status.is_ok()).count();
-        ensure!(answered > 0, "no box answers");
+        ensure!(answered > 0, "none of the boxes responds");
         let reports = control::reports(&responses);
         let pending = configuration.pending_moves(&reports);
         if pending.is_empty() {
             let mut lines = configuration.unseen_shards(&reports);
             let which = if lines.is_empty() { "all data" } else { "all other data" };
             lines.push(format!(
-                "{which} is in its place, according to {answered} of {} boxes",
+                "{which} is where the configuration places it, according to {answered} of {} boxes",
                 responses.len()
             ));
             return show(&lines);
@@ -66,8 +67,8 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
     let responses = control::status_of_all(configuration);
-    // The running boxes still have the old configuration, which tells a new box apart from one that should be
-    // running but is down.
+    // The running boxes still have the old configuration. Their lists of boxes therefore distinguish a newly
+    // added box from a box that should be running but is down.
     let known: BTreeSet<BoxAddress> = responses
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
@@ -88,8 +89,8 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
-            // The box's state has changed since the check. Stop here, because the remaining boxes may be
-            // unaware of the change and would accept the file.
+            // The box accepted the file during the check, but its state has changed since. Stop here, because
+            // the remaining boxes may be unaware of that change and would accept the file.
             Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
                 lines.push(format!("{on} {error}"));
                 return (lines, false);
@@ -103,7 +104,7 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
             Err(ControlError::Unreachable(port, _) | ControlError::InvalidResponse(port, _))
                 if !known.is_empty() && port.ip().is_loopback() && !is_local_host(on.ip()) =>
             {
-                format!("{on} is on another machine, and its control port is on loopback; reload there too")
+                format!("{on} is on another machine, and its control port is on loopback; run the reload on that machine too")
             }
             Err(error) => {
                 all_ok = false;
@@ -150,7 +151,7 @@ mod tests {
     /// Starts a fake box `ONE` that predates the `check` command. It knows `others` and responds to `reload`
     /// with `answer`.
     fn running(others: &'static [&str], answer: &'static str) -> Running {
-        checking(ONE, others, r#"error unknown command "check"; known are status"#, answer)
+        checking(ONE, others, r#"error unknown command "check"; the commands are status"#, answer)
     }
 
     fn checking(
@@ -219,13 +220,13 @@ mod tests {
     }
 
     #[test]
-    fn a_box_of_another_machine_is_left_to_a_reload_there() {
+    fn a_box_on_another_machine_must_be_reloaded_from_that_machine() {
         // This address is reserved for documentation. Only its control port on loopback is dialled.
         const FAR: &str = "192.0.2.1:4000";
         let (control, _) = running(&[FAR], "reloaded added= removed= rerouted= restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control)), (FAR, Some(unused_port()))]);
         let (lines, all_ok) = reload(&configuration, "f");
-        assert!(all_ok && lines[1].ends_with("reload there too"), "{lines:?}");
+        assert!(all_ok && lines[1].ends_with("run the reload on that machine too"), "{lines:?}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `ovid grid run`: runs one box of a configuration in this process.
+//! `ovid grid run`: runs one box (a server that hosts agents) of a configuration in this process.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -81,7 +81,7 @@ pub fn run_box(
 ) -> anyhow::Result<ExitCode> {
     if !configuration.boxes().contains(&args.on) {
         let known: Vec<String> = configuration.boxes().iter().map(ToString::to_string).collect();
-        bail!("{} has no box {}; it has {}", args.file.display(), args.on, known.join(", "));
+        bail!("{} has no box {}; its boxes are {}", args.file.display(), args.on, known.join(", "));
     }
     let console = console(args, &configuration)?;
     let mut own = configuration.settings_of(args.on);
@@ -140,7 +140,7 @@ fn console(args: &RunArgs, configuration: &Configuration) -> anyhow::Result<Opti
         }
         if !configuration.agents_on(args.on).any(|(id, _)| id == agent) {
             let known: Vec<&str> = configuration.agents_on(args.on).map(|(id, _)| id.as_str()).collect();
-            bail!("--attach {agent}: no such agent on box {}; there are {}", args.on, known.join(", "));
+            bail!("--attach {agent}: no such agent on box {}; its agents are {}", args.on, known.join(", "));
         }
         return Ok(Some(agent.clone()));
     }
@@ -152,7 +152,8 @@ fn console(args: &RunArgs, configuration: &Configuration) -> anyhow::Result<Opti
     Ok(only.map(|(id, _)| id.clone()))
 }
 
-/// The Unix time, in milliseconds, at which the reactor's clock was zero, given its current reading `now`.
+/// The Unix time, in milliseconds, at which the event loop's monotonic clock was zero. `now` is the current
+/// reading of that clock.
 fn unix_ms_at(now: Time) -> u64 {
     let began = ovid_server::cli::unix_time().saturating_sub(now.since(Time::ZERO));
     u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
@@ -235,7 +236,8 @@ const SILENCE_MAX: Duration = Duration::from_millis(800);
 const FRAME_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of the send queue to one box. A link whose queue is full is closed.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The maximum number of unidentified connections. A grid with more boxes than this allows one per box.
+/// The maximum number of connections whose peer has not yet identified itself. If the grid has more boxes
+/// than this, the limit is the number of boxes.
 const UNIDENTIFIED_MAX: usize = 256;
 /// The maximum number of control and agent sessions.
 const SESSIONS_MAX: usize = 256;

@@ -1,4 +1,4 @@
-//! `ovid grid status`: prints the status of the boxes of a configuration.
+//! `ovid grid status`: prints the status of the boxes (server processes) of a configuration.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,7 +12,7 @@ use super::{file, show, table};
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
-    /// The configuration, or the nodes file of a chat, in JSON or TOML
+    /// The configuration file, or the nodes file of `ovid chat`, in JSON or TOML
     #[arg(default_value = super::FILE)]
     file: PathBuf,
 }
@@ -31,7 +31,7 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
 
 fn describe(responses: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String> {
     let head = |cells: &[&str]| cells.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>();
-    let mut boxes = vec![head(&["box", "up for", "sees", "queued", "dropped", "lost on purpose"])];
+    let mut boxes = vec![head(&["box", "uptime", "peers", "queued", "dropped", "injected losses"])];
     let mut agents = vec![head(&["agent", "type", "box", "counters"])];
     let mut about = vec![head(&["agent", "says"])];
     for (on, response) in responses {
@@ -84,8 +84,8 @@ mod tests {
         assert_eq!(
             lines,
             [
-                "box             up for     sees  queued   dropped   lost on purpose",
-                "127.0.0.1:4000  1 min 1 s  1/1   7 bytes  0 frames  2",
+                "box             uptime     peers  queued   dropped   injected losses",
+                "127.0.0.1:4000  1 min 1 s  1/1    7 bytes  0 frames  2",
                 "127.0.0.1:4001  has no control port",
                 "",
                 "agent  type  box             counters",

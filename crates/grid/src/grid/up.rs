@@ -1,4 +1,5 @@
-//! `ovid grid up`: runs this machine's boxes of a configuration as child processes.
+//! `ovid grid up`: starts a child process for each box (server) that the configuration places on this
+//! machine.
 //!
 //! The main thread makes all decisions. Other threads send it events through a bounded channel: signals, the
 //! boxes' output, and their responses to `status`. A box that dies is reported with its exit status and is
@@ -116,8 +117,8 @@ fn is_local(on: BoxAddress) -> bool {
 /// The processes of all boxes, and the progress of their shutdown.
 struct Fleet {
     processes: Vec<Process>,
-    /// The number of output streams that are still open. Each process has two, which its own children can
-    /// keep open.
+    /// The number of output streams that are still open. Each process has two, and its own children can keep
+    /// them open after it has exited.
     streams: usize,
     stop: Stop,
     /// Whether any box exited unexpectedly, exited with an error, or had to be killed.

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::Moment;
 
-/// The commit index over time. When old marks are downsampled, an entry's time can move later but never
-/// earlier.
+/// The commit index over time, stored as a list of samples called marks. When old marks are downsampled, an
+/// entry's recorded commit time can become later but never earlier.
 #[derive(Debug, Default)]
 pub(crate) struct CommitTimes {
     /// Pairs of commit index and time, sorted by index.

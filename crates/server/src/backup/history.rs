@@ -1,4 +1,7 @@
-//! Object names, and the state of a history as derived from listing its objects.
+//! The names of backup objects, and the state of a history as derived from a listing of its objects.
+//!
+//! A history is a gapless sequence of backed-up log entries. It consists of chunks of entries, snapshots of
+//! the rows (the service's key-value pairs), and a `head` object that says how recent the history is.
 
 use std::fmt;
 

@@ -1,5 +1,5 @@
-//! The object format: a magic string with the format version, a CRC-32 of the name and body, and a protobuf
-//! body.
+//! The format of a backup object: a magic string with the format version, a CRC-32 of the object's name and
+//! body, and a protobuf body.
 //!
 //! Existing backups must stay readable, so never change the meaning of a field tag.
 
@@ -64,7 +64,8 @@ impl LogType {
     }
 }
 
-/// States that the history has all entries up to `index`, and that no later entry was committed by `unix_ms`.
+/// Records that the backup has all entries up to `index`, and that no later entry had been committed at the
+/// time `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Head {
     #[prost(uint64, tag = "1")]

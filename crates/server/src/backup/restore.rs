@@ -1,4 +1,5 @@
-//! Restores a history to a point in time, onto empty disks.
+//! Restores a log to a point in time, onto empty disks. The data comes from one history of the log's backup,
+//! that is, one gapless sequence of entries with its snapshots.
 
 use anyhow::{Context, bail, ensure};
 use log::warn;
@@ -70,7 +71,7 @@ impl Restore<'_> {
         let Manifest { term, meta, log_type } = objects::decode(&name, bucket.get(&name)?)?;
         ensure!(
             self.log_type.continues(&log_type),
-            "the backup is of {log_type}, and the configuration has {}",
+            "the backup contains {log_type}, but the configuration specifies {}",
             self.log_type
         );
         let (index, term) = (Index(snapshot.index), Term(term));
@@ -91,8 +92,8 @@ impl Restore<'_> {
         let (bucket, history) = (self.bucket, self.history);
         let chunks: Vec<_> = history.chunks_after(last.index.0).collect();
         let names: Vec<String> = chunks.iter().map(|chunk| history.id.chunk(chunk)).collect();
-        // A restore stops at the first entry after the requested time, so suggest a time for which that entry
-        // is in a chunk before the bad object.
+        // A restore reads up to the first entry after the requested time. So suggest a time that is early
+        // enough for this entry to lie in a chunk before the bad object.
         let advice = |last: Restored| {
             let intact = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = intact.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));

@@ -1,4 +1,5 @@
-//! Deletes the objects that are not needed to restore any time within the retention period.
+//! Deletes the backup objects that are not needed to restore any point in time within the retention period.
+//! The `backup` module describes the histories and snapshots that a backup consists of.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow
             continue;
         }
         let older = History::list(bucket, id, true)?;
-        // The final state of an older history serves all times until the next history begins.
+        // A restore to any time between the end of an older history and the start of the next one uses the
+        // older history's final state.
         if older.snapshots.is_empty() || base.is_some() && older.until() < from {
             delete_before(bucket, &older, older.snapshots.len())?;
             bucket.delete([id.head()])?;

@@ -174,7 +174,7 @@ fn every_point_in_time_is_restorable_despite_failed_uploads_and_leader_changes()
 }
 
 #[test]
-fn compaction_waits_for_the_upload_within_a_limit_and_then_a_new_history_begins() {
+fn compaction_waits_for_the_upload_up_to_a_limit_after_which_a_new_history_begins() {
     for (held_bytes_max, histories) in [(None, 1), (Some(1000), 2)] {
         let (mut log, bucket) = (Log::new(1000), bucket());
         log.commit("first");

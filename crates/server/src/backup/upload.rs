@@ -1,4 +1,7 @@
-//! Uploads a log for the duration of one leadership, a few objects per step. A failed step can be retried.
+//! Uploads a log to its backup for as long as this server is the log's leader. Each step uploads a few
+//! objects, and a failed step can be retried.
+//!
+//! The `backup` module describes the layout: histories, chunks of entries, snapshots of rows, and the head.
 
 use anyhow::{Context, bail, ensure};
 use log::{info, warn};
@@ -51,8 +54,8 @@ pub(crate) struct UploadSettings {
 pub(crate) struct Upload {
     settings: UploadSettings,
     rng: Rng,
-    /// The last index at the start of this leadership. A new history becomes restorable only once it includes
-    /// that entry, because until then an older history may be more complete.
+    /// The log's last index when this server became leader. A new history becomes restorable only once it
+    /// includes that entry, because until then an older history may be more complete.
     inherited: u64,
     current: Option<CurrentHistory>,
     snapshot_upload: Option<SnapshotUpload>,
@@ -159,8 +162,8 @@ impl Upload {
         let history = History::list(bucket, id, true)?;
         let uploaded = history.last();
         if uploaded > position.committed {
-            // Fail a few times first. If this leader is deposed, it finds out in the meantime and does not
-            // start a history from its stale log.
+            // Return an error the first few times. If this leader has been deposed, it finds out in the
+            // meantime and does not start a history from its stale log.
             self.times_ahead += 1;
             ensure!(self.times_ahead > TIMES_AHEAD_MAX, "the backup has more entries than this server");
             return begin(self, Some("the log has gone back to an earlier state"));
@@ -239,8 +242,8 @@ impl Upload {
         self.finish_snapshot(current, bucket)?;
         let has_more_rows =
             self.snapshot_upload.as_ref().is_some_and(|snapshot_upload| !snapshot_upload.has_all_parts);
-        // Finish the snapshot before starting over, so that a store that can never keep up still gets
-        // snapshots.
+        // Finish the snapshot before starting a new history, so that an object store that is too slow to keep
+        // up with the log still receives snapshots.
         if has_gap && !has_more_rows {
             let next = current.uploaded + 1;
             ensure!(rows_index(source)? >= next, "entry {next} is damaged on the disk of this server");

@@ -1,4 +1,4 @@
-//! The commands that a master sends to a chat room.
+//! The commands that a master (the lab's test driver) sends to a server of the chat room lab.
 
 use ovid_agent::wire::is_utf8;
 

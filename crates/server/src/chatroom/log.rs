@@ -54,7 +54,8 @@ struct FirstMessage {
 }
 
 impl MessageLog {
-    /// An empty log of at most `bytes_max` bytes, including one for the comma of each message.
+    /// Creates an empty log that is limited to `bytes_max` bytes. Each message counts one extra byte for its
+    /// comma.
     pub fn new(bytes_max: usize) -> Self {
         Self {
             frozen: VecDeque::new(),

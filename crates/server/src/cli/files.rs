@@ -7,9 +7,10 @@ use crate::server::Settings;
 
 /// Raises the open file limit and lowers the limits in `settings` to fit it.
 ///
-/// Descriptors are reserved first for links to the grid's `servers` servers, so that idle masters and
-/// unidentified connections cannot starve them. Masters and unidentified connections each get up to half of
-/// the remainder, and agents' connections get the rest.
+/// Descriptors are reserved first for the links to the other servers; `servers` is the number of servers.
+/// This way, idle masters (clients that send commands) and connections that have not identified themselves
+/// cannot starve the links. These two kinds of connection each get up to half of the remaining descriptors.
+/// Whatever is left goes to the agents' own connections.
 pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Settings> {
     let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
         return Ok(settings);
@@ -20,7 +21,7 @@ pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Setti
         bail!("a limit of {limit} open files is too low for {servers} servers (ulimit -n)");
     }
     if settings.masters_max > share {
-        warn!("server: lowered the limit of masters masters_max={share} open_files_max={limit}");
+        warn!("server: lowered the limit on master connections masters_max={share} open_files_max={limit}");
         settings.masters_max = share;
     }
     settings.links.strangers_max = settings.links.strangers_max.min(share);

@@ -32,9 +32,9 @@ pub fn resolve_own_address(address: SocketAddr) -> SocketAddr {
             Err(error) => error.to_string(),
         };
         if backoff == BACKOFF_MIN {
-            warn!("server: waiting until its own name can be resolved name={name} why=\"{why}\"");
+            warn!("server: waiting until this server's host name can be resolved name={name} why=\"{why}\"");
         } else {
-            info!("server: its own name cannot be resolved yet name={name} why=\"{why}\"");
+            info!("server: this server's host name cannot be resolved yet name={name} why=\"{why}\"");
         }
         let _ = after(backoff).recv();
         backoff = (backoff * 2).min(BACKOFF_MAX);

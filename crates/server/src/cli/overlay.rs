@@ -1,4 +1,5 @@
-//! The command-line options of an overlay.
+//! The command-line options of an overlay: a network in which each server connects to only a few others,
+//! chosen by the membership protocol.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use ovid_overlay::{Dialect, Options, OptionsError};
 pub(crate) enum Wire {
     /// The native ovid protocol
     Own,
-    /// The protocol of the Erlang implementation: membership and messages to neighbours, no broadcasts, IPv4
-    /// only
+    /// The protocol of the Erlang library `gen_hypar`; it supports membership and messages to neighbours, but
+    /// no broadcasts and only IPv4
     GenHypar,
 }
 
@@ -52,7 +53,8 @@ pub struct OverlayOptions {
     /// The interval between the shuffles of a server, in milliseconds
     #[arg(long, default_value_t = 10_000, value_name = "MS")]
     shuffle_period_ms: u64,
-    /// The number of early shuffles after a server starts; each waits half as long as the next [default: 6]
+    /// The number of early shuffles after a server starts; the interval doubles from one to the next
+    /// [default: 6]
     #[arg(long, value_name = "COUNT")]
     early_shuffles: Option<u8>,
     /// The interval between keep-alives, in milliseconds; a neighbour that is silent for three intervals is

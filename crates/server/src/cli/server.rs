@@ -31,7 +31,7 @@ pub struct ServerArgs {
     id: u16,
     /// The number of servers in the grid
     n: u16,
-    /// The port that masters connect to, 10000 or more
+    /// The port that masters (test drivers and other clients that send commands) connect to, 10000 or more
     port: u16,
     /// The lab to run: chatroom, or the agent type of another lab
     #[arg(long, default_value = CHATROOM, value_name = "NAME")]
@@ -97,8 +97,8 @@ pub struct ServerArgs {
     /// Write a trace to DIR/server-ID-PID.jsonl, for `ovid trace`
     #[arg(long, value_name = "DIR", env = "OVID_TRACE_DIR")]
     trace_dir: Option<PathBuf>,
-    /// Log more to standard error: -v masters, roles and membership, -vv each message, -vvv bytes; `RUST_LOG`
-    /// overrides it
+    /// Log more to standard error: -v for master commands, roles and membership, -vv for each message, -vvv
+    /// for bytes; `RUST_LOG` overrides this
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
 }
@@ -132,7 +132,7 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
         anyhow::Ok((setup, agent))
     });
     let lab = lab.transpose()?;
-    // On an overlay, links count as agent connections.
+    // In an overlay, links to other servers count against the limit for agents' connections instead.
     let linked = if args.overlay { 0 } else { usize::from(args.n) };
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
@@ -186,7 +186,11 @@ fn seed(args: &ServerArgs) -> u64 {
 
 fn settings(args: &ServerArgs, grid: Grid) -> anyhow::Result<Settings> {
     if args.silence_ms_max <= args.heartbeat_ms {
-        bail!("--silence-ms-max {} is not above --heartbeat-ms {}", args.silence_ms_max, args.heartbeat_ms);
+        bail!(
+            "--silence-ms-max {} must be greater than --heartbeat-ms {}",
+            args.silence_ms_max,
+            args.heartbeat_ms
+        );
     }
     if args.line_bytes_max > args.queue_bytes_max / 2 {
         bail!(
@@ -271,7 +275,7 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
         Some(ip) => ip,
         None if contacts.is_empty() => local_host_of(args.bind),
         None => bail!(
-            "with --bind {}, the address of this server for others is unknown, and no contact can be resolved now: \
+            "with --bind {}, the address to advertise to other servers is unknown, and no contact can be resolved now: \
              set it with --advertise HOST",
             args.bind
         ),
@@ -350,5 +354,6 @@ fn parse_peer(text: &str) -> Result<(u16, SocketAddr), String> {
     parse_address(address).map(|address| (id, address))
 }
 
-/// The limit on unidentified connections. Larger grids allow one per server.
+/// The limit on connections whose peer has not yet identified itself. If the grid has more servers than this,
+/// the limit is the number of servers.
 const STRANGERS_MAX: usize = 256;

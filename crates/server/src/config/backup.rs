@@ -13,7 +13,7 @@ use super::errors::ErrorList;
 use super::tree::Node;
 use super::{AgentId, Configuration, Entry, LogChoice};
 
-/// The attribute that enables backups of an agent's log. The host removes it.
+/// The attribute that enables backups of an agent's log. The server removes it, so the agent never sees it.
 pub(crate) const BACKUP_ATTR: &str = "backup";
 
 /// The destination of a backup.
@@ -120,7 +120,8 @@ impl Entry {
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
-            // Members `store-1` and `store-2` yield the name `store`, which stays the same if one leaves.
+            // Name the backup after the members' common prefix: `store-1` and `store-2` yield `store`. The
+            // name then stays the same if a member leaves.
             LogChoice::Replicated(_) => {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)

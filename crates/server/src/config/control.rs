@@ -1,4 +1,5 @@
-//! Control addresses of boxes, and conflicts between the ports of boxes.
+//! The address of the control port on which a box (server process) accepts administrative commands, and the
+//! detection of conflicts between the ports of boxes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

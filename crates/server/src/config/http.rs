@@ -1,4 +1,5 @@
-//! The `http` setting of a box, which serves its status page and metrics.
+//! The `http` setting of a box (server process). It configures the port for the box's status page and
+//! metrics.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -15,7 +15,7 @@ use super::errors::ErrorList;
 use super::tree::{Member, Node};
 use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 
-/// The kind of log that receives an agent's proposals.
+/// The kind of log to which an agent appends (proposes) its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogChoice {
     /// No log: the agent cannot propose anything.

@@ -1,4 +1,5 @@
-//! A parsed and validated configuration.
+//! A parsed and validated configuration: the agents, the box (server process) that hosts each agent, and the
+//! routes between agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -50,7 +51,7 @@ impl fmt::Display for AgentId {
     }
 }
 
-/// The agents that a virtual destination maps to, each with the port on which it receives messages.
+/// The agents that a route leads to, each with the port on which it receives messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteTargets(pub BTreeMap<AgentId, Port>);
 
@@ -65,7 +66,8 @@ pub struct Entry {
     pub attrs: Attrs,
     /// The agent's log, parsed from the `log` attribute.
     pub log: LogChoice,
-    /// The agent's routes: virtual destination -> agents.
+    /// The agent's routes. Each maps a name that the agent sends to (a virtual destination) to the receiving
+    /// agents.
     pub routes: BTreeMap<String, RouteTargets>,
 }
 
@@ -145,7 +147,7 @@ pub fn file_name_of(text: &str) -> String {
     text.replace('/', "%2F").replace(':', "-")
 }
 
-/// The default offset of a box's control port from its link port.
+/// The default offset of a box's control port from the port on which it listens for other boxes.
 pub const CONTROL_PORT_ABOVE: u16 = 10_000;
 
 /// A grid: boxes with their agents.

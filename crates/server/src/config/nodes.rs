@@ -176,9 +176,9 @@ impl Nodes {
         name
     }
 
-    /// Generates the grid configuration for this file, as JSON. `quirks` selects the frame format of the 2017
-    /// class's client. `plain` explicitly allows unencrypted servers. `resolve` looks up the address of a
-    /// host.
+    /// Generates the grid configuration for this file, as JSON. `quirks` selects the frame format of the chat
+    /// client from the 2017 course. `plain` explicitly allows unencrypted servers. `resolve` looks up the
+    /// address of a host.
     pub fn configuration<E>(
         &self,
         quirks: bool,
@@ -226,8 +226,8 @@ impl Nodes {
             if let (true, Some(port)) =
                 (self.secret.is_some() || self.cluster_secret.is_some(), self.discovery_port)
             {
-                // The 2017 client broadcasts its request, which only a socket on the wildcard address
-                // receives.
+                // The client from the 2017 course broadcasts its discovery request, and only a socket on the
+                // wildcard address receives broadcasts.
                 let hears_broadcasts = quirks && ip.is_ipv4() && !ip.is_loopback();
                 let ip = if hears_broadcasts { Ipv4Addr::UNSPECIFIED.into() } else { ip };
                 attrs["discovery"] = json!(SocketAddr::new(ip, port).to_string());
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn toml_and_other_spellings_mean_the_same() {
+    fn toml_and_field_aliases_give_the_same_result() {
         let toml = r#"
             group_tag = "east"
             Secret = "sesame"

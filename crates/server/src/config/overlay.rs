@@ -1,4 +1,5 @@
-//! The `overlay` attribute of an agent.
+//! The `overlay` attribute, which makes an agent join an overlay: a network in which each member connects to
+//! only a few others.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ impl OverlayPorts {
         let there = self.0.entry((on, *at)).or_default();
         if let Some(OverlayUser { agent, .. }) = there.iter().find(|other| other.overlay == *overlay) {
             let what = format!(
-                "{agent:?} is on the overlay {overlay:?} at {at} already: choose another \"at\", or another \"name\" for \
+                "{agent:?} is already on the overlay {overlay:?} at {at}: choose another \"at\", or another \"name\" for \
                  another overlay"
             );
             return Err(Mistake::in_attr(OVERLAY_ATTR, what));

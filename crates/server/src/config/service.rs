@@ -1,4 +1,5 @@
-//! Services: entries with `replicas`, `shards` or `boxes`, which expand into several agents.
+//! Services: configuration entries with `replicas`, `shards` or `boxes`. Each such entry expands into several
+//! agents, which are spread over the listed boxes (server processes).
 //!
 //! Expansion happens before any other validation. Later stages never see service entries, and running boxes
 //! receive only ordinary agents. For a service named `store`:
@@ -9,8 +10,9 @@
 //! - With `replicas`, every box has an agent for every shard. The non-voting agents are **standbys** and hold
 //!   no data. The voters of any earlier configuration therefore still run, and can hand their log over to the
 //!   new voters.
-//! - `store@2` is the front on the second box ([`ovid_log::front`]). Every box with an agent that sends to
-//!   the service gets a front, and that agent's route is redirected to it.
+//! - `store@2` is the **front** on the second box: a proxy that forwards each request to the right shard
+//!   ([`ovid_log::front`]). Every box with an agent that sends to the service gets a front, and that agent's
+//!   route is redirected to it.
 //!
 //! An error in the generated entries is reported once, at the service's entry.
 
@@ -171,9 +173,9 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
     let usable = read_drain(errors, entry, &boxes, replicas.is_some());
     let usable_count = usable.iter().filter(|usable| **usable).count();
     if let Some((at, count)) = replicas.filter(|(_, count)| *count as usize > usable_count) {
-        let which = if usable_count < boxes.len() { " that are not drained or gone" } else { "" };
+        let which = if usable_count < boxes.len() { " that are not drained or removed" } else { "" };
         let what = format!(
-            "{count} replicas need as many boxes, but \"boxes\" has {usable_count}{which}; \
+            "{count} replicas need {count} boxes, but \"boxes\" has {usable_count}{which}; \
              two replicas on one box would fail together"
         );
         errors.report(at, &[id, "replicas"], what);
@@ -192,7 +194,7 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
         // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
         // records.
         let what = format!(
-            "{shards} shards need as many boxes, but \"boxes\" has {}; without \"replicas\", \
+            "{shards} shards need {shards} boxes, but \"boxes\" has {}; without \"replicas\", \
              each shard needs its own box",
             boxes.len()
         );

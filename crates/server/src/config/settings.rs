@@ -1,4 +1,4 @@
-//! Parses the settings of a box from the attributes of its entry.
+//! Parses the settings of a box (server process) from the attributes of its entry in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -107,7 +107,8 @@ fn tls(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> Option<TlsSettings>
     Some(TlsSettings { certificate: certificate?, key: key?, authority: authority?, links, names })
 }
 
-/// Parses the names that certificates may have in place of addresses.
+/// Parses `tls.names`, which maps a peer's IP address to the host names that its certificate may contain
+/// instead of that address.
 fn names(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr, BTreeSet<String>> {
     let mut names = BTreeMap::new();
     let path = [id, "attrs", "tls", "names"];
@@ -120,7 +121,7 @@ fn names(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr, 
     for member in members {
         let field = [&path[..], &[&member.name]].concat();
         let Ok(ip) = member.name.parse::<IpAddr>() else {
-            let what = "expected an address such as \"10.0.0.1\" as the name of this field";
+            let what = "the key must be an IP address such as \"10.0.0.1\"";
             errors.report(member.at, &field, what);
             continue;
         };

@@ -116,7 +116,7 @@ fn overlays_share_an_address_if_they_have_different_names() {
     assert_eq!(found(r#", "name": "other""#), None);
     let taken = found("").expect("the same overlay");
     assert!(
-        taken.contains(r#"b.attrs.overlay: "a" is on the overlay "" at 127.0.0.1:5000 already"#),
+        taken.contains(r#"b.attrs.overlay: "a" is already on the overlay "" at 127.0.0.1:5000"#),
         "{taken}"
     );
     let encrypted = found(r#", "name": "other", "tls": true"#).expect("it cannot be both");
@@ -270,7 +270,7 @@ fn each_tls_error_is_reported() {
     let found = errors_of(text);
     assert_eq!(found.len(), 6, "{found:?}");
     for expected in [
-        "s.attrs.tls.names.here: expected an address such as \"10.0.0.1\" as the name of this field",
+        "s.attrs.tls.names.here: the key must be an IP address such as \"10.0.0.1\"",
         "s.attrs.tls.names.10.0.0.1: expected a name, or a list of names",
         "s.attrs.tls.certificate: expected the name of a file as a string, found a number",
         "s.attrs.tls.authority: is missing; expected the name of a file",
@@ -284,7 +284,7 @@ fn each_tls_error_is_reported() {
 }
 
 #[test]
-fn toml_of_the_same_shape_means_the_same() {
+fn equivalent_toml_and_json_give_the_same_configuration() {
     assert_eq!(parse_valid(TOML, Format::Toml), parse_valid(JSON, Format::Json));
     assert_eq!(Format::of_file_name("grid.TOML"), Format::Toml);
     assert_eq!(Format::of_file_name("grid"), Format::Json);

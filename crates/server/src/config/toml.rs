@@ -1,4 +1,4 @@
-//! Parses TOML into a tree.
+//! Parses TOML into the syntax tree that it shares with JSON.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub(super) fn parse(text: &str, line_index: &LineIndex<'_>) -> Result<Node, Vec<
     if errors.is_empty() {
         return Ok(Node::new(0, members(table.get_ref())));
     }
-    // Search each line for look-alikes only once, however many errors it has.
+    // Search each line only once for Unicode look-alikes of ASCII characters, however many errors it has.
     let mut look_alikes = BTreeMap::new();
     let finding = |error: &toml::de::Error| {
         let at = error.span().map_or(text.len(), |span| span.start);
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn toml_of_the_same_shape_is_the_same_tree() {
+    fn equivalent_toml_and_json_give_the_same_tree() {
         let (value, findings) =
             json("[a]\ntype = 'x'\nn = 0x1_0\nf = +1_0.5\n[a.attrs]\nlist = [true, -3]\n");
         assert_eq!(

@@ -1,8 +1,8 @@
 //! The threads that upload backups: one for each log that this server leads.
 //!
-//! After each turn, the event loop records each log's commit index. An upload thread reads entries from the
-//! disk only when the object store is ready for them, so nothing is buffered in memory and the loop never
-//! waits for the store.
+//! After each iteration (turn), the event loop records each log's commit index. An upload thread reads
+//! entries from the disk only when the object store is ready for them, so nothing is buffered in memory and
+//! the loop never waits for the store.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -117,8 +117,8 @@ impl Watched {
         let is_current = |thread: &UploadThread| {
             thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
         };
-        // Only one thread may run at a time, because they would share the log's retention hold and row
-        // reader.
+        // Only one upload thread per log may run at a time. Two threads would share the log's snapshot
+        // reader, and the marker that keeps entries from being compacted before they are uploaded.
         let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
         let mut shared = lock(&self.shared);
         shared.times.note(indexes.committed, now);
@@ -204,8 +204,8 @@ impl Uploader {
             log: backup.log(),
             log_type: LogType { agent: kind.clone(), is_replicated: *is_replicated },
             keep_ms: backup.keep.as_secs() * 1000,
-            // Shards are restored to the latest time that all of them cover, so an idle shard's head must
-            // stay current.
+            // Shards are restored to the latest time that all their backups cover. So even an idle shard must
+            // keep updating its `head` object, which says how recent its backup is.
             head_every_ms: if *is_shard { 1 } else { 60_000 },
             object_bytes: OBJECT_BYTES,
         };

@@ -1,6 +1,6 @@
-//! Standard input and output as a master. They cannot be polled like sockets, so one thread reads standard
-//! input and another writes standard output. Both communicate with the event loop through bounded channels
-//! and the waker.
+//! Lets the server read commands from standard input and write the replies to standard output. These streams
+//! cannot be polled like sockets, so one thread reads and another writes. Both threads communicate with the
+//! event loop through bounded channels, and wake the loop after sending.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;

@@ -49,7 +49,8 @@ pub(super) struct PeerProbe {
 }
 
 impl Reactor {
-    /// Closes connections whose peer is dead. Call this in every turn; heartbeats make turns frequent enough.
+    /// Closes connections whose peer is dead. Call this in every iteration of the event loop; heartbeats
+    /// ensure that the loop iterates often enough.
     pub(super) fn close_dead_connections(&mut self, server: &mut Server) {
         let now = self.now();
         if now < self.peer_probe.check_at {

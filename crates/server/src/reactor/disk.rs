@@ -1,7 +1,7 @@
 //! The disk threads, which read and write the agents' logs. Each log has its own thread, so that one shard
 //! does not wait for another shard's sync.
 //!
-//! The requests from one turn of the event loop are sent to each thread as one batch, through a bounded
+//! The requests from one iteration of the event loop are sent to each thread as one batch, through a bounded
 //! channel. The loop never blocks on a channel, so the threads can always deliver their responses. A folder
 //! is always served by the same thread, which ensures that a log is closed before the next log opens the same
 //! folder.
@@ -151,8 +151,9 @@ impl Disk {
         }
     }
 
-    /// Sends each thread its requests as one batch, so that they share one sync. If a channel is full, the
-    /// batch waits for the next call, which that thread's next response will trigger.
+    /// Sends each thread its requests as one batch, so that they share one sync. If a thread's channel is
+    /// full, its batch waits for the next call. The thread's next response wakes the event loop and so
+    /// triggers that call.
     pub(super) fn flush(&mut self) {
         for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
             match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_log_delays_only_the_next_log_of_its_folder() {
+    fn a_slow_log_delays_only_a_log_that_reopens_the_same_folder() {
         let (folder, (mut disk, _poll)) = (tempfile::tempdir().expect("a folder"), disk());
         open(&mut disk, 1, folder.path().join("a"));
         assert_eq!(opened(&disk), 1);

@@ -48,7 +48,7 @@ use super::network::NO_CREDENTIALS;
 use super::{ACCEPTS_PER_TURN, Credentials, Reactor, Threads};
 use crate::server::{Action, ListenerId, Server};
 
-/// The maximum number of events handled per port and turn.
+/// The maximum number of events handled per port in one iteration of the event loop.
 const EVENTS_PER_TURN: usize = 256;
 /// The limit on buffered bytes across all responses. The total is only computed when a single response has
 /// more than `HELD_BYTES_SLOW` buffered.
@@ -167,7 +167,8 @@ impl Reactor {
         match event {
             Event::Request(pending) => {
                 let PendingRequest { request, ticket, answer } = *pending;
-                // Otherwise the response channel is dropped, and the client gets an error.
+                // If the server does not take the request, the response channel is dropped and the client
+                // gets an error.
                 if let Some(exchange) = server.http_request(listener, &request, now) {
                     debug!(
                         "http: request exchange={} method={} path={:?}",
@@ -305,7 +306,7 @@ impl Http {
         if let Some(exchange) = too_slow {
             self.replies.remove(&exchange);
             if log_throttle::should_log(&mut self.cut_off) {
-                warn!("http: response cut off, its client does not read so_far={}", self.cut_off);
+                warn!("http: aborted a response because its client is not reading so_far={}", self.cut_off);
             }
         }
         if last && let Some(Reply::Open(writer)) = self.replies.remove(&to) {

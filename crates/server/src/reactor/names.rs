@@ -214,7 +214,7 @@ impl Reactor {
         server.failed(conn, &why, now);
     }
 
-    /// Looks up a host for the server.
+    /// Resolves a host name at the server's request.
     pub(super) fn look_up(&mut self, host: IpAddr, server: &mut Server) {
         let (Some(name), Ok(waker)) = (hosts::name_of(host), self.waker()) else { return };
         let now = self.now();

@@ -42,8 +42,8 @@ impl Reactor {
         }
     }
 
-    /// Flushes the agents' connections once per turn, so that their data is batched. Data that the server
-    /// queues in response waits for the next turn.
+    /// Flushes the agents' connections once per iteration of the event loop, so that their data is batched.
+    /// Data that the server queues during the flush waits for the next iteration.
     pub(super) fn flush_outside(&mut self, server: &mut Server) {
         for _ in 0..server.touched_outside() {
             if let Some(conn) = server.next_touched_outside() {
@@ -100,8 +100,8 @@ impl Reactor {
         }
     }
 
-    /// The TLS session of a connection from another server; `None` for masters, and if links are not
-    /// encrypted.
+    /// The TLS session of a connection from another server. `None` if links between servers are not
+    /// encrypted, or if the connection is from a master (a client that sends commands).
     pub(super) fn session_for_link(&self, kind: PortKind) -> io::Result<Option<Session>> {
         let credentials = self
             .credentials

@@ -30,7 +30,8 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    /// Tells the backups what was committed in the turn that began at the wall-clock time `unix_ms`.
+    /// Tells the backups what was committed during the event loop iteration that began at the wall-clock time
+    /// `unix_ms`.
     pub(super) fn end_turn(&mut self, server: &mut Server, unix_ms: Option<u64>) {
         if let (Some(disk), Some(unix_ms)) = (&self.disk, unix_ms) {
             self.backups.watch(server, disk, Moment(unix_ms));

@@ -155,8 +155,8 @@ impl Reactor {
     /// After a write error, keeps reading the connection to its end before closing it.
     fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
-        // A master with unsent replies is paused, and this one can never accept them, so it would never be
-        // read again.
+        // A master (a client that sends commands) is not read while its replies are unsent. This one can no
+        // longer receive its replies, so it would never be read again.
         let now = Time::since_start(self.started.elapsed());
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);
@@ -197,7 +197,8 @@ impl Reactor {
             let now = self.now();
             let Some(console) = &mut self.console else { return };
             if !server.may_read(conn, now) {
-                // The console is checked again after every turn, like any other paused master.
+                // The console is checked again after every iteration of the event loop, like any other paused
+                // master.
                 if !self.waiting.contains(&conn) {
                     self.waiting.push(conn);
                 }
@@ -211,7 +212,7 @@ impl Reactor {
     }
 }
 
-/// The read budget of one connection per turn.
+/// The maximum number of reads from one connection in one iteration of the event loop.
 const READS_PER_TURN: usize = 4;
 /// The most that is read from a connection that is being closed. The socket's buffers cannot hold more than
 /// this.

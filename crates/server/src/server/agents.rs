@@ -42,11 +42,11 @@ pub(super) enum QueuedInput {
     Rerouted(Vec<String>),
     /// A message from another agent on this server.
     Message { from: Peer, port: Port, bytes: Bytes },
-    /// A record has become durable.
+    /// A record that the agent proposed to its log has become durable.
     Committed { index: Index, record: Bytes },
-    /// A record was refused.
+    /// A record that the agent proposed to its log was rejected.
     NotCommitted { record: Bytes, why: Refusal },
-    /// Every record that was committed before the request has been delivered.
+    /// Every record that was committed before the agent requested this barrier has been delivered.
     Barrier { token: u64 },
     /// The result of a range scan.
     Rows { looked: RangeRows },
@@ -192,7 +192,7 @@ impl HostedAgents {
     }
 
     /// Takes the agents whose deadline has passed, each once. An agent that sets another deadline in the past
-    /// waits for the next turn.
+    /// waits for the next iteration of the event loop.
     pub(super) fn due(&mut self, now: Time) -> Vec<Peer> {
         let mut due = Vec::new();
         while self.deadlines.first().is_some_and(|(at, _)| *at <= now)
@@ -211,7 +211,7 @@ impl HostedAgents {
         if self.inbox.is_empty() { self.deadlines.first().map(|(at, _)| *at) } else { Some(Time::ZERO) }
     }
 
-    /// Whether more inputs are queued than one or two turns can deliver.
+    /// Whether more inputs are queued than one or two iterations of the event loop can deliver.
     pub(super) fn is_backlogged(&self) -> bool {
         self.inbox_bytes > INBOX_BYTES_BACKLOGGED
     }

@@ -1,5 +1,5 @@
-//! The role of a box: it hosts the agents that the configuration assigns to it. They send frames to agents on
-//! other boxes, keep logs on disk and serve clients.
+//! The server role *box*: a server that hosts the agents that a configuration assigns to it. The agents send
+//! framed messages (frames) to agents on other boxes, keep logs on disk and serve clients.
 //!
 //! This file has the role's state and its implementation of `Role`. The main submodules are `configuration`
 //! (applying a configuration), `messages` (frames between agents), `network` (clients and other servers),
@@ -50,7 +50,8 @@ use super::outputs::{Action, ConnId};
 use super::settings::Settings;
 use crate::config::{AgentId, Configuration};
 
-/// Everything needed to create a box. `R` lets the root package use its own registry wrapper.
+/// Everything needed to create a box. The type parameter `R` lets the `ovid` crate pass its own wrapper
+/// around the registry of agent types.
 #[derive(Debug)]
 pub struct BoxSetup<R = Registry> {
     /// The address of the box in the configuration.
@@ -114,7 +115,8 @@ pub(super) struct BoxRole {
     /// Frames dropped because their destination agent, or the box of another log member, had not started yet.
     /// Not included in `frames_dropped`.
     frames_early: u64,
-    /// The number of range scans by agents whose log stores no rows.
+    /// The number of range scans requested by agents whose log stores no rows (the key-value pairs of a
+    /// snapshot).
     scans_without_rows: u64,
 }
 
@@ -202,7 +204,7 @@ impl BoxRole {
 /// Reasons for dropping a message that are normal during startup. `NOT_REACHED` also covers messages between
 /// log members, which retransmit them.
 const NOT_STARTED: &str = "the agent has not started yet";
-const NOT_REACHED: &str = "no link at the moment";
+const NOT_REACHED: &str = "there is currently no link to the destination box";
 
 impl Core<BoxRole> {
     pub(super) fn of_box(settings: Settings, setup: BoxSetup, now: Time) -> Self {
@@ -349,7 +351,8 @@ impl Role for BoxRole {
         match queued {
             QueuedInput::Start => {
                 core.start_agent(agent, now);
-                // A refresh visits all agents, so do only one after a run of consecutive starts.
+                // Refreshing the links visits all agents, so do it only once after a series of consecutive
+                // starts.
                 if !core.agents.starts_next() {
                     core.refresh_links(None, now);
                 }

@@ -24,15 +24,16 @@ pub(super) enum Stage {
     Dialling(u64),
     /// An incoming connection is in its TLS handshake. The agent does not know about it yet.
     Handshaking,
-    /// An incoming connection on a shared listener has not yet named its port. No agent knows about it.
+    /// An incoming connection on a listener that several ports share. It has not yet sent the name of its
+    /// port, so no agent knows about it.
     Unnamed,
     /// Both sides may send.
     Open,
     /// The agent has hung up, and gets `Closed` once the queue is flushed.
     HangingUp,
-    /// The queue is flushed and the agent has received `Closed`. Waiting for the peer to read the rest and
-    /// close. Closing immediately could reset the connection and lose unread bytes if the peer has sent more
-    /// data in the meantime.
+    /// The queue is flushed and the agent has received `Closed`. The server is waiting for the peer to read
+    /// the remaining data and close. If the peer has sent more data in the meantime, closing immediately
+    /// could reset the connection and lose unread bytes.
     Ending,
     /// The peer has closed its sending half and the agent has received `Closed`. The queue is still being
     /// flushed.
@@ -457,7 +458,8 @@ impl Connection {
     }
 }
 
-/// The total memory limit allows this much per connection, clamped to the two bounds below.
+/// The memory limit for all connections together is this many bytes per allowed connection, clamped to the
+/// two bounds below.
 const BYTES_PER_CONNECTION: usize = 64 * 1024;
 const TOTAL_BYTES_MIN: usize = 32 * 1024 * 1024;
 const TOTAL_BYTES_MAX: usize = 512 * 1024 * 1024;
@@ -466,7 +468,8 @@ const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 /// Frames below this length are copied into one buffer.
 const SHORT_BYTES: usize = 1024;
 
-/// Masters are paused while a connection has more than this queued.
+/// The server stops reading from masters (clients that send commands) while a connection has more than this
+/// many bytes queued.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
 /// A connection whose peer has read nothing for this long no longer pauses masters.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);

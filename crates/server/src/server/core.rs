@@ -1,10 +1,11 @@
-//! The core: the logic shared by lab servers, boxes and overlay members. A [`Role`] supplies the parts that
-//! differ.
+//! The core: the logic shared by the three kinds of server, which are lab servers, boxes (hosts of configured
+//! agents) and overlay members. A [`Role`] supplies the parts that differ.
 //!
 //! **The path of a message.** Received bytes go to [`Core::received`]. The link manager identifies the peer,
 //! and the link's reader splits the bytes into lines or frames. The role delivers each of them to an agent
-//! with [`Core::deliver`]. The agent's outputs are executed before the next input: replies go to sessions,
-//! and everything else goes to the role, which sends messages through the link manager.
+//! with [`Core::deliver`]. The agent's outputs are executed before the next input: replies go to sessions
+//! (the connections of masters, which are clients that send commands), and everything else goes to the role,
+//! which sends messages through the link manager.
 //!
 //! Roles import this module, never the other way round. Roles are type parameters, so a message costs no
 //! dynamic dispatch.
@@ -32,7 +33,7 @@ use super::tracing::Tracing;
 /// The maximum number of queued inputs delivered to agents before the sockets are served again.
 const QUEUED_INPUTS_PER_TURN: usize = 4096;
 
-/// A server without its masters.
+/// The state of a server, except for the connections of its masters.
 #[derive(Debug)]
 pub(super) struct Core<R> {
     pub(super) links: LinkManager,
@@ -359,8 +360,8 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Passes outputs to a master while its batch is still being handled, because large replies must be able
-    /// to pause its next commands.
+    /// Passes outputs to a master while its batch of commands is still being handled, so that a large reply
+    /// can apply back-pressure to the remaining commands.
     fn send_session_outputs(&mut self, batch: &mut Batch<'_>) {
         let conn = batch.conn();
         while self.session_outputs.front().is_some_and(|output| output.is_for(conn))

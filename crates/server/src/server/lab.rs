@@ -15,7 +15,7 @@ use super::outputs::{Action, ConnId};
 use super::settings::Settings;
 use crate::chatroom;
 
-/// A lab server needs no state beyond the core.
+/// A lab server needs no state beyond what all roles share in `Core`.
 #[derive(Debug)]
 pub(super) struct LabRole;
 

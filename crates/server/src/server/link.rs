@@ -75,8 +75,8 @@ struct Pings {
     pinged_last_tick: bool,
 }
 
-/// The receiving half of a link. It is separate so that the server can be mutated while a piece borrows from
-/// it.
+/// The receiving half of a link. It is a separate value so that the server can be mutated while a received
+/// `Piece` borrows from the reader's buffer.
 #[derive(Debug)]
 pub(super) enum Reader {
     /// The lab's line protocol.

@@ -14,9 +14,9 @@
 //! - A silent peer is suspected: it does not count as alive, but it keeps its connection and its bounded
 //!   queue. Only a closed connection or a full queue ends a link.
 //! - A server always reads from all its peers, because two servers that stop reading from each other would
-//!   deadlock. Back-pressure applies only to masters.
+//!   deadlock. Back-pressure applies only to masters (clients that send commands).
 //!
-//! Source: the failure detector of the chat room lab. Heartbeats are its `ping` lines.
+//! The failure detector is the one that the chat room lab specifies, with `ping` lines as heartbeats.
 
 mod dialler;
 mod handshake;
@@ -82,8 +82,8 @@ struct Peer {
     link: Option<ConnId>,
     /// A newer connection that comes up once `link` has been drained.
     waiting: Option<ConnId>,
-    /// The dial in progress, until the peer's first line arrives. There is never a second one, because each
-    /// would trigger further redials.
+    /// The dial in progress, until the peer's first line arrives. There is at most one per peer, because each
+    /// additional dial would trigger further redials.
     dialling: Option<ConnId>,
     suspected: bool,
     /// When the peer's state last changed.
@@ -95,8 +95,8 @@ struct Peer {
     epoch: Epoch,
 }
 
-/// A change in the state of a link. The core processes these in order between inputs, so no agent gets one
-/// while its outputs are being executed.
+/// A change in the state of a link. The server processes these events in order, between the agents' inputs,
+/// so that no agent gets one while its outputs are being executed.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
     /// A peer's link came up. `received` holds the bytes that arrived earlier and must now be processed.
@@ -393,7 +393,7 @@ impl LinkManager {
         }
     }
 
-    /// If this process was stalled, excludes that time from the peers' silence.
+    /// If this process was stalled, does not count the duration of the stall towards the peers' silence.
     fn discount_own_stall(&mut self, now: Time) {
         // Measure against the heartbeat deadline only. Dials can be late without a stall when many are due.
         let late_by = now.since(self.heartbeat.deadline());

@@ -3,8 +3,8 @@
 //!
 //! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its
 //! unread replies are bounded, because its commands are not read while too many replies are queued.
-//! `broadcast` has no reply, not even an error, because the lab's master would mistake it for the reply to
-//! its next command. Every other line gets a reply, even one that is too long.
+//! `broadcast` has no reply, not even an error, because the lab's test driver would mistake it for the reply
+//! to its next command. All other lines get a reply, even those that are too long.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -200,7 +200,7 @@ impl Masters {
                 && master.replies.queue.is_empty()
         });
         if served {
-            self.closed(conn, "it has ended");
+            self.closed(conn, "closed by the master");
         }
         served
     }
@@ -237,7 +237,7 @@ impl Master {
         self.held = Vec::new();
         self.replies.slots.clear();
         self.replies.say(Bytes::from(format!(
-            "error busy there are more than {count_max} sessions, and this one was idle for longest"
+            "error busy the limit of {count_max} sessions is reached, and this session was idle the longest"
         )));
     }
 
@@ -252,7 +252,7 @@ impl Master {
     fn read(&mut self, conn: ConnId, mut bytes: &[u8], handle: &mut impl FnMut(&mut Batch<'_>)) {
         while let Some(cut) = self.cutter.cut(&mut bytes) {
             let Cut::Lines(region) = cut else {
-                let why = format!("a line has at most {} bytes", self.line_bytes_max);
+                let why = format!("the line exceeds the limit of {} bytes", self.line_bytes_max);
                 if self.cutter.dropped().trim_ascii_start().starts_with(b"broadcast") {
                     note_bad_line(&mut self.bad_lines, conn, &format!("broadcast refused: {why}"));
                 } else {
@@ -413,7 +413,7 @@ impl<'a> Batch<'a> {
         }
         let shown = String::from_utf8_lossy(&line[..line.len().min(SHOWN_BYTES_MAX)]).into_owned();
         note_bad_line(self.bad_lines, self.conn, &format!("unknown command {shown:?}"));
-        self.answer(format!("error unknown command {shown:?}; known are {known}"));
+        self.answer(format!("error unknown command {shown:?}; the commands are {known}"));
     }
 
     /// Drops the remaining lines.
@@ -455,7 +455,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_that_wait_for_an_earlier_one_delay_further_commands() {
+    fn replies_queued_behind_an_unfinished_reply_pause_further_commands() {
         let mut replies = ReplyQueue::new(ReplyFraming::Newline);
         replies.expect();
         replies.expect();
@@ -470,6 +470,6 @@ mod tests {
         assert_eq!(replies.queue.front(), Some(Bytes::from_static(b"first\n")));
         let waiting = replies.queue.bytes();
         replies.queue.advance(waiting);
-        assert!(replies.may_continue(), "nothing is owed and all has been read");
+        assert!(replies.may_continue(), "no reply is outstanding or unread");
     }
 }

@@ -1,6 +1,6 @@
-//! The agents' connections to clients, other servers and overlay neighbours. The host owns the sockets. This
-//! module turns the agents' requests into actions for the host, and the host's reports into events for the
-//! agents ([`Role::network_event`]).
+//! The agents' connections to clients, other servers and overlay neighbours. The host (the event loop) owns
+//! the sockets. This module turns the agents' requests into actions for the host, and the host's reports into
+//! events for the agents ([`Role::network_event`]).
 //!
 //! **Invariants.**
 //! - An agent gets one event when a connection opens and one when it closes, and no events for it after that.
@@ -324,10 +324,10 @@ impl<R: Role> Core<R> {
                 let peer = connection.peer;
                 if log_throttle::should_log(&mut self.connections.handshakes_failed) {
                     let so_far = self.connections.handshakes_failed;
-                    warn!("server: no TLS handshake in time peer={peer} so_far={so_far}");
+                    warn!("server: the TLS handshake timed out peer={peer} so_far={so_far}");
                 }
             }
-            self.connection_failed(conn, "nobody has answered in time", now);
+            self.connection_failed(conn, "the peer did not respond in time", now);
         }
     }
 
@@ -351,7 +351,8 @@ impl<R: Role> Core<R> {
     }
 }
 
-/// The placeholder agent of a connection that has not named its port yet.
+/// The placeholder agent of a connection on a shared listener, until the connection has sent the name of its
+/// port.
 const UNNAMED: Peer = Peer(u32::MAX);
 /// The length of a port name on a shared listener.
 const NAME_BYTES: usize = 8;

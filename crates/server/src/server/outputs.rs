@@ -1,4 +1,5 @@
-//! The server's outputs for its host, collected while it handles one event.
+//! The actions that a server asks its host (the event loop or the simulator) to execute. They are collected
+//! while the server handles one event.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
@@ -37,7 +38,8 @@ pub enum Action {
     Close(ConnId),
     /// Shut down the sending half of the connection, whose queue is empty. Keep reading.
     Finish(ConnId),
-    /// Kill the process without closing connections gracefully. A master has sent `crash`.
+    /// Kill the process without closing connections gracefully. A master (a client that sends commands) has
+    /// sent `crash`.
     Crash,
     /// Shut the process down gracefully. A control session has sent `stop`.
     Stop,
@@ -103,7 +105,7 @@ pub enum Action {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Resolve the host name behind this placeholder address, then call `located`.
+    /// Resolve the host name that this placeholder IP address stands for, then call `located`.
     LookUp(IpAddr),
     /// Run a long computation on another thread, then call `computed`.
     Compute { id: WorkId, work: Work },

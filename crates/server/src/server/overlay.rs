@@ -2,11 +2,13 @@
 //! mesh.
 //!
 //! It hosts the same chat room as a lab server, plus an overlay node that provides membership, broadcast and
-//! the table of live servers. The node's links are agent connections. Lines that the chat room sends to
-//! everyone become a broadcast, and a received broadcast becomes lines for the chat room.
+//! the table of live servers. The node's links are managed like an agent's connections, not by the link
+//! manager. Lines that the chat room sends to everyone become a broadcast, and a received broadcast becomes
+//! lines for the chat room.
 //!
-//! Programs use the node through the master port (`commands`) to join, list neighbours, watch and send.
-//! Watching sessions receive neighbour changes and broadcasts in the order in which they happened.
+//! Other programs can send commands to the server's master port (see `commands`) to join the overlay, list
+//! the neighbours, subscribe to events with `watch`, and send messages. Subscribed sessions receive neighbour
+//! changes and broadcasts in the order in which they happened.
 
 mod commands;
 mod contacts;
@@ -87,11 +89,11 @@ const NODE: Peer = Peer(u32::MAX - 1);
 /// The name of the servers' overlay. Programs that use another name cannot join it.
 const OVERLAY: &str = "ovid server";
 
-/// How much a broadcast may exceed the line limit. It carries all lines from one read, and the first of them
-/// may have begun in the previous read.
+/// The number of bytes by which a broadcast may exceed the maximum line length. A broadcast carries all lines
+/// from one read, and the first of them may have begun in the previous read.
 const BATCH_BYTES: usize = 128 << 10;
-/// How much a frame may exceed the broadcast limit. Neighbours retransmit several missed broadcasts in one
-/// frame.
+/// The number of bytes by which a frame may exceed the maximum broadcast size. Neighbours retransmit several
+/// missed broadcasts in one frame.
 const RETRANSMIT_BYTES: usize = 512 << 10;
 /// The size limit of a message from a server that is not a neighbour. It fits a few hundred addresses.
 const ONE_SHOT_BYTES_MAX: usize = 16 << 10;

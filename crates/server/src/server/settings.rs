@@ -11,7 +11,7 @@ use super::link_manager::{LinkSettings, Roster};
 pub struct Settings {
     /// The settings of the links.
     pub links: LinkSettings,
-    /// How replies to masters are framed.
+    /// How replies to masters (clients that send commands) are framed.
     pub reply_framing: ReplyFraming,
     /// How many masters may be connected at a time.
     pub masters_max: usize,

@@ -47,7 +47,7 @@ pub struct PeerStatus {
     pub silent_ms: Option<u64>,
 }
 
-/// The status of a box.
+/// The status of a box (a server that hosts the agents of a configuration).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BoxStatus {

@@ -95,7 +95,7 @@ impl Tracing {
         }
     }
 
-    /// Records a reply to a master, given in parts.
+    /// Records a reply to a master (a client that sends commands). The reply is given in parts.
     pub(super) fn answer(&mut self, now: Time, parts: &[Bytes]) {
         if self.is_on() {
             let bytes: Vec<u8> = parts.iter().flatten().take(ANSWER_BYTES_MAX).copied().collect();
@@ -122,7 +122,7 @@ impl Tracing {
             LinkEvent::Resumed { peer } => {
                 What::Note { text: format!("{} is no longer suspected", name(peer)) }
             }
-            LinkEvent::Redundant { .. } => What::Note { text: "a superfluous connection".into() },
+            LinkEvent::Redundant { .. } => What::Note { text: "closing a redundant connection".into() },
         });
     }
 }

@@ -1,5 +1,5 @@
-// Support for traces written by the lab's master. They have a row for the master, and notes whose first word
-// is a topic (docs/build/traces.md).
+// Support for traces written by a lab's test driver, the master. They have a row for it, and notes whose
+// first word is a topic (docs/build/traces.md).
 
 const TOPICS = {
   stderr: { headline: "writes to standard error" },

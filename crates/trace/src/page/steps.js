@@ -18,7 +18,7 @@ function findSteps() {
   const isOfNetwork = ["crash", "stop", "pause", "resume", "partition", "heal"];
   const begins = (event) => {
     if (inputs.has(event) || isOfNetwork.includes(model.type[event])) return true;
-    // For whole servers the inputs are unknown, so a step is everything that one server does at one instant.
+    // If whole servers are simulated, inputs are unknown, so a step is one server's events at one timestamp.
     return !inputs.size && (!event || model.at[event] !== model.at[event - 1] || model.server[event] !== model.server[event - 1]);
   };
   const found = [];

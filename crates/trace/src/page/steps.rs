@@ -13,7 +13,8 @@ pub struct Steps {
     pub plan: Vec<(&'static str, String)>,
     /// The user's edits to this run.
     pub edits: Vec<Edit>,
-    /// The events that are inputs to agents. Empty if the scenario runs whole servers.
+    /// The events that are inputs to agents. Empty if the scenario simulates whole servers instead of
+    /// individual agents.
     pub inputs: Vec<usize>,
     /// The string table that `states` indexes into.
     pub words: Vec<String>,

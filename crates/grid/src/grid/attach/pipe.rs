@@ -1,4 +1,5 @@
-//! Non-interactive sessions, which pass lines through unchanged.
+//! Non-interactive sessions of `ovid grid attach`. Lines pass unchanged between the standard streams and the
+//! box (the server process that hosts the agent).
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

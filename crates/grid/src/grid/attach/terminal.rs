@@ -1,4 +1,5 @@
-//! Interactive sessions, with line editing while output arrives and a history that persists between sessions.
+//! Interactive sessions of `ovid grid attach`. The user can edit a line while output arrives, and the input
+//! history persists between sessions.
 
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::TcpStream;

@@ -1,13 +1,13 @@
-//! Migrates a local log when its agent has become a sharded or replicated service. Runs before the box
-//! starts.
+//! Migrates an agent's local (unreplicated) log when the configuration has turned the agent into a sharded or
+//! replicated service. Runs before the box (the server process) starts.
 //!
-//! The local log is copied into the log of the service's member on the same box, which becomes the only
-//! voter. The other replicas then join as in any change of `replicas`. They cannot bootstrap an empty log in
-//! the meantime, because that requires all boxes of the service.
+//! The local log is copied into the log of the service's member on the same box, and that member becomes the
+//! only voter. The other replicas then join as they do after any change of `replicas`. They cannot bootstrap
+//! an empty log in the meantime, because bootstrapping requires all boxes of the service.
 //!
-//! Only the box at the shard's position in `boxes` migrates a log: the first box for the first shard, and so
-//! on. This is also where shards with local logs are placed. Without this rule, two boxes could each start
-//! the shard with their own records.
+//! Only the n-th box in the service's `boxes` list migrates a log into the n-th shard. That is also the box
+//! on which the shard is placed when it has a local log. Without this rule, two boxes could each start the
+//! shard with their own records.
 //!
 //! The copy is written to `<log>.growing`. The local log is then renamed to `<log>.taken`, and finally the
 //! copy gets its real name. A copy is therefore known to be complete only if the `.taken` log exists.
@@ -53,9 +53,10 @@ pub(super) fn migrate_local_logs(
         };
         let may_be_taken =
             [service, &heir(service, shard)].map(|id| file_name_of(id)).contains(&agent.to_owned());
-        let remedy = format!("give {on} place {shard} in \"boxes\" and that shard a log on a disk, or ");
+        let remedy =
+            format!("put {on} at position {shard} in \"boxes\" and give that shard an on-disk log, or ");
         bail!(
-            "{} has records of {service} that no agent would get: {}move them away",
+            "{} has records of {service} that no agent would inherit: {}move them away",
             file.path().display(),
             if may_be_taken { &remedy } else { "" }
         );
@@ -69,7 +70,7 @@ fn heir(service: &str, shard: u32) -> String {
 }
 
 /// The shard that inherits the records of `agent`, if `agent` is `service` or one of its members. `agent` is
-/// in file-name form.
+/// the agent's id as it is escaped in file names.
 fn shard_of(agent: &str, service: &str) -> Option<u32> {
     let member = agent.strip_prefix(&file_name_of(service))?;
     if member.is_empty() {
@@ -80,8 +81,8 @@ fn shard_of(agent: &str, service: &str) -> Option<u32> {
     place.parse::<u32>().and(shard.parse()).ok()
 }
 
-/// The agents whose local log a shard's member may inherit: the member itself before it was replicated, and
-/// the unsharded service.
+/// The agents whose local log a shard's member may inherit. There are two: the member itself, from before it
+/// was replicated, and the single agent that ran the service before it was sharded.
 pub(super) fn predecessors(id: &AgentId, entry: &Entry) -> Vec<String> {
     let Some(Part { service, shard: Some(shard), .. }) = entry.part() else { return Vec::new() };
     let own = entry.is_replicated().then(|| id.to_string());
@@ -116,12 +117,12 @@ fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     if !entry.is_replicated() {
         return rename(&source.path, &target);
     }
-    warn!("server: copies a local log for its replicas from={from} to={to} records={}", recovered.last);
+    warn!("server: copying a local log into a replicated log from={from} to={to} records={}", recovered.last);
     replicate(&mut store, &recovered, id.as_str(), &copy)
         .with_context(|| format!("cannot copy {from} to {to}"))?;
     rename(&source.path, &taken)?;
     rename(&copy, &target)?;
-    warn!("server: the local log is copied, and can be deleted path={}", taken.display());
+    warn!("server: the local log has been copied and can be deleted path={}", taken.display());
     Ok(())
 }
 
@@ -281,7 +282,7 @@ mod tests {
         for (name, on, remedy) in [
             ("store", 2, "get: give 127.0.0.1:2 place 1"),
             ("store-1", 2, "get: give 127.0.0.1:2 place 1"),
-            ("store-2", 2, "get: move them away"),
+            ("store-2", 2, "inherit: move them away"),
             ("store-2.s2", 1, "get: give 127.0.0.1:1 place 2"),
         ] {
             let folder = tempfile::tempdir().expect("a folder");

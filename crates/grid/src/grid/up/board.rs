@@ -1,4 +1,5 @@
-//! Shows the state of the boxes: as a live table on a terminal, otherwise as one line per change.
+//! Shows the state of the boxes (server processes) that `ovid grid up` has started. A terminal gets a live
+//! table, and any other output gets one line per change.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};

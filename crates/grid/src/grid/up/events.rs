@@ -1,4 +1,5 @@
-//! The threads that send events about the boxes to the main thread.
+//! The helper threads of `ovid grid up`. They watch signals and the boxes (server processes), and send events
+//! to the main thread.
 
 use std::io::{BufRead, BufReader, Read};
 use std::thread;

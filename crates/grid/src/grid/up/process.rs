@@ -1,4 +1,4 @@
-//! The child process of a box.
+//! The child process in which `ovid grid up` runs one box (server).
 
 use std::ffi::OsString;
 use std::io;

@@ -1,5 +1,5 @@
-//! `ovid server --lab`: a server for any lab other than the chat room. It is a box with a single agent, and
-//! this module generates its configuration.
+//! `ovid server --lab`: a server for any lab other than the chat room. It is a box (a server that hosts
+//! agents from a configuration) with a single agent, and this module generates its configuration.
 //!
 //! Server i runs the agent `server-<i>` on link port `--link-base` + i. Each agent has a route to every other
 //! server, named after that server. In a lab with clients, client i runs `client-<i>` and has the same

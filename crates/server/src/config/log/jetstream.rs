@@ -206,8 +206,8 @@ const NAMES: [&str; 10] = [
     "token_env",
     "creds_env",
 ];
-/// Far more than the members can have in flight, so that the stream never drops a message before a member has
-/// read it.
+/// The smallest allowed size limit of a stream. It is far more than the members can have in flight, so that
+/// the stream never drops a message before a member has read it.
 const STREAM_BYTES_MIN: i64 = 64 * 1024 * 1024;
 
 #[cfg(test)]
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shard_has_a_stream_that_no_other_log_may_have() {
+    fn each_shard_has_its_own_stream_and_logs_cannot_share_one() {
         let service = json!({"type": "kvs", "replicas": 2, "shards": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"], "attrs": attrs()});
         let configuration = checked(&json!({"s": service})).unwrap();
         let streams =

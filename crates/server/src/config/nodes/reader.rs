@@ -1,4 +1,5 @@
-//! Parses a node file, accepting all aliases of each field and reporting all errors.
+//! Parses a node file, which lists the servers of a chat cluster. Accepts all aliases of each field and
+//! reports all errors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -479,5 +480,5 @@ fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, number)| !host.is_empty() && port(number))
 }
 
-/// The discovery port that the 2017 class's programs use.
+/// The discovery port that the chat programs from the 2017 course use.
 const DISCOVERY_PORT_DEFAULT: u16 = 8888;

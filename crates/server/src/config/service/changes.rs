@@ -15,7 +15,8 @@ pub struct Reported<'a> {
     pub log: Option<&'a LogStatus>,
 }
 
-/// The agents of each shard of a service, standbys included, by the shard's number.
+/// The agents of each shard of a service, by shard number. Includes the standbys, which do not vote and hold
+/// no data.
 pub type Shards<'c> = BTreeMap<u32, Vec<(&'c AgentId, &'c Entry)>>;
 
 impl Configuration {
@@ -46,8 +47,8 @@ impl Configuration {
             if self.has_local_log(&service) {
                 return Err(format!("{service}: {LOCAL_LOG}"));
             }
-            // Members that were configured individually, without a service, correspond by name to the first
-            // shard.
+            // If the members were configured as individual agents instead of as a service, match them by name
+            // to the members of the first shard.
             let by_hand = || {
                 let members = after.values().take(1).flatten();
                 Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
@@ -99,7 +100,7 @@ impl Configuration {
                 });
                 let (all, moved) = (shards.len(), moved.reduce(u64::saturating_add));
                 let moved = moved.map(|keys| format!("; {keys} keys have moved")).unwrap_or_default();
-                lines.push(format!("{service}: grows from {divided} to {all} shards{moved}"));
+                lines.push(format!("{service}: growing from {divided} to {all} shards{moved}"));
             }
             for (shard, members) in &shards {
                 lines.extend(
@@ -147,8 +148,8 @@ fn check_holders(
         (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
         _ => return Ok(()),
     };
-    // A box with a standby knows only the configured voters, and a configured voter whose box is not running
-    // may never have received the log.
+    // A box that hosts only a standby knows the configured voters but not the actual ones. A configured voter
+    // whose box is not running may never have received the log.
     let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
     let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
         members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
@@ -163,23 +164,30 @@ fn check_holders(
     let (needed, what) = match goal {
         _ if is_on_jetstream => (
             1,
-            "none of them would be left, although the stream may have dropped old messages; \
+            "none of these members would remain, but the stream may have dropped old messages; \
              raise \"replicas\" first",
         ),
-        Some(_) => (holders.len() / 2 + 1, "no majority of them would be left; \"drain\" their boxes first"),
-        None => (1, "it would be left behind; stop its box, and move the data folder to the new box"),
+        Some(_) => {
+            (holders.len() / 2 + 1, "no majority of these members would remain; \"drain\" their boxes first")
+        }
+        None => (
+            1,
+            "the data would be left behind; stop that agent's box, and move the data folder to the new box",
+        ),
     };
     if holders.is_empty() || left >= needed {
         return Ok(());
     }
-    Err(format!("its data is at {}, and {what}", Vec::from_iter(holders).join(", ")))
+    Err(format!("its data is held by {}, and {what}", Vec::from_iter(holders).join(", ")))
 }
 
 fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Reported<'_>>) -> Option<String> {
     let goal = members.first()?.1.goal()?;
     let mut logs = members.iter().filter_map(|(id, _)| Some((id.as_str(), reports.get(id.as_str())?.log?)));
     if logs.clone().any(|(_, log)| log.role == "waiting") && logs.clone().all(|(_, log)| log.term == 0) {
-        return Some("its log begins when all boxes of the service run".to_owned());
+        return Some(
+            "waiting for all boxes of the service to start, so that the log can bootstrap".to_owned(),
+        );
     }
     let newest = logs.clone().map(|(_, log)| log).max_by_key(|log| (log.committed, log.leader.is_some()))?;
     if newest.leader.is_none() {
@@ -188,7 +196,7 @@ fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Repor
     let voters = voters_of(newest);
     if newest.changing || !voters.iter().eq(&goal.voters) {
         return Some(format!(
-            "moves from {} to {}",
+            "moving from {} to {}",
             Vec::from_iter(voters).join(", "),
             goal.voters.join(", ")
         ));

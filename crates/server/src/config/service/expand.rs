@@ -1,4 +1,5 @@
-//! Replaces each service entry with entries for its members and fronts.
+//! Replaces each service entry of a configuration with entries for the service's agents: the members of its
+//! shards, and the fronts (proxies that forward requests to the shards).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +24,8 @@ pub(in crate::config) struct Expanded {
 }
 
 impl Expanded {
-    /// Attributes errors in generated agents to their service, and removes the duplicates.
+    /// Reassigns each error in a generated agent to that agent's service, and removes the resulting
+    /// duplicates.
     pub(in crate::config) fn merge_into_services(&self, findings: &mut Vec<Finding>) {
         if self.origins.is_empty() {
             return;

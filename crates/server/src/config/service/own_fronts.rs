@@ -1,7 +1,9 @@
-//! Expands a service that has its own fronts ([`OwnFronts`]).
+//! Expands a service that implements its own fronts ([`OwnFronts`]). A front is the proxy between the clients
+//! and the service's shards.
 //!
-//! Its client addresses can be lists with one address per box. With several shards, the members only keep the
-//! log, and clients connect to a front on each box.
+//! An attribute of such a service that holds a client address may be a list, with one address per box (server
+//! process). With several shards, the shards' members only keep the log, and clients connect to the front
+//! that runs on each box.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -79,7 +81,7 @@ impl Service<'_> {
         for shard in 0..self.shards.len() {
             let mut of_shard: Vec<&Member> =
                 members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
-            // Prefer a voter on the same box: it can only fail together with the front.
+            // Prefer a voter on the front's own box, because that voter fails only when the front fails too.
             of_shard.sort_by_key(|member| {
                 self.position_of(member) != Some(position) || !self.shards[shard].contains(&position)
             });

@@ -1,4 +1,4 @@
-//! Assigns the members of each shard to boxes.
+//! Assigns the members (replicas) of each shard to boxes (server processes).
 //!
 //! Members hold data, so growing a service must move as few of them as possible. A shard's boxes depend only
 //! on the shard number, `replicas` and the number of boxes. A box appended to the list takes over at most one

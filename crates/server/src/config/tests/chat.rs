@@ -6,7 +6,7 @@ const CHAT: &str = r#"{"chat": {"type": "messenger", "replicas": 2, "shards": 2,
     "attrs": {"limits": {"users_max": 9}, "clients": ["127.0.0.1:11", "127.0.0.1:12"]}}}"#;
 
 #[test]
-fn the_address_of_a_box_goes_to_its_front_or_without_shards_to_its_member() {
+fn the_client_address_goes_to_the_front_if_sharded_and_otherwise_to_the_member() {
     let entry =
         |text: &str, id: &str| parse_valid(text, Format::Json).agents[&id.parse().expect("an id")].clone();
     let (front, member) = (entry(CHAT, "chat@2"), entry(CHAT, "chat-2"));

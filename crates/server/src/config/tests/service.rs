@@ -55,7 +55,7 @@ fn a_service_becomes_members_on_all_boxes_and_fronts() {
 }
 
 #[test]
-fn a_single_shard_expands_to_the_same_members_as_a_manual_configuration() {
+fn a_single_shard_expands_to_the_same_members_as_a_handwritten_configuration() {
     let text = r#"{"log": {"type": "ledger", "replicas": 2, "boxes": ["127.0.0.1:1", "127.0.0.1:2"],
         "attrs": {"rows": true, "log": {"reads": "lease"}}}}"#;
     let by_hand = r#"{"log-1": {"type": "ledger", "box": "127.0.0.1:1", "attrs": {"rows": true,
@@ -76,7 +76,7 @@ fn without_replicas_each_shard_has_a_box_of_its_own() {
     assert_eq!(entry(&configuration, "s-2.s2").log, LogChoice::Local);
     let found_errors = errors_of(&text.replace("\"shards\": 2", "\"shards\": 3"));
     assert!(
-        found_errors.len() == 1 && found_errors[0].contains("s.boxes: 3 shards need as many boxes"),
+        found_errors.len() == 1 && found_errors[0].contains("s.boxes: 3 shards need 3 boxes"),
         "{found_errors:?}"
     );
 }
@@ -109,7 +109,7 @@ fn service_errors_name_their_field() {
         let found = errors_in_service(fields);
         assert!(found.len() == 1 && found[0].contains(what), "{fields}: {found:?}");
     };
-    one(&format!(r#""type": "kvs", "replicas": 3, {boxes}"#), "s.replicas: 3 replicas need as many boxes");
+    one(&format!(r#""type": "kvs", "replicas": 3, {boxes}"#), "s.replicas: 3 replicas need 3 boxes");
     one(
         &format!(r#""type": "kvs", "replicas": 0, {boxes}"#),
         "s.replicas: expected a whole number of at least 1",
@@ -198,9 +198,14 @@ fn changes_that_would_leave_data_behind_are_refused() {
     });
     for (old, new, running, expected) in [
         (replicated("A, B"), replicated("A, B, C"), &["A", "B"][..], None),
-        (replicated("A, B"), replicated("A, null"), &["A", "B"], Some("shard 2: its data is at s-2.s2")),
+        (replicated("A, B"), replicated("A, null"), &["A", "B"], Some("shard 2: its data is held by s-2.s2")),
         (replicated("A, B"), replicated("A, null"), &["A"], None),
-        (streamed(1, "A"), streamed(1, "A, B"), &["A"], Some("shard 2: its data is at s-1.s2, and none")),
+        (
+            streamed(1, "A"),
+            streamed(1, "A, B"),
+            &["A"],
+            Some("shard 2: its data is held by s-1.s2, and none"),
+        ),
         (streamed(1, "A"), streamed(2, "A, B"), &["A"], None),
         (streamed(2, "A, B"), streamed(1, "A, B"), &["A", "B"], None),
         (replicated("A, B"), replicated("A, C"), &["A", "B"], Some("\"drain\" their boxes first")),
@@ -241,5 +246,5 @@ fn a_box_that_has_missed_a_configuration_accepts_the_voters_of_the_next_one() {
     let old = read(r#""127.0.0.1:1""#);
     let check = |new: &Configuration| old.check_change(new, |_| Some(log.clone()), |_| true);
     assert_eq!(check(&read(r#""127.0.0.1:1", "127.0.0.1:2""#)), Ok(()));
-    assert!(check(&old).is_err_and(|why| why.contains("its data is at s-2")));
+    assert!(check(&old).is_err_and(|why| why.contains("its data is held by s-2")));
 }

@@ -27,7 +27,7 @@ fn a_command_gets_its_input_and_variables_and_returns_its_status_and_both_output
 }
 
 #[test]
-fn more_input_and_output_than_a_pipe_holds_pass_at_the_same_time() {
+fn input_and_output_larger_than_the_pipe_buffers_do_not_deadlock() {
     let mut command = shell("cat; echo end");
     command.input = vec![b'x'; 1 << 20].into();
     let result = ran(&command);

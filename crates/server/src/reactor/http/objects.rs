@@ -65,7 +65,8 @@ impl HttpService for ObjectClient {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// A slower upload times out.
+/// The minimum upload rate, in bytes per second. A slower upload times out.
 const BYTES_PER_S_MIN: u64 = 32 * 1024;
-/// A log's storage cannot hold a row larger than this.
+/// The size limit of a body. A log's storage cannot hold a snapshot row (one key-value pair) larger than
+/// this.
 const BODY_BYTES_MAX: usize = 256 << 20;

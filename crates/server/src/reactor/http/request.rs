@@ -191,7 +191,7 @@ async fn read_body(
         let until = begun + BODY_TIMEOUT + Duration::from_secs(seconds);
         let frame = timeout_at(until, poll_fn(|context| Pin::new(&mut body).poll_frame(context))).await;
         match frame {
-            Err(_) => return Err(HttpResponse::error(408, "the body takes too long")),
+            Err(_) => return Err(HttpResponse::error(408, "timed out while reading the request body")),
             Ok(None) => return Ok(received.freeze()),
             Ok(Some(Err(error))) => {
                 return Err(HttpResponse::error(400, format!("the body cannot be read: {error}")));
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_of_both_versions_look_the_same_to_agents() {
+    fn http_1_and_http_2_requests_look_the_same_to_agents() {
         let first = Request::get("/a?b").header("Host", "here:80").header("Cookie", "a=1; b=2");
         // HTTP/2 has the host in the target, and may split cookies.
         let second = Request::get("http://here:80/a?b").header("cookie", "a=1").header("cookie", "b=2");

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_services_have_two_labels_before_the_domain() {
+    fn srv_names_have_two_labels_before_the_domain() {
         assert_eq!(split("_gossip._tcp.example.org"), Some(("_gossip._tcp", "example.org")));
         assert_eq!(split("_a._udp.b"), Some(("_a._udp", "b")));
         for host in ["example.org", "_a.example.org", "_a._tcp", "a._tcp.example.org", "_"] {

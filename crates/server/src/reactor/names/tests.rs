@@ -135,7 +135,7 @@ impl Running {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_box_starts_before_others_can_be_looked_up_and_finds_them_when_they_move() {
+fn a_box_starts_before_its_peers_resolve_and_follows_their_address_changes() {
     let port =
         || TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr()).expect("a port").port();
     let (one, other) = (format!("one.test:{}", port()), format!("other.test:{}", port()));

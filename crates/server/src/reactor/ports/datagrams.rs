@@ -9,7 +9,7 @@ use mio::{Interest, Registry, Token};
 use ovid_agent::log_throttle;
 use socket2::{Domain, InterfaceIndexOrAddress, Protocol, Socket, Type};
 
-/// The maximum number of datagrams received per port and turn.
+/// The maximum number of datagrams received per port in one iteration of the event loop.
 pub(in crate::reactor) const DATAGRAMS_PER_TURN: usize = 256;
 
 #[derive(Debug)]

@@ -91,7 +91,7 @@ fn connect(database: &Database) -> anyhow::Result<Client> {
     });
     // The `postgres` crate panics if it cannot get file descriptors for its runtime.
     let connected = panic::catch_unwind(panic::AssertUnwindSafe(|| config.connect(tls)));
-    Ok(connected.map_err(|_| anyhow!("no resources for a connection to the database"))??)
+    Ok(connected.map_err(|_| anyhow!("not enough system resources to connect to the database"))??)
 }
 
 fn parameter(value: &SqlValue) -> &(dyn ToSql + Sync) {

@@ -26,7 +26,7 @@ use crate::config::TlsSettings;
 pub struct Credentials {
     /// For the agents' ports. Clients need no certificate.
     ports: Arc<ServerConfig>,
-    /// For incoming links. The other box must present a certificate signed by the authority.
+    /// For incoming links from other servers. The peer must present a certificate signed by the authority.
     links_in: Arc<ServerConfig>,
     /// For all outgoing connections.
     out: Arc<ClientConfig>,

@@ -1,5 +1,6 @@
-//! The logs of a box that are backed up. The host uploads them. It reads their commit indexes here, and
-//! reports its progress for `status`.
+//! Tracks which logs of a box (a server that hosts agents) are backed up. The event loop does the uploading:
+//! it reads the logs' commit indexes through this module, and reports its progress here for the `status`
+//! command.
 
 use std::collections::BTreeSet;
 

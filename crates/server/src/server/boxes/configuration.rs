@@ -1,5 +1,5 @@
-//! Applies a configuration to a box: which agents it hosts, which boxes it links to, and which neighbours
-//! each agent can reach.
+//! Applies a configuration to a box (a server that hosts agents). The configuration determines which agents
+//! the box hosts, which boxes it links to, and which neighbours (route targets) each agent can reach.
 //!
 //! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to
 //! another box, its neighbours get a `LinkDown` for the old location, and a `LinkUp` once they can reach the
@@ -135,7 +135,11 @@ impl Core<BoxRole> {
 
     /// Stops an agent of this box. `again` says whether it is being restarted.
     fn remove_agent(&mut self, peer: Peer, id: &AgentId, again: bool) {
-        let why = if again { "was restarted before it answered" } else { "is gone, and has not answered" };
+        let why = if again {
+            "was restarted before it replied"
+        } else {
+            "was removed from this box before it replied"
+        };
         let answer = Bytes::from(format!("error agent {id} {why}"));
         let owed = self.agents.remove(peer).into_iter();
         self.session_outputs.extend(owed.map(|request| SessionOutput::Answer(request, vec![answer.clone()])));

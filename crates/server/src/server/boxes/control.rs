@@ -1,4 +1,5 @@
-//! The commands of control sessions.
+//! The administrative commands that a box (a server that hosts agents) accepts on its control port. Each
+//! connection to that port is a session. After `attach`, a session's lines go to one agent instead.
 
 use log::info;
 use ovid_agent::grid::BoxAddress;
@@ -18,7 +19,7 @@ use crate::server::status::{AgentStatus, BoxStatus, NeighbourStatus, PortStatus,
 
 /// The list of commands, for error messages.
 const COMMANDS: &str =
-    "status, attach <agent>, reload <configuration as one line of JSON>, check <the same>, stop";
+    "status, attach <agent>, reload <configuration as one line of JSON>, check <configuration>, stop";
 
 impl Core<BoxRole> {
     /// Replies with an error to a command that the session's agent did not consume.
@@ -30,9 +31,9 @@ impl Core<BoxRole> {
         // A session stays attached after its agent is removed, so that its lines are not mistaken for control
         // commands.
         let why = match self.agents.get(agent) {
-            Some(hosted) if hosted.started => "does not understand that",
+            Some(hosted) if hosted.started => "does not recognize this command",
             Some(_) => "has not started yet",
-            None => "is gone",
+            None => "is no longer on this box",
         };
         batch.answer(format!("error agent {name} {why}"));
     }
@@ -44,7 +45,7 @@ impl Core<BoxRole> {
         match (verb, rest.trim()) {
             ("status", "") => return batch.answer(self.box_status(now).line()),
             ("attach", name) if self.attach(batch.conn(), name) => batch.answer(format!("attached {name}")),
-            ("attach", name) => batch.answer(format!("error no agent {name:?} lives on this box")),
+            ("attach", name) => batch.answer(format!("error no agent named {name:?} runs on this box")),
             ("reload" | "check", text) => batch.answer(match self.check_change(text, now) {
                 Ok(_) if verb == "check" => "acceptable".to_owned(),
                 Ok(configuration) => format!("reloaded {}", self.apply_configuration(configuration, now)),

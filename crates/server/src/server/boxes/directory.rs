@@ -1,5 +1,8 @@
-//! One box's view of the agents in the configuration: their local ids, the boxes that host them, and the
-//! routes of the local agents.
+//! What one box (server process) knows about the agents in the configuration: the numeric ids that it uses
+//! for them, the boxes that host them, and the routes of its own agents.
+//!
+//! A *path* is the way in which an agent is currently reached. An *epoch* is a counter that increases
+//! whenever a link or path is replaced.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +27,13 @@ pub(super) enum Home {
 struct AgentRecord {
     id: AgentId,
     home: Home,
-    /// How often an agent of this name has started on this box. This is the epoch of the local path to it.
+    /// How many times an agent of this name has started on this box. While the agent is local, this is the
+    /// epoch of the path to it.
     starts: Epoch,
     /// The current path to the agent: its box, and the epoch of the link to that box.
     path: Option<(Home, Epoch)>,
-    /// The number of paths so far. Other agents see this as the epoch of their link to this agent.
+    /// The number of paths that have led to the agent so far. Other agents see this number as the epoch of
+    /// their link to this agent.
     paths: Epoch,
 }
 
@@ -91,7 +96,7 @@ impl Directory {
         self.known.get(peer.index()).map_or(Home::Nowhere, |known| known.home)
     }
 
-    /// How often an agent has started on this box.
+    /// How many times an agent has started on this box.
     pub(super) fn starts(&self, peer: Peer) -> Epoch {
         self.known.get(peer.index()).map_or(Epoch(0), |known| known.starts)
     }

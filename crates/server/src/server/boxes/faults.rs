@@ -1,4 +1,5 @@
-//! Fault injection for experiments: drops, duplicates and delays frames to other boxes.
+//! Fault injection for experiments: drops, duplicates and delays the frames (agents' messages) that this
+//! server sends to other servers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! HTTP requests to the agents of a box. The host owns the connections: it parses and validates requests, and
-//! sends the responses.
+//! HTTP requests to the agents of a box (server process). The host (the event loop) owns the connections: it
+//! parses and validates requests, and sends the responses.
 //!
 //! **Invariant.** An agent can respond to each request once. Further responses, and responses to requests
 //! that the client has abandoned, are dropped.

@@ -1,4 +1,4 @@
-//! Creates the member of a JetStream log.
+//! Creates a member of a replicated log that is stored in NATS JetStream.
 
 use ovid_log::jetstream::JetStream;
 use sha2::{Digest, Sha256};

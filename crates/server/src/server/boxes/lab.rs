@@ -1,5 +1,5 @@
-//! The masters of a lab server. They need not attach to its agent: every command except `crash` goes to the
-//! agent.
+//! The masters (test drivers) of a server that runs a lab's single agent. Unlike control sessions, they need
+//! no `attach` command: every command except `crash` goes to the agent.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,6 @@
-//! An agent's unreplicated log in a folder of this box. The store verifies the log when it opens it. The log
-//! is then replayed to the agent in parts, and after that the agent starts and may append to it.
+//! An agent's unreplicated log in a folder on this server. The host (the event loop) does the file I/O, and
+//! verifies the log when it opens the folder. The log is then replayed to the agent in parts, and after that
+//! the agent starts and may append to it.
 //!
 //! **State.** The replay position; the proposed records that are not yet durable; and, if the agent keeps
 //! rows (the key-value pairs of its snapshot), the last record that they cover.
@@ -317,7 +318,7 @@ const READ_BYTES: usize = 4 * 1024 * 1024;
 /// the replay after a crash.
 const ROWS_AFTER_BYTES: usize = 4 * 1024 * 1024;
 const RECORD_COST_BYTES: usize = 16;
-/// The token of the log's only row reader.
+/// The token that identifies the reader of the log's rows. There is only one such reader.
 const ROWS_TOKEN: u64 = 0;
 
 #[cfg(test)]

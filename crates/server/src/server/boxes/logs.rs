@@ -1,6 +1,7 @@
-//! The logs of a box's agents. An ordinary service has a log in memory or on disk. A member of a replicated
-//! log instead reads and writes its own store directly. The host does the file I/O; this module requests it
-//! and tracks the writes that are not yet durable.
+//! The logs of the agents on a box (server process). An ordinary agent proposes records to a log in memory or
+//! on disk. A member of a replicated log instead has its own *store*, an on-disk log that it reads and writes
+//! directly. The host (the event loop) does the file I/O; this module requests the I/O and tracks the writes
+//! that are not yet durable.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -106,7 +107,7 @@ impl Logs {
         }
     }
 
-    /// Whether the replay of an agent's log is incomplete, and with it the agent's state.
+    /// Whether an agent's log has not been replayed completely, so that the agent's state is incomplete.
     pub(super) fn is_unread(&self, peer: Peer) -> bool {
         matches!(self.by_agent.get(&peer), Some(Log::Local(log)) if log.is_unread())
     }
@@ -245,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_about_a_closed_log_belongs_to_no_agent() {
+    fn a_late_response_for_a_closed_log_reaches_no_agent() {
         let (mut logs, mut out) = (Logs::default(), Outputs::default());
         assert!(!logs.open(AGENT, LogKind::Local, "a", &mut out));
         let log = LogId(1);

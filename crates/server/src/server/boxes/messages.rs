@@ -1,5 +1,5 @@
-//! Messages between agents. A message to a local agent goes through the inbox, and one to another box is sent
-//! as a frame over the link.
+//! Messages between agents. A message to an agent on the same box (server process) goes through a local
+//! queue, the inbox. A message to another box is sent as a frame over the link.
 //!
 //! A received frame is dropped unless the configuration places its sender on the box that it came from.
 

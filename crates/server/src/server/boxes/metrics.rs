@@ -1,4 +1,4 @@
-//! The status of a box as Prometheus metrics.
+//! The status of a box (server process) as Prometheus metrics.
 //!
 //! Agents define their own counters. Some of these can decrease, so they all have the type `untyped`.
 
@@ -62,10 +62,10 @@ fn boxes(page: &mut Page, status: &BoxStatus) {
             "Links to other boxes that were closed because their send queue was full.",
             status.links_dropped,
         ),
-        ("ovid_messages_dropped_total", "Messages of agents that were dropped.", status.frames_dropped),
+        ("ovid_messages_dropped_total", "Agent messages that were dropped.", status.frames_dropped),
         (
             "ovid_messages_lost_on_purpose_total",
-            "Messages of agents that were dropped by fault injection.",
+            "Agent messages that were dropped by fault injection.",
             status.frames_lost_on_purpose,
         ),
     ] {
@@ -80,7 +80,7 @@ fn boxes(page: &mut Page, status: &BoxStatus) {
     page.family(
         "ovid_connections_refused_total",
         Counter,
-        "Connections of clients that this box has refused or closed, by reason.",
+        "Client connections that this box has refused or closed, by reason.",
         refused.map(|(reason, count)| (vec![("reason", reason)], count)),
     );
 }
@@ -97,14 +97,9 @@ fn agents(page: &mut Page, agents: &[AgentStatus]) {
         .collect();
     let open =
         ports.iter().map(|(agent, at, count)| ([labels(agent), vec![("port", &**at)]].concat(), *count));
-    page.family("ovid_connections", Kind::Gauge, "Open connections through the ports of an agent.", open);
+    page.family("ovid_connections", Kind::Gauge, "Open incoming connections of an agent.", open);
     let dialled = agents.iter().map(|agent| (labels(agent), agent.dialled));
-    page.family(
-        "ovid_connections_dialled",
-        Kind::Gauge,
-        "Open connections that an agent has opened.",
-        dialled,
-    );
+    page.family("ovid_connections_dialled", Kind::Gauge, "Open outgoing connections of an agent.", dialled);
 }
 
 fn is_failed(agent: &AgentStatus) -> bool {
@@ -123,12 +118,12 @@ fn logs(page: &mut Page, agents: &[AgentStatus]) {
         (log.role == "leader").into()
     });
     gauge("ovid_log_term", "The term of a replicated log.", &|log| log.term);
-    gauge("ovid_log_last_entry", "The last entry that a member has.", &|log| log.last);
-    gauge("ovid_log_stored_entry", "The last entry that a member has on its disk.", &|log| log.stored);
-    gauge("ovid_log_committed_entry", "The last entry that a member knows to be committed.", &|log| {
-        log.committed
+    gauge("ovid_log_last_entry", "The index of a member's last log entry.", &|log| log.last);
+    gauge("ovid_log_stored_entry", "The index of the last entry on a member's disk.", &|log| log.stored);
+    gauge("ovid_log_committed_entry", "The commit index that a member knows.", &|log| log.committed);
+    gauge("ovid_log_applied_entry", "The index of the last entry that a member has applied.", &|log| {
+        log.applied
     });
-    gauge("ovid_log_applied_entry", "The last entry that a member has applied.", &|log| log.applied);
     let mut reachable = Vec::new();
     let mut behind = Vec::new();
     for (agent, log) in &logs {
@@ -140,7 +135,7 @@ fn logs(page: &mut Page, agents: &[AgentStatus]) {
     }
     let help = "Whether messages from another member are arriving.";
     page.family("ovid_log_member_reachable", Kind::Gauge, help, reachable);
-    let help = "Entries that a member has not stored yet. Only the leader knows this for others.";
+    let help = "Entries that a member has not stored yet. Only the leader knows this for other members.";
     page.family("ovid_log_member_behind_entries", Kind::Gauge, help, behind);
 }
 

@@ -1,5 +1,5 @@
-//! The ports, datagrams, HTTP requests and background computations of a box's agents. Their connections are
-//! handled by `server::network`.
+//! The ports, datagrams, HTTP requests and background computations of the agents on a box (server process).
+//! Their connections are handled by `server::network`.
 //!
 //! **Invariant.** The ports and connections of a removed agent are closed.
 
@@ -49,7 +49,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Tells the agent the result of its request to listen, unless the host has yet to open the port.
+    /// Tells the agent the result of its request to listen, unless the host (the event loop) has yet to open
+    /// the port.
     fn report_listen_outcome(&mut self, agent: Peer, port: PortId, outcome: ListenOutcome) {
         let outcome = match outcome {
             ListenOutcome::New(_) | ListenOutcome::Pending => return,
@@ -97,7 +98,7 @@ impl Core<BoxRole> {
             };
             if plain && !at.ip().is_loopback() && !self.role.allows_plain() {
                 warn!(
-                    "server: port without encryption, others can read what is sent agent={} at={at}: \
+                    "server: port without encryption, so others on the network can read its traffic agent={} at={at}: \
                      let the agent use TLS, or set \"plain\": true for the box if that is intended",
                     self.role.agent_name(agent)
                 );

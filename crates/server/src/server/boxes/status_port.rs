@@ -1,9 +1,9 @@
-//! A box's own HTTP port, which serves its status as a page, as JSON and as metrics. The box's `http` setting
-//! enables it.
+//! The HTTP port on which a box (server process) serves its own status as a page, as JSON and as metrics. The
+//! box's `http` setting enables it.
 //!
 //! **Invariants.**
 //! - Requests to this port never reach an agent.
-//! - The port has a deadline only while a client is subscribed to `/events`, or while it is retrying to open.
+//! - The port needs a timer only while a client is subscribed to `/events`, or while it is retrying to open.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -210,7 +210,7 @@ impl Core<BoxRole> {
                     .with_header("cache-control", "no-store")
             },
             "/events" if self.role.status_port.watchers.len() < WATCHERS_MAX => {
-                // This is not a GET, so only the headers are needed.
+                // A HEAD request gets only the headers, without a subscription.
                 &|| HttpResponse { open: false, ..HttpResponse::events() }
             }
             "/events" => &|| {

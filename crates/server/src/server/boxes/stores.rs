@@ -1,5 +1,5 @@
-//! Connects agents to their logs on disk: passes on their requests, and delivers the host's responses. The
-//! state is in `logs` and `local_log`.
+//! Connects agents to their logs on disk. It passes the agents' requests to the host (the event loop), which
+//! does the file I/O, and delivers the responses. The `logs` and `local_log` modules hold the state.
 
 use bytes::Bytes;
 use log::warn;
@@ -87,7 +87,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Delivers a record to an agent, and writes the agent's rows if a snapshot is due.
+    /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows (the key-value pairs
+    /// of its state).
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
         self.deliver(agent, Input::Committed { index, record }, now);
         if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
@@ -106,7 +107,9 @@ impl Core<BoxRole> {
         }
         if log_throttle::should_log(&mut self.role.scans_without_rows) {
             let (name, so_far) = (self.role.agent_name(agent), self.role.scans_without_rows);
-            warn!("server: range scan of rows that the log does not keep agent={name} so_far={so_far}");
+            warn!(
+                "server: an agent requested a range scan, but its log stores no rows agent={name} so_far={so_far}"
+            );
         }
         let looked = RangeRows { token, rows: Vec::new(), more: false };
         self.agents.post(agent, QueuedInput::Rows { looked });

@@ -1,4 +1,5 @@
-//! The ports that agents have requested, and the listeners that the host opens for them.
+//! The ports that agents have requested, and the listening sockets that the host (the event loop) opens for
+//! them.
 //!
 //! Usually each port has its own listener. Overlay ports that request the same address share one
 //! ([`Carries::Shared`]), and each incoming connection then starts with the name of its port.

@@ -58,7 +58,7 @@ impl Connections {
             self.exchanges.remove(&exchange);
             out.act(Action::Respond {
                 to: exchange,
-                response: HttpResponse::error(503, "the agent is gone"),
+                response: HttpResponse::error(503, "the agent is no longer on this server"),
             });
         }
     }

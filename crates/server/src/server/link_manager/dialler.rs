@@ -12,7 +12,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
 /// With many absent servers, the maximum backoff grows so that dials are this far apart on average.
 const SPACING: Duration = Duration::from_micros(350);
-/// The maximum number of dials started per turn. The rest follow in later turns.
+/// The maximum number of dials started in one iteration of the event loop. Further dials wait for later
+/// iterations.
 const DIALS_PER_TURN: usize = 64;
 /// A link that was up for this long counts as stable.
 const STABLE_AFTER: Duration = Duration::from_secs(1);

@@ -1,5 +1,6 @@
-//! The link handshake: decides what to do with a connection once its first line has arrived, and limits the
-//! connections that have not sent one.
+//! The handshake of a link between servers. The first line on a connection identifies the peer. This module
+//! decides what to do with a connection once that line has arrived, and limits the number of connections that
+//! have not sent it.
 
 use log::{debug, info, warn};
 use ovid_agent::grid::ServerId;
@@ -37,10 +38,15 @@ impl LinkManager {
                 out.act(Action::Drain(old));
             }
             Verdict::Redundant => {
-                debug!("link: superfluous connection conn={} peer={peer}", conn.0);
+                debug!("link: redundant connection conn={} peer={peer}", conn.0);
                 let received = link.come_up(peer, now);
                 self.events.push_back(LinkEvent::Redundant { conn, received });
-                self.start_closing(conn, Why::Closed, "the peer has a better link", out);
+                self.start_closing(
+                    conn,
+                    Why::Closed,
+                    "another connection to this peer takes precedence",
+                    out,
+                );
             }
             Verdict::Refused(why) => {
                 self.refuse(conn, &why, out);
@@ -67,8 +73,9 @@ impl LinkManager {
             None => Verdict::Up,
             // Reject a third connection while one is already replacing another. The peer will redial.
             Some(_) if slot.waiting.is_some() => Verdict::Redundant,
-            // Connection ids only increase, so of two canonical connections the one with the smaller id is
-            // older, even if its first line arrived later.
+            // A connection is canonical if the server with the larger id dialled it. Connection ids only
+            // increase, so of two canonical connections the one with the smaller id is older, even if its
+            // first line arrived later.
             Some(old) if self.is_canonical(old, peer) && (!self.is_canonical(conn, peer) || conn < old) => {
                 Verdict::Redundant
             }
@@ -127,7 +134,7 @@ impl LinkManager {
             && let Some(oldest) =
                 self.links.iter().find(|(_, link)| is_unidentified(link)).map(|(conn, _)| *conn)
         {
-            self.refuse(oldest, "too many connections without a first line", out);
+            self.refuse(oldest, "too many connections have not completed the handshake", out);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The members of the grid: adding and removing boxes, and which members have a link.
+//! The members of the grid, that is, all servers of the system. This module adds and removes boxes (servers
+//! that run a configuration), and reports which members have a link.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -31,7 +32,8 @@ impl LinkManager {
         Some(peer)
     }
 
-    /// Records that the name behind the placeholder address `host` now resolves to `at`.
+    /// Records that a host name now resolves to `at`. `host` is the placeholder IP address that stands for
+    /// the name.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.settings.roster.locate(host, at);
     }

@@ -1,8 +1,9 @@
-//! The members of the grid: their ids, their names on the wire, their addresses, and which server of a pair
-//! dials.
+//! The members of the grid (all servers of the system): their ids, their names on the wire, their addresses,
+//! and which server of a pair dials the other.
 //!
-//! Box ids never leave the process, so boxes need not agree on an order, and a reload can add or remove any
-//! box.
+//! The servers of a lab have fixed ids. Boxes (servers that run a configuration) are known by address, and
+//! each process numbers them itself. Boxes therefore need not agree on an order, and a reload can add or
+//! remove any box.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +19,8 @@ use ovid_agent::wire::{PeerLine, box_of_first_line, box_ping_line, ping_line};
 pub struct Roster {
     own: ServerId,
     members: Members,
-    /// The resolved addresses of each host name, keyed by the name's placeholder address.
+    /// The resolved addresses of each host name. The key is the placeholder IP address that stands for the
+    /// name.
     places: BTreeMap<IpAddr, Vec<IpAddr>>,
 }
 

@@ -1,4 +1,5 @@
-//! Sending on links, and back-pressure on masters when a link is congested.
+//! Sends data on the links to other servers. While a link is congested, back-pressure pauses the masters
+//! (clients that send commands).
 
 use std::time::Duration;
 

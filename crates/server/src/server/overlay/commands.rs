@@ -1,4 +1,5 @@
-//! The master commands of an overlay member: the lab server's commands, plus commands for the overlay node.
+//! The commands that an overlay member accepts from masters (clients that control the server): those of a lab
+//! server, plus `join`, `peers`, `watch` and `send`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -46,7 +47,7 @@ impl Core<OverlayRole> {
         batch.answer(answer);
     }
 
-    /// `join <host:port>`: replies immediately. Watching sessions receive the result later.
+    /// `join <host:port>`: replies immediately. Sessions that have sent `watch` receive the result later.
     fn join(&mut self, contact: &str, now: Time) -> Result<String, Error> {
         let contact =
             BoxAddress::read(contact.trim()).map_err(|error| Error("address", error.to_string()))?;
@@ -85,7 +86,7 @@ impl Core<OverlayRole> {
             "broadcasts" => {
                 host.broadcast_watchers.insert(conn);
             }
-            _ => return Err(Error("usage", "expected watch or watch broadcasts".to_owned())),
+            _ => return Err(Error("usage", "expected `watch` or `watch broadcasts`".to_owned())),
         }
         host.watchers.insert(conn);
         Ok("watching".to_owned())
@@ -98,7 +99,10 @@ impl Core<OverlayRole> {
         let peer = address_in(peer)?;
         let bytes = STANDARD.decode(text.trim()).map_err(|error| Error("base64", error.to_string()))?;
         if !self.role.node.membership().is_active(peer) {
-            return Err(Error("peer", format!("{peer} is not a neighbour of this server; peers lists them")));
+            return Err(Error(
+                "peer",
+                format!("{peer} is not a neighbour of this server; the `peers` command lists the neighbours"),
+            ));
         }
         let sent = self.with_node(now, |node| {
             node.act(now, |service, sends| service.direct(peer, Bytes::from(bytes), sends))

@@ -1,5 +1,6 @@
-//! Contacts given by host name. The membership protocol uses only IP addresses, so names are resolved first.
-//! They are resolved again while this server has no neighbours, since a contact's address may have changed.
+//! Contacts (servers through which to join the overlay) that are given by host name. The membership protocol
+//! uses only IP addresses, so names are resolved first. They are resolved again while this server has no
+//! neighbours, since a contact's address may have changed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,7 +22,8 @@ struct Contact {
     /// When the next lookup is due.
     at: Time,
     backoff: Duration,
-    /// Whether the name has never been resolved. Such a contact is joined even if this server has neighbours.
+    /// Whether the name has never been resolved. Once it resolves, this server joins through the contact even
+    /// if it already has neighbours.
     is_new: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Joining an overlay, through the contacts given at startup or through a master's `join` command.
+//! Joins an overlay through a contact, which is a server that is already a member. Contacts are given at
+//! startup or in a `join` command from a master (a client that controls the server).
 
 use std::net::IpAddr;
 

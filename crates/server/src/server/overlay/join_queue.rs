@@ -1,13 +1,14 @@
-//! Rate-limits the masters' `join` commands, and tracks absent servers so that the node eventually forgets
-//! them.
+//! Rate-limits the `join` commands that masters (controlling clients) send to an overlay member, and tracks
+//! absent servers so that the member eventually forgets them.
 //!
-//! **Problem.** A contact always accepts a new neighbour, and drops another one to make room. If a program on
-//! every server reacted to each `link_down` with a `join`, the overlay would churn forever.
+//! **Problem.** A contact (the server that a join goes through) always accepts a new neighbour, and drops
+//! another one to make room. If a program on every server reacted to each `link_down` with a `join`, the
+//! overlay would churn forever.
 //!
 //! **Invariants.** The first `join` runs immediately, and further ones back off exponentially. A server
-//! without neighbours never waits. For each `join`, watching sessions receive `link_up` or `join_failed`. A
-//! server that has refused connections for a long time is no longer dialled, unless it was given as a contact
-//! at startup.
+//! without neighbours never waits. For each `join`, the sessions that have sent `watch` receive `link_up` or
+//! `join_failed`. A server that has refused connections for a long time is no longer dialled, unless it was
+//! given as a contact at startup.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Accepts, dials and traces the overlay node's links, which are agent connections.
+//! Accepts, dials and traces the links between the overlay node and its neighbours. They are managed like an
+//! agent's connections, not by the link manager.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

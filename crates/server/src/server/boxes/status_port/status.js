@@ -131,7 +131,7 @@ function checkTraffic(status, add) {
   const refused = REFUSALS.reduce((sum, [name]) => sum + minute(name), 0);
   if (refused) add("warn", `${plural(refused, "connection")} refused in the last minute`, "See Traffic below for the reasons.", "connections refused");
   if (minute("frames_lost_on_purpose")) {
-    add("warn", "Messages are lost on purpose", "Fault injection is on: see `loss` in the configuration or on the command line.");
+    add("warn", "Messages are being dropped by fault injection", "See `loss` in the configuration or on the command line.");
   }
 }
 
@@ -148,7 +148,7 @@ const REFUSALS = [
 const TRAFFIC = [
   ["bytes_queued", "queued for other boxes", bytes],
   ["frames_dropped", "messages dropped"],
-  ["frames_lost_on_purpose", "messages lost on purpose"],
+  ["frames_lost_on_purpose", "messages dropped by fault injection"],
   ...REFUSALS,
 ];
 const STATES = { alive: ["good", "up"], suspected: ["bad", "silent"], absent: ["bad", "absent"] };

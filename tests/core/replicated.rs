@@ -141,7 +141,7 @@ fn a_log_reports_its_status_and_can_transfer_its_leadership() {
     world.run_ms(200);
     assert_eq!(leader(&mut world, &MEMBERS), next);
     let answer = ask(&mut world, session, "log add s9");
-    assert!(answer.starts_with("error unknown no server \"s9\""), "{answer}");
+    assert!(answer.starts_with("error unknown server \"s9\": the server must be running"), "{answer}");
 }
 
 #[test]

@@ -128,7 +128,7 @@ fn shards_are_restored_to_one_moment_box_by_box_and_with_more_replicas() {
     wait_for_all_shards(&boxes);
     lose(&mut boxes, &MEMBERS);
     boxes.write(3, &service(3).replace(r#""shards": 2"#, r#""shards": 1"#));
-    assert_refused(&boxes.ovid("backup verify grid.json"), "it had 2 shards then");
+    assert_refused(&boxes.ovid("backup verify grid.json"), "the service had 2 shards at that time");
     boxes.write(3, &service(3));
     for name in ["store-1.s3.store", "store-1.s3.store.restoring"] {
         let left = boxes.data_of(0).join(name);

@@ -46,7 +46,8 @@ pub trait Encoded: Sized {
     }
 }
 
-/// An alternative encoding for fields of type `T`. A table selects it with `as`, as in `nonce as Fixed`.
+/// An alternative encoding for fields of type `T`. In `encoded!`, select it with `as`, as in
+/// `nonce as Fixed`.
 pub trait Encoding<T> {
     fn put(value: &T, bytes: &mut Vec<u8>);
 

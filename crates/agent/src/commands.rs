@@ -7,7 +7,8 @@ use memchr::memchr;
 use super::Outbox;
 use crate::wire::is_utf8;
 
-/// A client that sends commands to agents: a master, a terminal or a program. The host assigns the number.
+/// A client that sends commands to agents: the test driver (master), a terminal or a program. The host
+/// assigns the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session(pub u64);
 
@@ -48,8 +49,9 @@ pub struct Commands<'a> {
     rest: &'a [u8],
     utf8: bool,
     taken: &'a Taken,
-    /// The batch ends before the first line for which this returns true. It is evaluated lazily, because an
-    /// agent that replies to every line is offered the same region once per line.
+    /// The batch ends before the first line for which this function returns true. It is called only as lines
+    /// are taken: an agent that replies to every line is offered the remaining lines again after each reply,
+    /// so checking them all in advance would repeat the work.
     stop: Option<fn(&[u8]) -> bool>,
 }
 

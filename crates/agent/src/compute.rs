@@ -22,7 +22,9 @@ pub fn compute(work: &Work) -> Done {
             Err(error) => Done::Failed(error.to_string()),
         },
         Work::CheckPassword { password, hash } => check(password, hash),
-        Work::Run(_) | Work::Fetch(_) | Work::Sql(_) => Done::Failed("this is done by the host".into()),
+        Work::Run(_) | Work::Fetch(_) | Work::Sql(_) => {
+            Done::Failed("only the host can run this kind of work".into())
+        }
     }
 }
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Runs `work`, and panics if it uses more CPU time than `limit`. Use it to catch superlinear running time,
-/// with an input for which that would far exceed the limit.
+/// Runs `work`, and panics if it uses more CPU time than `limit`. Use it to catch superlinear running time:
+/// choose an input so large that a superlinear algorithm would far exceed the limit.
 pub fn within<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
     let before = cpu_time();
     let done = work();

@@ -1,7 +1,8 @@
-//! The basic types of a grid: ids, ports and limits, with their validation.
+//! The basic types of a grid (all servers of one running system): IDs, ports and limits, with their
+//! validation.
 //!
-//! Source: the port rules of the chatroom lab. Servers listen for each other on port 3000 + id, and for a
-//! master on port 10000 or above.
+//! The port rules come from the chatroom lab. Servers listen for each other on port 3000 + id, and for the
+//! master (the test driver) on port 10000 or above.
 
 mod box_address;
 pub mod hosts;
@@ -16,7 +17,7 @@ pub use self::box_address::{BoxAddress, BoxAddressError};
 pub const LINK_BASE_DEFAULT: u16 = 3000;
 /// The lowest port on which a server may listen for a master. Link ports must be below it.
 pub const MASTER_PORT_MIN: u16 = 10_000;
-/// The lowest allowed link base. Lower ports are privileged.
+/// The lowest allowed link base, which is the port of server 0. Lower ports are privileged.
 pub const LINK_BASE_MIN: u16 = 1024;
 
 /// The ID of a server in its grid, from 0 to n - 1.
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_pair_exactly_one_dials() {
+    fn exactly_one_server_of_each_pair_dials() {
         let small = Grid::new(0, 2, LINK_BASE_DEFAULT).expect("valid");
         let large = Grid::new(1, 2, LINK_BASE_DEFAULT).expect("valid");
         assert!(!small.dials(ServerId(1)));

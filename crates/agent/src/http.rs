@@ -154,7 +154,7 @@ impl HttpRequest {
     /// Parses the body as JSON. The error is a ready-made response with status 400 and the reason.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpResponse> {
         serde_json::from_slice(&self.body)
-            .map_err(|error| HttpResponse::error(400, format!("the body is not as expected: {error}")))
+            .map_err(|error| HttpResponse::error(400, format!("the request body is invalid: {error}")))
     }
 }
 
@@ -200,7 +200,10 @@ impl HttpResponse {
 
     /// Creates a JSON response with status 200, or a 404 response if `value` is `None`.
     pub fn found(value: Option<impl Serialize>) -> Self {
-        value.map_or_else(|| Self::error(404, "there is nothing of this name"), |value| Self::json(&value))
+        value.map_or_else(
+            || Self::error(404, "there is no resource with this name"),
+            |value| Self::json(&value),
+        )
     }
 
     /// Creates a response without a body.
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_not_as_expected_gets_an_error() {
+    fn an_invalid_json_body_gets_status_400() {
         let request = HttpRequest::new("POST", "/").with_json(&[1, 2]);
         assert_eq!(request.json::<Vec<u8>>(), Ok(vec![1, 2]));
         assert_eq!(request.json::<String>().map_err(|response| response.status), Err(400));

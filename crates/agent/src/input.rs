@@ -46,14 +46,16 @@ pub enum Input<'a, M> {
         /// The decoded message.
         message: M,
     },
-    /// The messages from one read of a chatroom server's link. This is the chatroom's hot path.
+    /// The messages from one read of a link between two servers of the chatroom lab. This is that lab's hot
+    /// path.
     Lines {
         /// The server that sent them.
         from: Peer,
         /// The contents of the messages, in order.
         lines: Messages<'a>,
     },
-    /// Command lines for this agent, which takes them for as long as it understands them.
+    /// Command lines for this agent. The agent takes lines from the front until it reaches one that it does
+    /// not understand.
     Commands {
         /// The lines and their session.
         commands: Commands<'a>,
@@ -102,9 +104,9 @@ pub enum Input<'a, M> {
         /// The output of the computation, or why it failed.
         done: Done,
     },
-    /// A chunk of a snapshot that replaces the agent's whole state. The rows come from this agent or from its
-    /// replica on another server. The agent discards its state at the first chunk and resumes after the last
-    /// one.
+    /// A chunk of a snapshot that replaces the agent's whole state. The snapshot consists of rows (key-value
+    /// pairs) from this agent or from its replica on another server. The agent discards its state at the
+    /// first chunk and resumes after the last one.
     ///
     /// A snapshot arrives before [`Input::Start`], or later if this server has fallen too far behind. In the
     /// latter case, the snapshot may cover records that the agent has proposed but not yet received. Those
@@ -239,7 +241,7 @@ pub enum Refusal {
     #[error("this agent has no log")]
     NoLog,
     /// The record is longer than any log accepts. Nothing was written.
-    #[error("a record has at most {bytes_max} bytes, this one {bytes}")]
+    #[error("a record is limited to {bytes_max} bytes, but this one has {bytes}")]
     TooLong {
         /// The length of the record.
         bytes: usize,

@@ -1,5 +1,6 @@
-//! The contract between an agent and its host, and the utilities that every other crate uses: time, random
-//! numbers, addresses, framing, encodings and the shared parts of web pages.
+//! The contract between an agent and its host. An agent is a deterministic state machine without I/O, and its
+//! host is the server or simulator that runs it. This crate also has the utilities that every other crate
+//! uses: time, random numbers, addresses, framing, encodings and the shared parts of web pages.
 //!
 //! This crate does not depend on any concrete agent or host. The rules of the contract are in the
 //! documentation of `ovid::agent`, in the root package's `src/supported.rs`.
@@ -139,10 +140,10 @@ pub trait Agent {
     /// them into an incremental snapshot that covers exactly the records applied so far. So a row that
     /// changes with every record is written only occasionally, and the whole state is never copied.
     ///
-    /// Before the first call, the stored rows are the ones from the last [`Restore`](Input::Restore), if any.
-    /// The host calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It
-    /// never calls this for an in-memory log. In that case the agent must not collect changed rows, because
-    /// they would accumulate forever ([`Setup::log_keeps_rows`]).
+    /// The first call returns the changes since the last [`Restore`](Input::Restore), if there was one. The
+    /// host calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It never
+    /// calls this for an in-memory log. In that case the agent must not collect changed rows, because they
+    /// would accumulate forever ([`Setup::log_keeps_rows`]).
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }

@@ -63,8 +63,8 @@ pub enum Output<M> {
         /// The message, which a multicast route copies to each receiver.
         message: M,
     },
-    /// Send complete lines verbatim, including their newlines. A box drops this output, because only the
-    /// servers of the chatroom lab have line-based links.
+    /// Send complete lines verbatim, including their newlines. Only the servers of the chatroom lab have
+    /// line-based links, so a box (a server that hosts the agents of a configuration) drops this output.
     Lines {
         /// Every peer whose link is up, or one of them.
         to: Audience,
@@ -114,8 +114,8 @@ pub enum Output<M> {
     Write(Write),
     /// Read from the disk. The host drops this output unless the agent implements a log.
     Read(Read),
-    /// Open a link. Only hosts with sparse links support this. On other hosts, the configuration or the
-    /// overlay's membership defines the links.
+    /// Open a link. Only hosts with sparse links, where agents open links on demand, support this. On other
+    /// hosts, the configuration or the overlay's membership defines the links.
     ///
     /// On success, both ends get [`super::Input::LinkUp`]. On failure, this end gets
     /// [`super::Input::LinkDown`] with [`super::Why::Unreachable`]. A link that goes down later is not

@@ -1,5 +1,5 @@
-//! An agent's networking outside its grid: inbound connections from clients, outbound connections to
-//! services, datagrams, and HTTP.
+//! An agent's networking outside its grid (the servers of its own system): inbound connections from clients,
+//! outbound connections to services, datagrams, and HTTP.
 //!
 //! The agent sends [`NetworkRequest`]s and receives [`NetworkEvent`]s.
 //! - **Connections.** The host splits received bytes according to the [`Framing`]: into lines, into

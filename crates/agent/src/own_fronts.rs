@@ -1,5 +1,6 @@
-//! Sharding for a service that routes its requests itself, because they cannot be partitioned by a key
-//! ([`Division`](super::Division)).
+//! Sharding for a service whose requests cannot be partitioned by a key ([`Division`](super::Division)). Such
+//! a service provides its own fronts: the agents that accept requests from clients and route them to the
+//! shards.
 
 use std::any::Any;
 
@@ -19,7 +20,8 @@ pub struct OwnFronts {
     pub(super) shard: Make,
     /// The attributes that hold client-facing addresses. Each may be a list with one entry per box.
     pub addresses: &'static [&'static str],
-    /// The address attribute that is only advertised, so boxes on the same machine may share its value.
+    /// The name of the attribute whose address is only advertised and never bound, so that boxes on the same
+    /// machine may use the same value.
     pub advertised: &'static str,
     /// The attributes that are passed to the shard members as well as to the fronts.
     pub shared: &'static [&'static str],

@@ -71,7 +71,8 @@ impl Registry {
         self.find(name)?.division
     }
 
-    /// Returns how type `name` is sharded, if it has its own fronts.
+    /// Returns how type `name` is sharded, if it has its own fronts (the agents that route requests to its
+    /// shards).
     pub fn own_fronts(&self, name: &str) -> Option<OwnFronts> {
         self.find(name)?.own_fronts
     }

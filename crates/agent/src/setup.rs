@@ -42,8 +42,8 @@ impl Mistake {
 
 /// An agent that can be created from a configuration.
 pub trait Configure: Agent + Sized + Send + 'static {
-    /// Creates the agent from the attributes and routes in `setup`. Any that it does not read are reported as
-    /// errors.
+    /// Creates the agent from the attributes and routes in `setup`. Attributes and routes that this function
+    /// does not read are reported as errors.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
     /// Returns the hooks that let a configuration partition the service across `shards`. A `Divisible` type

@@ -9,8 +9,8 @@ pub use self::database::Database;
 
 /// Statements that take effect atomically. After a failure, it is unknown whether the transaction committed.
 ///
-/// A frozen database returns no result until it resumes, so an agent needs its own timeout. Transactions may
-/// be reordered.
+/// If the database hangs, there is no result until it resumes, so an agent needs its own timeout.
+/// Transactions may be reordered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqlTransaction {
     /// The database to connect to.

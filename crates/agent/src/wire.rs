@@ -34,7 +34,7 @@ use crate::grid::ServerId;
 pub enum PeerLine<'a> {
     /// `ping <sender>`: a heartbeat.
     Ping { sender: ServerId },
-    /// `msg <sender> <contents>`: a message for the log.
+    /// `msg <sender> <contents>`: a chat message, which the receiver adds to its message log.
     Msg {
         sender: ServerId,
         /// The rest of the line, with all spaces.

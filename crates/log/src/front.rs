@@ -1,5 +1,5 @@
-//! The front of a service that runs on several boxes: a proxy that routes each request to the shard that owns
-//! its key, and returns the response to the client.
+//! The front of a service that runs on several boxes (server processes): a proxy that routes each request to
+//! the shard that owns its key, and returns the response to the client.
 //!
 //! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of
 //! shards, and each shard is a group of members that share a replicated log. Any member accepts requests for
@@ -15,12 +15,13 @@
 //! - If the routes name shards that own no keys yet, the front starts a migration and relays its batches
 //!   between the shards.
 //! - A client gets at most one response from a front each time it sends a request.
-//! - The front forwards a refusal only after three refusals, or as many as the shard has members if that is
-//!   fewer. A refusal with an unknown outcome takes precedence over a definite one.
+//! - If a member refuses a request, the front holds the refusal back, so that the client's retry goes to
+//!   another member. The client sees a refusal only after three of them, or after one per member in a smaller
+//!   shard. A refusal with an unknown outcome takes precedence over a definite one.
 //!
 //! **Routes.** The route `<port>/<shard>.<member>` leads to a client port of one member of a shard. Shards
-//! and members are numbered from 1. While a shard's leader is unknown, the front tries its members in that
-//! order.
+//! and members are numbered from 1. While a shard's leader is unknown, the front tries its members in
+//! numerical order.
 
 mod calls;
 mod shards;
@@ -49,7 +50,7 @@ pub struct Front {
     divided: u32,
     probe_at: Option<Time>,
     calls: Calls,
-    /// The built-in client that executes the commands of attached sessions.
+    /// The console: a built-in client that executes the text commands that users send to the front.
     console: Option<Box<dyn ErasedAgent>>,
     counts: Counts,
 }
@@ -175,8 +176,8 @@ impl Front {
         self.calls.insert(number, call);
     }
 
-    /// Records that a request timed out or was refused. All failures of one generation cause a single
-    /// failover.
+    /// Records that a request timed out or was refused. If several requests to the same member fail, they
+    /// cause only one failover.
     fn failed(&mut self, now: Time, call: &Call) {
         if call.generation == self.shards[call.shard].generation {
             self.suspect(now, call.shard);
@@ -218,7 +219,7 @@ impl Front {
         self.console(now, Input::Message { from, port: Port::ANSWERS, message: answer }, out);
     }
 
-    /// Passes an input to the console's client and executes its outputs.
+    /// Passes an input to the console and executes its outputs.
     fn console(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         let Some(console) = &mut self.console else { return };
         let mut outbox = Outbox::new(out.tracing());

@@ -59,7 +59,7 @@ use super::replicated::{
 pub struct JetStream {
     settings: Settings,
     name: String,
-    /// Identifies this start of the member. Never 0.
+    /// The session ID, which is different each time the member starts. Never 0.
     session: u64,
     rng: Rng,
     /// The time of the current input. `tick_at` is the time of the next tick.
@@ -70,7 +70,7 @@ pub struct JetStream {
     /// Holds the caller's outbox while an input is being handled.
     out: LogOutbox<Message>,
     phase: Phase,
-    /// The latest problem, and the time since which there has continuously been a problem.
+    /// The latest problem, and the time at which the current unbroken series of problems began.
     problem: Option<(Problem, Time)>,
     /// The time since which every reported problem has been `Problem::Permanent`.
     permanent_since: Time,
@@ -162,7 +162,7 @@ impl JetStream {
         Self { phase: Phase::Failed(why), ..self }
     }
 
-    /// Runs `handle` for one input, then does the follow-up work that the input has enabled.
+    /// Runs `handle` for one input, then does any work that has become possible as a result.
     fn step<T>(&mut self, now: Time, out: &mut LogOutbox<Message>, handle: impl FnOnce(&mut Self) -> T) -> T {
         self.now = self.now.max(now);
         std::mem::swap(&mut self.out, out);

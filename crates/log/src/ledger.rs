@@ -22,7 +22,7 @@ use ovid_agent::{
 /// The `ledger` agent.
 #[derive(Debug)]
 pub struct Ledger {
-    /// Identifies this ledger and this start of it.
+    /// A unique number that identifies this run of this ledger.
     incarnation: u64,
     proposed: u64,
     /// The requests waiting for their proposal to commit, with their deadlines.
@@ -39,7 +39,8 @@ pub struct Ledger {
     newest_bytes: usize,
     /// The memory limit for the recent lines that are kept for reads.
     readable_bytes_max: usize,
-    /// The snapshot rows that the log has not collected yet, or `None` if rows are disabled.
+    /// The changed snapshot rows (key-value pairs) that the log has not collected yet, or `None` if snapshots
+    /// are disabled.
     rows: Option<Vec<Row>>,
     /// Rows are sliced from a shared buffer, because freeing many small allocations on the disk thread is
     /// slow.
@@ -60,7 +61,7 @@ impl Configure for Ledger {
         let readable = setup.attr_or("readable_bytes", READABLE_BYTES_DEFAULT)?;
         let rows = setup.attr_or("rows", false)?;
         if rows && !setup.log_keeps_rows() {
-            let what = "only a log on a disk keeps rows: remove this, or set \"log\" to \"local\" or {\"members\": [...]}";
+            let what = "only a log on a disk keeps rows: remove this attribute, or set \"log\" to \"local\" or {\"members\": [...]}";
             return Err(Mistake::in_attr("rows", what));
         }
         let mut ledger = Self::new(setup.rng().number(), readable, rows);
@@ -110,9 +111,9 @@ impl Ledger {
             b"count" if rest.is_empty() => Command::Query(Query::Count),
             b"read" => match std::str::from_utf8(rest).ok().and_then(|text| text.trim().parse().ok()) {
                 Some(position) => Command::Query(Query::Read(Index(position))),
-                None => {
-                    Command::Invalid("error usage read needs the index of a line: read <index>".to_owned())
-                }
+                None => Command::Invalid(
+                    "error usage the index of a line is missing or invalid: use read <index>".to_owned(),
+                ),
             },
             _ => Command::Invalid(format!("error usage commands: {HELP}")),
         }
@@ -208,7 +209,7 @@ impl Ledger {
         }
     }
 
-    /// Adds the line at `index`. Missing records leave gaps.
+    /// Adds the line at `index`. Indexes may be skipped.
     fn add(&mut self, index: Index, line: &[u8]) {
         if index <= self.count {
             return;
@@ -377,7 +378,7 @@ mod tests {
                     Output::Reply { parts, .. } => {
                         self.replies.push(String::from_utf8(parts.concat()).expect("UTF-8"));
                     }
-                    other => panic!("not expected of a ledger: {other:?}"),
+                    other => panic!("unexpected output from the ledger: {other:?}"),
                 }
             }
         }
@@ -424,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_other_servers_are_counted_and_not_answered() {
+    fn lines_from_other_servers_are_added_without_a_reply() {
         let mut harness = Harness::new(Ledger::new(7, 1000, false));
         let record = [&8_u64.to_le_bytes()[..], &1_u64.to_le_bytes(), b"theirs"].concat();
         harness.line("append mine");

@@ -15,8 +15,8 @@
 //!   that opened it, so IDs are unique.
 //! - Heartbeats are separate messages, which followers answer without waiting for the disk. They carry the
 //!   round numbers that confirm reads.
-//! - A member with a damaged disk asks the leader for repair. The leader appends a no-op and commits it
-//!   without counting members under repair. The damaged member votes again only when it has the log up to
+//! - A member with a damaged disk asks the leader to repair its log. The leader appends a no-op and commits
+//!   it without counting members under repair. The damaged member votes again only when it has the log up to
 //!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
 //!   voted for can still win (based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
 //!   Storage", FAST 2018).
@@ -25,7 +25,7 @@
 //!   vote takes longer than the initial timeout.
 //! - The membership is stored with the term and vote, so that a restart does not have to read the whole log.
 //!
-//! **Driving it.** Outgoing messages are batched. While a batch is pending,
+//! **How the host drives it.** Outgoing messages are batched. While a batch is pending,
 //! [`deadline`](ReplicatedLog::deadline) is no later than the time of the last input. The host passes in all
 //! inputs of one event loop iteration, followed by [`Timeout`](LogInput::Timeout). Together these inputs
 //! produce one message per member and one batch of writes.
@@ -112,7 +112,8 @@ pub struct Raft {
     repair: Option<Repair>,
     identity: LogIdentity,
     members: Memberships,
-    /// The LSN of the last write of the hard state, which consists of the fields from `term` to `members`.
+    /// The log sequence number (LSN) of the last write of the hard state. The hard state is the persistent
+    /// state apart from the entries: the fields from `term` to `members`.
     state_lsn: Lsn,
     log: Log,
     disk: Disk,
@@ -168,7 +169,7 @@ struct FollowerState {
     last_contact: Option<Time>,
     /// The last entry that is known to match the leader's log.
     agreed: Index,
-    /// The last entry that this member has acknowledged to the leader as stored.
+    /// The last entry that this member has reported to the leader as durable.
     acknowledged: Index,
 }
 

@@ -8,9 +8,9 @@
 //! [`Raft`](super::raft) or another engine.
 //!
 //! **Messages.** The log's messages arrive on [`Port::LOG`], and all other messages belong to the service. A
-//! member's name is its agent ID. Members learn which [`Peer`] is which member from
-//! [`ReplicatedMessage::Hello`] greetings, which they send over [`LOG_ROUTE`] when a link comes up. On
-//! carriers without links, they send greetings periodically until all members are known.
+//! member's name is its agent ID. Members learn which [`Peer`] is which member from a handshake,
+//! [`ReplicatedMessage::Hello`], which they send over [`LOG_ROUTE`] when a link comes up. On connectionless
+//! transports, they repeat it periodically until all members are known.
 //!
 //! **Invariants.**
 //! - All outputs of an input are executed in order before the same state machine (log or service) gets its
@@ -53,8 +53,8 @@ use self::preference::Preference;
 /// The route from each member of a log to the others.
 pub const LOG_ROUTE: &str = "log";
 
-/// The marker that a JetStream log stores as its hard state. It tells Raft that the folder belongs to another
-/// engine.
+/// The marker that a JetStream log stores in place of Raft's term and vote. It tells Raft that the folder
+/// belongs to another engine.
 pub(crate) const JETSTREAM_STATE: &[u8] = b"jetstream 1";
 
 /// The identity of a member.
@@ -64,8 +64,8 @@ pub struct Identity {
     pub name: String,
     /// The incarnation: a number that differs on every start of this member.
     pub life: u64,
-    /// For carriers without link events: the greeting interval and the number of other members. Greetings
-    /// repeat until that many members are known.
+    /// For connectionless transports: the interval between `Hello` messages, and the number of other members.
+    /// `Hello` is repeated until that many members are known.
     pub greets: Option<(Duration, usize)>,
 }
 
@@ -76,8 +76,8 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     service: A,
     members: Members,
     phase: Phase,
-    /// The current links. They are reported to the service when it starts, as are `routes` if they have
-    /// changed.
+    /// The current links, which are reported to the service when it starts. `routes` holds any new routes
+    /// that are to be reported at the same point.
     links: BTreeMap<Peer, Epoch>,
     routes: Option<Vec<String>>,
     /// The service's requests that have not been passed to the log yet.
@@ -107,7 +107,8 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
 enum Phase {
     /// The host has not started this agent yet. `restoring` is set if a snapshot has to be restored first.
     New { restoring: bool },
-    /// The agent is a standby without records. The service starts only when the agent stops being a standby.
+    /// The agent is a standby: it has no records, and the configuration does not make it a voter. The service
+    /// starts only when the agent stops being a standby.
     Standby,
     /// The agent has started, and the service's snapshot is being restored.
     Restoring,
@@ -409,7 +410,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     }
 
     /// Updates the peer table after a message from `member` via `peer`, and reports any changes to the log.
-    /// `greeting` is the member's name and incarnation if the message was a greeting.
+    /// `greeting` is the member's name and incarnation if the message was a `Hello`.
     fn update_member(
         &mut self,
         now: Time,
@@ -477,9 +478,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     }
 }
 
-const STANDBY: &str = "error standby this box has no replica of the service: ask another one";
+const STANDBY: &str = "error standby this box has no replica of the service: try another box";
 /// The reply to commands while the service is being restored.
-const RESTORING: &str = "error restoring the service is being restored from what was kept of it: ask again";
+const RESTORING: &str = "error restoring the service is being restored from a snapshot: try again";
 
 #[cfg(test)]
 mod tests;

@@ -9,8 +9,8 @@
 //! through its keys in order, one batch at a time (`ownership`). Keys before the current batch have moved,
 //! keys in it are frozen, and later keys are still served locally.
 //!
-//! **Messages.** Shards have no routes to each other, so [fronts](super::front) start a move and relay its
-//! messages:
+//! **Messages.** Shards have no routes to each other, so [fronts](super::front), the proxies between clients
+//! and shards, start a move and relay its messages:
 //! 1. The old shard commits a record that freezes a batch.
 //! 2. Its leader sends each new shard a parcel with that shard's keys from the batch (`transfer`).
 //! 3. The new shard commits the parcel and sends a receipt.
@@ -80,7 +80,7 @@ pub trait Divisible: Agent {
     /// Removes a key that another shard has imported.
     fn remove(&mut self, key: &str);
 
-    /// Returns the client that executes the commands of sessions attached to a front. It may send its
+    /// Returns the client that executes the text commands which users send to a front. It may send its
     /// requests to any route, and receives the responses on [`Port::ANSWERS`].
     fn console(_rng: Rng) -> Option<Box<dyn ErasedAgent>> {
         None

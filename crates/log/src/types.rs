@@ -1,5 +1,5 @@
-//! The agent types that a configuration can contain after its services are expanded: the registered types,
-//! and the fronts and shard members derived from them.
+//! Looks up agent types by name. Besides the registered types, these include the types that a sharded service
+//! expands into: its [fronts](crate::front) and its shard members.
 
 use ovid_agent::{Division, ErasedAgent, FRONT, Mistake, Registry, Setup};
 

@@ -1,5 +1,5 @@
 //! Named values that an agent persists across restarts. Each change is a log record, and the current values
-//! are the snapshot rows.
+//! make up the agent's snapshot.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 /// A log record that changes some values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Tells the agent which action to complete when the record is stored.
+    /// Tells the agent which action to complete when the record is committed.
     pub token: u64,
     /// The new values by name. `None` deletes a value.
     pub values: Vec<(String, Option<Bytes>)>,

@@ -77,7 +77,9 @@ impl OldLog {
             let known = known.count();
             if known == 0 || known < entries.len() {
                 let store = store.path().display();
-                return Err(self.refused(format!("{store} holds other records. Move one of the two away")));
+                return Err(self.refused(format!(
+                    "{store} holds different records. Move either the store or this file away"
+                )));
             }
             next = Index(next.0 + known as u64);
         }
@@ -191,7 +193,7 @@ mod tests {
             drop(begun);
             let before = fs::read(&file).expect("there");
             let message = error(&store, &file);
-            assert!(message.contains("a.store holds other records. Move one"), "{message}");
+            assert!(message.contains("a.store holds different records. Move either"), "{message}");
             assert_eq!(fs::read(&file).expect("still there"), before);
             assert_eq!(records(&mut LogStore::open(&store).expect("opened")), other);
         }

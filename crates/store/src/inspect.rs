@@ -14,8 +14,8 @@ use super::{rows, slots};
 /// The contents of a store's folder.
 #[derive(Clone, Debug, Serialize)]
 pub struct Inspection {
-    /// Whether a server is using the store. If so, the log may end in the middle of a write, and the rows are
-    /// not read.
+    /// Whether a server is using the store. If so, the log may end in the middle of a write, and the snapshot
+    /// is not read.
     pub in_use: bool,
     /// The first entry of the log.
     pub first: u64,
@@ -27,15 +27,15 @@ pub struct Inspection {
     pub segments: Vec<SegmentView>,
     /// The number of snapshots installed from other servers.
     pub installs: u64,
-    /// The hard state.
+    /// The hard state: Raft's term and vote.
     pub state: StateView,
-    /// The snapshot rows, or `None` if they are absent, damaged or in use.
+    /// The rows (key-value pairs) of the snapshot, or `None` if they are absent, damaged or in use.
     pub rows: Option<RowsView>,
     /// The size of a torn write at the end of the log. This is not damage, and the next start truncates it.
     pub torn_bytes: u64,
     /// The inclusive index ranges of lost entries.
     pub damaged: Vec<(u64, u64)>,
-    /// Whether unidentified entries may have been lost.
+    /// Whether entries may have been lost whose indexes are unknown.
     pub suspect: bool,
     /// A description of each fault, with its location.
     pub faults: Vec<String>,
@@ -72,7 +72,7 @@ pub struct StateView {
     pub version: u64,
     /// The state's length in bytes.
     pub bytes: u64,
-    /// How the two slots compare with the log.
+    /// How the two backup copies (slots) in the state file compare with the log.
     pub slots: [SlotView; 2],
 }
 
@@ -177,7 +177,7 @@ impl Inspection {
         }
         if empty {
             self.faults.push(
-                "there is no segment: this is not the folder of a log, or it has lost all of them".to_owned(),
+                "there is no segment file: either this is not the folder of a log, or the log has lost all its segments".to_owned(),
             );
             self.suspect = true;
         } else if !installed && first > applied + 1 {

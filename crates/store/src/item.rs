@@ -1,4 +1,5 @@
-//! Encodes and decodes the items of a segment. This module does no I/O.
+//! Encodes and decodes items, the units in which a log's segment files are written. An item is a segment
+//! header, an entry, a truncation or a hard state (Raft's term and vote). This module does no I/O.
 //!
 //! **Format.** An item is a zero byte, the byte-stuffed body, a two-byte trailer, and another zero byte. The
 //! body consists of:
@@ -54,7 +55,7 @@ pub(super) struct Header<'a> {
     /// Whether all earlier segments are obsolete, because a snapshot was installed and the log restarts after
     /// it.
     pub(super) restart: bool,
-    /// Whether unidentified entries may have been lost before this segment.
+    /// Whether entries with unknown indexes may have been lost before this segment.
     pub(super) suspect: bool,
     /// Whether a newer hard state may have been lost.
     pub(super) unsure: bool,
@@ -130,8 +131,8 @@ pub(super) fn decode<'a>(stuffed: &[u8], plain: &'a mut Vec<u8>) -> Decoded<'a> 
     if body.is_none() {
         let is_truncated =
             head.length <= RECORD_BYTES_MAX + HEADER_FIELDS_BYTES && payload.len() < head.length;
-        // If the payload ends with a maximum-length group, it is complete even before the final code byte is
-        // written.
+        // If the payload ends with a maximum-length COBS group (see `stuffing`), it is complete even before
+        // the final code byte is written.
         let at_trailer = payload.len() == head.length && (whole || head.matches(plain));
         // If only the trailer's first byte was written, it looks like a code byte with no data after it. A
         // corrupted code byte would be followed by data.

@@ -1,13 +1,15 @@
-//! The storage of an agent that manages its own log: the log segments, the hard state, and the snapshot rows.
+//! The storage of an agent that manages its own log: the log segments, the hard state (Raft's term and vote),
+//! and the rows (the key-value pairs of the snapshot).
 //!
-//! **Crash consistency.** Entries are durable before the rows that result from them. An installed snapshot is
-//! durable before the log restarts after it. The rows and the log each count the installed snapshots, so
-//! recovery detects a crash between those two steps and restarts the log then. The hard state is durable in
-//! the log before it is copied to its slots.
+//! **Crash consistency.** Entries are durable before the rows that result from them. When a snapshot from
+//! another server is installed, it is made durable first, and then the log is reset to continue after it. The
+//! rows and the log each count the installed snapshots, so recovery detects a crash between those two steps
+//! and completes the reset. The hard state is durable in the log before it is copied to the slots, two backup
+//! copies in a separate file.
 //!
 //! **Data loss** is summarized in the last element of `Opened::faults`, together with the remedy: recovery
-//! from other servers or from a backup. Unreadable rows lose nothing as long as the log still has all the
-//! entries that produced them.
+//! from other servers or from a backup. If the rows are unreadable, no data is lost as long as the log still
+//! has all the entries that produced them.
 
 mod backup;
 
@@ -110,13 +112,14 @@ impl<F: Files> LogStore<F> {
         }
         let unsure = missed || torn || end_lost;
         let lost = unsure && !all_intact;
-        // The lost item is not in the slots. Either it was a state that had not been copied to them yet, nor
-        // had anything after it, or it was another kind of item.
+        // If the log has a gap but the slots hold nothing newer, the slots cannot account for the lost item.
+        // It was either a state that had not reached the slots yet, or another kind of item.
         if end_lost || missed && !log_is_behind {
             self.log.mark_suspect()?;
         }
         if lost {
-            faults.push("the log's term and vote may be lost: not all copies of them can be read".to_owned());
+            faults
+                .push("the log's term and vote may be lost: some of their copies cannot be read".to_owned());
             self.log.mark_state_unsure()?;
             return Ok(true);
         }
@@ -216,19 +219,20 @@ impl<F: Files> LogStore<F> {
             lost.push(format!("the rows produced by {}", range(applied.index.0 + 1, first.0 - 1)));
         }
         lost.extend(damaged.iter().map(|(first, last)| range(first.0, last.0)));
-        // An unreplicated log stays suspect forever, because nothing can restore its lost entries.
+        // An unreplicated log stays marked as suspect (possibly missing entries) forever, because nothing can
+        // restore its lost entries.
         if lost.is_empty() && (*state_lost || *suspect && (is_replicated || log_damaged)) {
             lost.push("possibly data that cannot be identified".to_owned());
         }
         let remedy = match (is_replicated, rows_lost) {
             (true, _) => {
-                "this server fetches it from the others by itself, and neither votes nor leads until then"
+                "this server fetches the lost data from the other members automatically, and neither votes nor leads until then"
             }
             (false, true) => {
-                "nobody else has it, so the agent does not start: restore this folder from a backup, or move it away to start with an empty log"
+                "no other server has this data, so the agent does not start: restore this folder from a backup, or move it away to start with an empty log"
             }
             (false, false) => {
-                "nobody else has it, and the agent continues without it: restore this folder from a backup to recover it"
+                "no other server has this data, and the agent continues without it: restore this folder from a backup to recover it"
             }
         };
         (!lost.is_empty()).then(|| format!("lost: {}; {remedy}", lost.join(", ")))
@@ -254,8 +258,8 @@ impl<F: Files> LogStore<F> {
         Ok(self.last)
     }
 
-    /// Executes a read, which sees all earlier writes. Returns `None` if the request has no result, or if it
-    /// asks for a snapshot chunk out of order.
+    /// Executes a read, which sees all earlier writes. Returns `None` for a request that has no response
+    /// (`Read::EndRows`), or that asks for a snapshot chunk out of order.
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
         let found = read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path));

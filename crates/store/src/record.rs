@@ -64,7 +64,9 @@ impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { at_byte, bytes, fault } = self;
         match fault {
-            Fault::Unreadable => write!(f, "{bytes} bytes from byte {at_byte} on are not a valid record"),
+            Fault::Unreadable => {
+                write!(f, "the {bytes} bytes from byte {at_byte} onwards are not a valid record")
+            }
             Fault::OutOfOrder { index } => write!(f, "record {index} at byte {at_byte} is out of order"),
             Fault::Missing { first, last } if first == last => {
                 write!(f, "record {first} is missing before byte {at_byte}")
@@ -187,7 +189,7 @@ fn is_torn(stuffed: &[u8]) -> bool {
         None => true,
         Some(header) if header.length > RECORD_BYTES_MAX => false,
         Some(header) if body.len() < HEADER_BYTES + header.length => true,
-        // The body is complete, so at most the delimiter and the code byte of a final empty group are
+        // The body is complete, so at most the delimiter and the code byte of a final empty COBS group are
         // missing.
         Some(header) => header.matches(&body),
     }

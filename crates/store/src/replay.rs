@@ -1,16 +1,17 @@
-//! Reconstructs a log by replaying the items of all segments in order. Used at startup and for inspection.
+//! Reconstructs a log by replaying the [items](crate::item) of all segments in order. Used at startup and for
+//! inspection.
 //!
 //! **Lost entries** are computed, not guessed. Each item has a sequence number and records the log's next
 //! index at the time it was written. Suppose that `lost` sequence numbers are missing between two intact
 //! items, and that the next index has grown by `grown` between them:
 //! - If `lost` equals `grown`, each lost item was an entry, and its index is known.
-//! - If one item is lost and the index is unchanged, that item was a hard state. If the index has decreased,
-//!   it was a truncation.
+//! - If one item is lost and the index is unchanged, that item was a hard state (Raft's term and vote). If
+//!   the index has decreased, it was a truncation.
 //! - Otherwise, at most `lost - 1` entries were written after a truncation. That many entries before the next
 //!   index may have been replaced, so they count as lost too. Earlier entries cannot have changed.
 //!
 //! Only damage at the end of the log, with no intact item after it, cannot be resolved. The log is then
-//! marked as suspect.
+//! marked as suspect, which means that entries with unknown indexes may have been lost.
 
 use std::fmt;
 
@@ -51,7 +52,7 @@ impl fmt::Display for Fault {
         let Self { segment, at_byte, bytes, what } = self;
         match what {
             FaultKind::Unreadable => {
-                write!(f, "{bytes} bytes from byte {at_byte} of segment {segment} on are unreadable")
+                write!(f, "{bytes} bytes from byte {at_byte} of segment {segment} are unreadable")
             }
             FaultKind::OutOfPlace => {
                 write!(f, "the item at byte {at_byte} of segment {segment} does not belong there")
@@ -98,7 +99,7 @@ pub(super) struct Replay {
     pub(super) state: Vec<u8>,
     /// Whether a newer hard state may have been lost.
     pub(super) state_unsure: bool,
-    /// Whether unidentified entries may have been lost.
+    /// Whether entries with unknown indexes may have been lost.
     pub(super) suspect: bool,
     pub(super) faults: Vec<Fault>,
     /// The number of the current segment, or 0 before the first one.
@@ -284,7 +285,8 @@ impl Replay {
                 entries = Some((doubtful, Index(next.0 - 1)));
                 self.map.damage(doubtful, Index(next.0 - 1));
             }
-            // More entries than items are missing, so the log was restarted in the gap, at an unknown index.
+            // More entries than items are missing, so within the gap a snapshot reset the log to an unknown
+            // index.
             self.suspect |= next.0 > before.0 + lost;
         }
         self.map.require_point();

@@ -1,9 +1,9 @@
-//! A log's snapshot rows and their applied index, stored in a single-file `redb` database. The file is
-//! created on first use.
+//! The snapshot of a log: key-value pairs, called rows, and the index of the last entry that they cover. It
+//! is stored in a single-file `redb` database, which is created on first use.
 //!
-//! The rows and their progress are updated in one transaction. The chunks of a snapshot from another server
-//! are staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its
-//! own checksum, because `redb` verifies its checksums only after a crash.
+//! The rows and their index are updated in one transaction. The chunks of a snapshot from another server are
+//! staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its own
+//! checksum, because `redb` verifies its checksums only after a crash.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

@@ -28,7 +28,7 @@ pub(super) struct Segments<F: Files> {
     version: u64,
     state: Vec<u8>,
     suspect: bool,
-    /// Whether a newer hard state may have been lost.
+    /// Whether a newer hard state (Raft's term and vote) may have been lost.
     unsure: bool,
     /// Encoded items that have not been written to the last segment yet.
     buffer: Vec<u8>,
@@ -159,7 +159,7 @@ impl<F: Files> Segments<F> {
         (self.version, &self.state)
     }
 
-    /// Whether unidentified entries may have been lost.
+    /// Whether entries with unknown indexes may have been lost. Such a log is called suspect.
     pub(super) fn is_suspect(&self) -> bool {
         self.suspect
     }
@@ -244,8 +244,8 @@ impl<F: Files> Segments<F> {
         removed.map(|(segment, _)| segment.len).sum()
     }
 
-    /// Treats the entries before `first` as compacted. Used when some of them are unreadable but the rows
-    /// cover them.
+    /// Treats the entries before `first` as compacted. Used when some of them are unreadable but the snapshot
+    /// covers them.
     pub(super) fn forget_before(&mut self, first: Index) {
         self.map.forget_before(first);
     }
@@ -403,8 +403,8 @@ impl<F: Files> Segments<F> {
         item::encode(&Item { seq, next, kind: ItemKind::Segment(fields) }, &mut header);
         let len = doubled.min(self.sizes.max).max(header.len() as u64 + bytes);
         let file = self.create_file(number, &header, len).inspect_err(|_| {
-            // On a full disk, this file may hold the last free space, and an operator would not think to
-            // delete it.
+            // On a full disk, the unfinished file may use up the last free space, and an operator would not
+            // think to delete it.
             let _ = self.files.remove(UNFINISHED);
         })?;
         self.seq = seq;

@@ -1,5 +1,5 @@
-//! A backup copy of the hard state: a file with two slots that are written alternately, so that one is always
-//! intact. Each new state is written to the log first.
+//! A backup copy of the hard state (Raft's term and vote): a file with two slots that are written
+//! alternately, so that one is always intact. Each new state is written to the log first.
 
 use ovid_agent::Index;
 

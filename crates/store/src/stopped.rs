@@ -22,8 +22,8 @@ pub struct StoppedStore {
 }
 
 impl StoppedStore {
-    /// Opens the store in this folder. Fails if there is no store, if a server is using it, or if its rows
-    /// are unreadable.
+    /// Opens the store in this folder. Fails if there is no store, if a server is using it, or if its
+    /// snapshot is unreadable.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let failed = |source| StoreError::Io { doing: "read", path: path.to_owned(), source };
         let (folder, in_use) = Folder::open_to_inspect(path).map_err(failed)?;
@@ -40,7 +40,7 @@ impl StoppedStore {
         Ok(Self { path: path.to_owned(), log, rows })
     }
 
-    /// Returns the last entry that the rows cover.
+    /// Returns the last entry that the snapshot covers.
     pub fn applied(&self) -> &Applied {
         &self.rows.progress().applied
     }

@@ -1,9 +1,11 @@
 //! Byte stuffing (COBS): an encoding without zero bytes, so that zero can delimit records.
 //!
-//! With length prefixes instead, one damaged length would lose everything after it, and searching for the
-//! next record could match bytes that a client had put *inside* a record. Source: Cheshire and Baker,
-//! "Consistent Overhead Byte Stuffing" (SIGCOMM 1997). Unlike in the paper, every run ends with a final
-//! group, even if that group is empty, so that a reader can detect a missing end.
+//! If records had length prefixes instead, one damaged length would lose everything after it, and searching
+//! for the next record could match bytes that a client had put *inside* a record.
+//!
+//! Source: Cheshire and Baker, "Consistent Overhead Byte Stuffing" (SIGCOMM 1997). Each run of non-zero bytes
+//! is encoded as one or more length-prefixed groups. Unlike in that paper, a run always ends with a group
+//! that is shorter than the maximum, even an empty one, so that a reader can detect a missing end.
 
 use memchr::memchr;
 

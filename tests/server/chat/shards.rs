@@ -120,7 +120,7 @@ fn a_chat_is_restored_after_sharding_and_draining_a_box() {
 
     for fewer in [1, 2] {
         grown.write(&format!(r#""shards": {fewer}"#));
-        assert_refused(&grown.boxes.ovid("backup verify grid.json"), "it had 3 shards then");
+        assert_refused(&grown.boxes.ovid("backup verify grid.json"), "the service had 3 shards at that time");
     }
     grown.write(r#""shards": 3"#);
     grown.boxes.ovid("backup restore grid.json").ok();

@@ -199,7 +199,10 @@ fn requests_above_the_concurrency_limit_wait() {
     let too_late = |why: &str| format!("{{\"error\":\"{why}\"}}");
     assert_eq!(
         replies(&mut world),
-        [(endless, too_late("the service takes too long")), (waiting, too_late("too many requests"))]
+        [
+            (endless, too_late("the service did not respond in time")),
+            (waiting, too_late("too many requests"))
+        ]
     );
 }
 

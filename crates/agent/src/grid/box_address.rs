@@ -1,4 +1,4 @@
-//! The address of a box, in its canonical form.
+//! The address of a box (a server that hosts the agents of a configuration), in its canonical form.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};

@@ -56,12 +56,12 @@ impl HttpSettings {
             && !access.names_this_machine(host)
         {
             let why = format!(
-                "{host} is not a known name of this machine; to allow it, add its address to the origins"
+                "{host} is not a known name of this machine; to allow it, add its URL to the allowed origins"
             );
             return Err(HttpResponse::error(403, why));
         }
         if access.is_foreign(request) {
-            return Err(HttpResponse::error(403, "pages of other sites may not use this port"));
+            return Err(HttpResponse::error(403, "cross-site requests are not allowed on this port"));
         }
         if !access.is_limited() {
             return Ok(None);
@@ -103,7 +103,7 @@ impl HttpSettings {
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn too_late() -> HttpResponse {
-        HttpResponse::error(504, "the service takes too long")
+        HttpResponse::error(504, "the service did not respond in time")
     }
 }
 

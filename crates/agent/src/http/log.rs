@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_due_when_it_is_committed_and_a_read_immediately() {
+    fn a_write_is_returned_once_committed_and_a_read_is_returned_immediately() {
         let (mut out, exchange) = (Outbox::<()>::default(), Exchange(7));
         let ask = |method: &str, out: &mut Outbox<()>| {
             let request = HttpRequest::new(method, "/x").with_body("text");

@@ -31,7 +31,7 @@ pub fn plain(bytes: &[u8]) -> Result<String, NotText> {
         not_text(error.as_bytes(), at, described(error.as_bytes()[at]))
     })?;
     if let Some(at) = text.find('\0') {
-        let what = "a null character, as UTF-16 without a byte order mark has".to_owned();
+        let what = "a null character, which suggests UTF-16 without a byte order mark".to_owned();
         return Err(not_text(text.as_bytes(), at, what));
     }
     if !text.contains('\r') {
@@ -200,7 +200,7 @@ mod tests {
         assert!(error(b"a\r\r\x93b\x94").starts_with("line 3 has the byte \\x93 (“ in Windows-1252), "));
         assert!(error(b"\x81").starts_with("line 1 has the byte \\x81, "));
         let unmarked: Vec<u8> = "{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(error(&unmarked).starts_with("line 1 has a null character, as UTF-16 without"));
+        assert!(error(&unmarked).starts_with("line 1 has a null character, which suggests UTF-16 without"));
     }
 
     #[test]

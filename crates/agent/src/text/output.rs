@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use super::printable;
 
-/// Marks a broken pipe as that of a command's output, to distinguish it from a broken socket.
+/// Marks a broken pipe error as coming from a command's output, to distinguish it from a broken socket.
 #[derive(Debug, Error)]
 #[error("standard output was closed")]
 struct ClosedOutput;

@@ -1,4 +1,4 @@
-//! The frames of `gen_hypar`, an Erlang implementation of the overlay from 2012.
+//! The frames of `gen_hypar`, an Erlang implementation of the `HyParView` overlay from 2012.
 //!
 //! The node that opens a connection sends `hypar`, followed by a frame that states the connection's purpose
 //! and usually the node's ID. After that, the connection is a link on which both sides send frames. A frame
@@ -100,7 +100,7 @@ pub enum HyparError {
         place: &'static str,
     },
     /// Fields are missing, or there are too many.
-    #[error("the fields of a frame with the tag {tag} cannot have {bytes} bytes")]
+    #[error("{bytes} bytes is an invalid length for the fields of a frame with the tag {tag}")]
     BadLength {
         tag: u8,
         /// The length of the fields.

@@ -238,7 +238,7 @@ mod tests {
         }
 
         #[test]
-        fn frames_are_the_same_one_by_one(
+        fn reading_one_frame_at_a_time_gives_the_same_frames(
             frames in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..20),
             reads in proptest::collection::vec(1..30_usize, 1..40),
         ) {

@@ -1,4 +1,4 @@
-//! The framing of connections to programs outside the grid.
+//! The framing of an agent's connections to clients and external services.
 
 use memchr::memchr;
 
@@ -21,7 +21,7 @@ pub enum Framing {
     },
 }
 
-/// The data that one read has completed.
+/// The data that became complete with one read from a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pieces<'a> {
     /// Bytes ([`Framing::Raw`]).

@@ -8,7 +8,7 @@ use ovid_agent::{AgentBytes, Key, Outcome, Peer, Port};
 /// A pending request.
 #[derive(Debug)]
 pub(super) struct Call {
-    /// The recipient of the response, or `None` if the front's console sent the request.
+    /// The recipient of the response, or `None` if the front's built-in client sent the request.
     pub(super) client: Option<Peer>,
     pub(super) port: Port,
     pub(super) shard: usize,

@@ -18,8 +18,9 @@ pub(super) struct ShardView {
     /// Incremented whenever requests switch to another member.
     pub(super) generation: u64,
     progress: Option<Progress>,
-    /// The member that sent the last parcel. Receipts go to this member even while it is suspected, because
-    /// requests for frozen keys are retried until the receipts arrive.
+    /// The member that sent the last parcel (a batch of migrating keys). The receipts that acknowledge
+    /// parcels go to this member even if it seems to have failed: requests for the migrating keys keep
+    /// failing until the receipts arrive.
     sender: Option<Peer>,
 }
 
@@ -118,7 +119,8 @@ impl Front {
         let sources = self.shards.get(..latest.from as usize);
         let is_over = sources.is_some_and(|sources| sources.iter().all(|view| view.progress == finished));
         self.divided = self.divided.max(if is_over { latest.to } else { latest.from });
-        // A migration freezes keys, so start one only if the target shards are running.
+        // Keys are unavailable while they migrate, so start a migration only if the target shards are
+        // running.
         let may_grow = shard == 0 && self.shards.iter().all(|view| view.leader.is_some());
         let to = if self.divided >= latest.to && may_grow { self.shard_count() } else { latest.to };
         if shard < self.divided as usize && progress.may_begin(self.divided, to) {

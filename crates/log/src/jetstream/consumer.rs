@@ -54,7 +54,8 @@ struct Consumer {
     delivered: u64,
     /// Whether the last applied message still has to be compared with the stream's copy.
     must_compare: bool,
-    /// The last sequence number in the stream info. `is_current` is set once that message is applied.
+    /// The last sequence number in the stream info. `is_current` is set once the message with that number is
+    /// applied.
     end: Index,
     is_current: bool,
     /// The reply subject of an unanswered flow control request.
@@ -108,7 +109,7 @@ impl JetStream {
         self.connection.close(self.clock);
     }
 
-    /// Builds the error for a stream that no longer contains messages that were applied.
+    /// Builds the error for a stream that has lost messages which a member has already applied.
     pub(super) fn data_loss(&self, what: &str) -> Problem {
         Problem::Permanent(format!(
             "the stream {} {what}: check \"servers\" and start all members; if the stream is lost, delete what is left of it \
@@ -203,8 +204,11 @@ impl JetStream {
         let (position, end) = (self.state.position, info.last);
         (self.reading.last_known, self.reading.message_bytes_max) = (end, info.message_bytes_max);
         if end < needed {
-            return self
-                .pause(self.data_loss(&format!("ends with message {end}, but {needed} were applied")));
+            return self.pause(
+                self.data_loss(&format!(
+                    "ends with message {end}, but a member has applied {needed} messages"
+                )),
+            );
         }
         if info.first.0 > position.0 + 1 {
             return self.on_gap(info.first);
@@ -230,7 +234,7 @@ impl JetStream {
         self.stop_consumer();
         if !self.fetch(upto) {
             self.pause(self.data_loss(&format!(
-                "was purged of the messages {from} to {upto}, which no running member has"
+                "no longer contains messages {from} to {upto}, and no running member has them"
             )));
         }
     }
@@ -272,7 +276,7 @@ impl JetStream {
         match sequence.cmp(&self.state.position) {
             Ordering::Equal if crc32fast::hash(payload) != self.state.checksum => {
                 return self.pause(self.data_loss(&format!(
-                    "was replaced, since its message {sequence} is not the one that was applied"
+                    "was replaced: its message {sequence} differs from the one that this member applied"
                 )));
             }
             Ordering::Less | Ordering::Equal => {}

@@ -1,4 +1,5 @@
-//! A member's local storage: a copy of the stream, and the service's snapshot rows.
+//! A member's local storage: a copy of the stream, and the service's snapshot, which consists of key-value
+//! pairs called rows.
 //!
 //! An entry's index is the sequence number of its message. Its record is the digest of all earlier messages,
 //! followed by the message. The digest ensures that an entry is only applied after the right history, even on
@@ -31,11 +32,12 @@ pub(super) struct Disk {
     /// The bytes applied since rows were last requested. `rows_at` is when they are requested next.
     rows_bytes: usize,
     rows_at: Option<Time>,
-    /// Whether a request for rows is outstanding. A service without rows never responds, so it is asked only
-    /// once.
+    /// Whether a request for rows is outstanding. A service that keeps no rows never responds, so it is asked
+    /// only once.
     awaits_rows: bool,
     rows_written: Lsn,
-    /// The last index of the next compaction. `compact_bytes` counts the bytes applied since this was set.
+    /// The index up to which the next compaction will remove entries. `compact_bytes` counts the bytes
+    /// applied since this index was chosen.
     compact_upto: Index,
     compact_bytes: u64,
 }
@@ -77,8 +79,11 @@ impl JetStream {
                  or move the folder away to start without its records"
                 .to_owned());
         }
-        let unusable =
-            |why: String| format!("{why}: move its folder away and restart it to read the log again");
+        let unusable = |why: String| {
+            format!(
+                "{why}: move the member's folder away and restart the member, so that it reads the log again"
+            )
+        };
         self.state =
             state_of(applied).map_err(|error| unusable(format!("its rows cannot be used ({error})")))?;
         let next = Index(applied.index.0 + 1);

@@ -19,7 +19,8 @@ use crate::replicated::{Change, ChangeError, LogOutput, MemberId};
 pub(super) struct Leadership {
     /// The term for which the service was told that it is the leader.
     reported: Option<Term>,
-    /// The election timer: at the given time, this member claims the term after the given one.
+    /// The election timer. When the time is reached, this member claims leadership of the term that follows
+    /// the stored term.
     claim: Option<(Term, Time)>,
     change: Option<PendingChange>,
 }
@@ -137,7 +138,7 @@ impl JetStream {
     /// Allows this member to recreate a lost stream. The new stream continues after the last applied message.
     fn recreate_stream(&mut self, member: &str) -> Result<(), String> {
         if member != self.name {
-            return Err(format!("this is {}: run the command on {member}", self.name));
+            return Err(format!("this member is {}: run the command on {member}", self.name));
         }
         if !self.reading.is_stream_missing {
             let stream = &self.settings.stream;
@@ -147,7 +148,7 @@ impl JetStream {
         }
         if self.furthest_position() > self.state.position {
             return Err(
-                "another member has applied more: run the command on the member with the highest `applied`"
+                "another member has applied more messages: run the command on the member with the highest `applied`"
                     .to_owned(),
             );
         }

@@ -269,8 +269,7 @@ impl JetStream {
         let Some(fetching) = self.take_fetching(id, 0) else { return };
         for record in records {
             let Some(message) = message_after(&self.state, record) else {
-                let what =
-                    "its records differ from those of another member: move the folder of the wrong one away";
+                let what = "its records differ from those of another member: decide which member has the wrong log, and move that member's folder away";
                 return self.report(Problem::Permanent(what.to_owned()));
             };
             self.append(&message);
@@ -299,7 +298,9 @@ impl JetStream {
                 self.end_serving(|_, _| true);
                 self.install(applied, state);
             }
-            _ => self.report(Problem::Transient("the rows of another member cannot be used".to_owned())),
+            _ => self.report(Problem::Transient(
+                "the snapshot received from another member cannot be used".to_owned(),
+            )),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! This member's pending records and barriers, which it tracks until it reads them back from the stream. If
-//! none arrives for a while, all of them are republished.
+//! This member's pending records and read barriers. The member tracks them until it reads them back from the
+//! stream. If none comes back for a while, it republishes all of them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use super::state::{self, Body, HEADER_BYTES_MAX, MESSAGE_BYTES_MAX, Publication}
 use crate::raft::RECORD_BYTES_MAX;
 use crate::replicated::LogOutput;
 
-/// All offsets refer to the byte stream of this member's session.
+/// The pending proposals. A session (one run of the member) publishes its records as a single byte stream,
+/// and all offsets refer to that byte stream.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     has_session: bool,
@@ -26,8 +27,8 @@ pub(super) struct Proposals {
     in_flight: VecDeque<u64>,
     /// The offset of the first byte that has never been published.
     unpublished: u64,
-    /// The pending records, each with the offset at which it completes. `barriers` holds barrier tokens in
-    /// the same way.
+    /// The pending records, each with its end offset. `barriers` holds the barrier tokens, each with the
+    /// offset that must be applied before the barrier completes.
     records: VecDeque<(u64, Bytes)>,
     barriers: VecDeque<(u64, u64)>,
     resend_at: Option<Time>,
@@ -63,7 +64,7 @@ impl Proposals {
         (self.opening, self.resend_at) = (None, None);
     }
 
-    /// Brings the retransmission forward after the servers have rejected a message.
+    /// Schedules an earlier retransmission, because the servers have rejected a message.
     pub(super) fn resend_soon(&mut self, clock: Time) {
         self.resend_at = self.resend_at.map(|at| at.min(clock + RESEND_TIMEOUT / 4));
     }

@@ -27,9 +27,9 @@ pub(super) struct Publication {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Opens a session, provided that `replaces` is the member's current session (0 if it has none). So a
-    /// late message from an earlier start cannot close a session. The first `Open` in a stream starts the
-    /// log.
+    /// Opens a session, provided that `replaces` is the member's current session (0 if it has none). This
+    /// condition keeps a late message from an earlier run of the member from closing the current session. The
+    /// first `Open` in a stream starts the log.
     Open {
         member: String,
         service: String,
@@ -185,7 +185,7 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
 const MAGIC: [u8; 5] = *b"\0ovid";
 const FORMAT_VERSION: u8 = 1;
 const LENGTH_BYTES: usize = 4;
-/// An upper bound on a message's overhead, in addition to its session bytes.
+/// An upper bound on the number of bytes that a message adds to its payload.
 pub(super) const HEADER_BYTES_MAX: usize = 64;
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 

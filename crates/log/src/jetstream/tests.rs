@@ -25,7 +25,7 @@ fn filled(keeps_rows: bool) -> Cluster {
 fn assert_trouble(cluster: &mut Cluster, peer: Peer, expected: &str) {
     cluster.run_ms(6000);
     let trouble = cluster.status(peer).trouble.unwrap_or_default();
-    assert!(trouble.contains(expected), "{trouble:?}, and not {expected:?}");
+    assert!(trouble.contains(expected), "expected {expected:?} in {trouble:?}");
 }
 
 fn inject_fault(cluster: &mut Cluster) {
@@ -99,7 +99,7 @@ fn purged_messages_come_from_another_member_as_entries_or_as_rows() {
         cluster.world.crash(MEMBERS[0]);
         cluster.world.crash(MEMBERS[1]);
         cluster.restart(MEMBERS[2], Some(Damage::Everything));
-        assert_trouble(&mut cluster, MEMBERS[2], "was purged of the messages 1 to");
+        assert_trouble(&mut cluster, MEMBERS[2], "no longer contains messages 1 to");
         cluster.restart(MEMBERS[0], None);
         cluster.restart(MEMBERS[1], None);
         cluster.settle();
@@ -136,7 +136,7 @@ fn a_lost_stream_is_detected_and_recreated_only_on_command() {
 }
 
 #[test]
-fn the_leader_changes_on_command_and_when_it_loses_the_servers_but_not_the_members() {
+fn the_leader_is_replaced_on_command_or_when_cut_off_from_nats_but_not_from_its_peers() {
     let mut cluster = filled(true);
     assert_eq!(cluster.ask(MEMBERS[0], "log transfer m3"), "ok");
     assert!(cluster.ask(MEMBERS[0], "log transfer x").starts_with("error refused"));
@@ -168,7 +168,7 @@ fn a_stream_is_not_shared_with_another_service_or_a_member_of_the_same_name() {
 }
 
 #[test]
-fn neither_engine_changes_the_folder_of_the_other() {
+fn raft_and_jetstream_do_not_modify_each_others_folder() {
     let (mut cluster, peer) = (filled(false), MEMBERS[0]);
     let start_raft = |cluster: &mut Cluster| {
         let raft = cluster.member_on(Raft::new(Options::default(), "m1", ["m1"], 1), peer);

@@ -1,4 +1,4 @@
-//! Applies committed entries to the service in order, and each record exactly once.
+//! Applies committed entries to the service in order, and ensures that each record is applied exactly once.
 
 use ovid_agent::{Entry, Index};
 

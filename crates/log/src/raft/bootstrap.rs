@@ -3,20 +3,22 @@
 //! **Problem.** A member with an empty disk cannot tell whether the log is new or its disk was wiped. If a
 //! majority of such members bootstrapped a new log, acknowledged records would be lost.
 //!
-//! **Rule.** Each disk gets a random ID when it is first used. A log is bootstrapped once all its initial
-//! voters are online and none of them knows of an existing log. After [`BOOTSTRAP_TIMEOUT`], a majority is
-//! enough. The first of these voters by name chooses the log ID and records the founders: the participating
-//! members and their disk IDs. A member that later appears with a different disk has lost its data, and does
-//! not participate until it is repaired (see [`repair`](super::repair)). Members with different log IDs
-//! ignore each other and log a warning.
+//! **Rule.** Each disk gets a random ID when it is first used. Members exchange their disk IDs and log IDs in
+//! a handshake (the [`Founding`] message, which the code calls a greeting). A log is bootstrapped once all
+//! its initial voters are online and none of them knows of an existing log. After [`BOOTSTRAP_TIMEOUT`], a
+//! majority is enough. The online voter whose name sorts first chooses the log ID and records the founders:
+//! the participating members and their disk IDs. A member that later appears with a different disk has lost
+//! its data, and does not participate until it is repaired (see [`repair`](super::repair)). Members with
+//! different log IDs ignore each other and log a warning.
 //!
 //! **Guarantee.** No record is lost as long as fewer than half of the voters have lost their disks. A voter
 //! that has never been online counts as having lost its disk. If more disks are lost, a second log may be
 //! bootstrapped, and its members reject the members of the old log.
 //!
-//! A log with a [goal](super::goal) uses a stricter bootstrap rule.
+//! A log whose voters follow a configuration file (a [goal](super::goal)) uses a stricter bootstrap rule.
 //!
-//! Logs created by version 0.1 have no ID. A log entry assigns one as soon as all members support it.
+//! Logs created by version 0.1 have no ID. The leader assigns one through a log entry as soon as all members
+//! support log IDs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -50,12 +52,12 @@ pub(super) struct LogIdentity {
     /// Whether this member enforces the bootstrap rule in the module documentation.
     pub(super) checked: bool,
     pub(super) own: Founding,
-    /// The latest greeting from each peer since its link came up.
+    /// The latest handshake from each peer since its link came up.
     greeted: BTreeMap<MemberId, Founding>,
     /// The peers that belong to a different log.
     foreign_members: BTreeSet<MemberId>,
     /// When this member started waiting for bootstrap. While it waits, `greet_at` is the time of the next
-    /// round of greetings and `greetings` counts the rounds.
+    /// round of handshakes and `greetings` counts the rounds.
     since: Time,
     greet_at: Option<Time>,
     greetings: u64,
@@ -75,7 +77,7 @@ impl LogIdentity {
         self.foreign_members.contains(&member)
     }
 
-    /// Forgets a peer's greeting, because the peer may come back with a different disk.
+    /// Forgets a peer's handshake, because the peer may come back with a different disk.
     pub(super) fn forget(&mut self, member: MemberId) {
         self.greeted.remove(&member);
         self.foreign_members.remove(&member);
@@ -106,7 +108,7 @@ impl Raft {
         self.rng.number().max(1)
     }
 
-    /// Sends a greeting, which carries this member's log identity.
+    /// Sends the handshake, which carries this member's log identity.
     pub(super) fn greet(&mut self, member: MemberId) {
         let is_known = self.identity.own.begun || self.disk.has(self.state_lsn);
         if self.identity.checked && self.phase == Phase::Running && is_known && !self.hides_log_from(member) {
@@ -118,16 +120,16 @@ impl Raft {
         }
     }
 
-    /// Whether to withhold the greeting from `member`. This applies when this member has lost its hard state,
-    /// including the list of founders. A peer that is still waiting for bootstrap would conclude from the
-    /// empty list that it is not a founder, so another member has to greet that peer first.
+    /// Whether to withhold the handshake from `member`. This applies when this member has lost its persistent
+    /// state, including the list of founders. A peer that is still waiting for bootstrap would conclude from
+    /// the empty list that it is not a founder, so that peer must first get the handshake of another member.
     fn hides_log_from(&self, member: MemberId) -> bool {
         let own = &self.identity.own;
         let has_forgotten = own.begun && own.founders.is_empty() && self.repair.is_some();
         has_forgotten && !self.identity.greeted.get(&member).is_some_and(|theirs| theirs.begun)
     }
 
-    /// Greets all peers. Until the log is bootstrapped, this also schedules the next round.
+    /// Sends the handshake to all peers. Until the log is bootstrapped, this also schedules the next round.
     pub(super) fn greet_all(&mut self) {
         for member in self.up.clone() {
             self.greet(member);
@@ -148,7 +150,7 @@ impl Raft {
             let names = self.names_of(&missing);
             let needed = if self.goal.is_some() { "all" } else { "most" };
             self.warn(format!(
-                "the log has not begun: it needs {needed} of its members, and {names} cannot be reached"
+                "the log cannot be bootstrapped: it needs {needed} of its members, and {names} cannot be reached"
             ));
         }
     }
@@ -167,7 +169,7 @@ impl Raft {
         self.goal.as_ref().map_or(self.members.latest(), |goal| &goal.possible)
     }
 
-    /// Returns the awaited members that have not sent a greeting.
+    /// Returns the members that bootstrap waits for and that have not sent a handshake yet.
     fn missing_voters(&self) -> BTreeSet<MemberId> {
         let mut missing = self.awaited().all_voters();
         missing.retain(|id| *id != self.id && !self.identity.greeted.contains_key(id));
@@ -176,8 +178,8 @@ impl Raft {
 
     /// Bootstraps the log if this member is the designated founder and enough other members are online.
     fn bootstrap_if_ready(&mut self) {
-        // Founders are identified by their disk IDs, so this member's ID must be durable first. This function
-        // runs again when it is.
+        // Founders are identified by their disk IDs, so this member's disk ID must be durable first. This
+        // function is called again once that write completes.
         if !self.disk.has(self.state_lsn) {
             return;
         }
@@ -218,7 +220,7 @@ impl Raft {
         if !missing.is_empty() {
             let names = self.names_of(missing);
             self.warn(format!(
-                "the log begins without {names}: until they join, it survives the loss of fewer disks"
+                "the log is bootstrapped without {names}: until they join, it survives the loss of fewer disks"
             ));
         }
         self.out.note(|| format!("raft: begins log {:x}", self.identity.own.log));
@@ -262,7 +264,7 @@ impl Raft {
         self.identity.own.log = theirs.log;
         self.identity.own.founders.clone_from(&theirs.founders);
         if !was_there && self.rules.damage_is_repaired {
-            let text = "this server's disk is empty, and the log exists: the server rejoins once it has copied the log from the other members";
+            let text = "this server's disk is empty, but the log already exists: the server rejoins once it has copied the log from the other members";
             if !self.should_stand_by() {
                 self.warn(text.to_owned());
             }
@@ -306,7 +308,7 @@ impl Raft {
             let name = self.members.latest().named([&from]).remove(0).1;
             let name = if name.is_empty() { from.to_string() } else { name };
             let text = format!(
-                "{name} belongs to another log ({other:x}, and this one is {own:x}): nothing is exchanged with it. Decide which log to keep. Stop each server of \
+                "{name} belongs to another log (ID {other:x}; this log has ID {own:x}), so it is ignored. Decide which log to keep. Stop each server of \
                  the other log, move its data folder away, and restart it: it then copies the log from the remaining servers"
             );
             self.warn(text);
@@ -326,7 +328,7 @@ impl Raft {
         }
         if self.follower.leader.is_some() {
             return Err(
-                "the log has a leader, so nothing is lost: use `log remove` or `log voters` to change its members"
+                "the log has a leader, so it does not need to be recovered: use `log remove` or `log voters` to change its members"
                     .to_owned(),
             );
         }
@@ -395,5 +397,5 @@ impl Raft {
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The additional wait for each earlier voter, in name order, that is missing.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
-/// About 8 s with the default timeouts.
+/// The number of handshake rounds before the first warning. They take about 8 s with the default timeouts.
 const GREETINGS_BEFORE_WARNING: u64 = 16;

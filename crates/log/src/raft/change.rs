@@ -13,7 +13,8 @@ use super::message::Message;
 use super::progress::Progress;
 use crate::replicated::{Change as RequestedChange, ChangeError, LogOutput, MemberId};
 
-/// Limits an encoded membership, because the hard state has a size limit and holds several during a change.
+/// The maximum size of an encoded membership. The persistent state has a size limit, and it holds several
+/// memberships during a change.
 const MEMBERS_BYTES_MAX: usize = 480;
 /// Catch-up is aborted after this many election timeouts without progress.
 const CATCH_UP_TIMEOUTS_MAX: u32 = 20;
@@ -213,7 +214,7 @@ impl Raft {
                 goal.learners.remove(&id);
                 goal.voters.remove(&id);
                 if goal.voters.is_empty() {
-                    return Err(format!("{name:?} is the last one with a vote"));
+                    return Err(format!("{name:?} is the last voter and cannot be removed"));
                 }
             }
             RequestedChange::SetVoters(names) => {
@@ -229,7 +230,7 @@ impl Raft {
             RequestedChange::Transfer(name) => {
                 let to = known(name)?;
                 if !before.voters.contains(&to) {
-                    return Err(format!("{name:?} has no vote and cannot lead"));
+                    return Err(format!("{name:?} is not a voter, so it cannot become the leader"));
                 }
                 let until = self.now + self.options.election * 2;
                 return Ok((to != self.id).then_some(Stage::Transfer { to, until }));
@@ -395,7 +396,7 @@ impl Raft {
 
     fn advance_transfer(&mut self, requester: Requester, to: MemberId, until: Time) -> Option<Stage> {
         if self.now >= until {
-            let error = ChangeError::TimedOut(format!("{to} did not take over"));
+            let error = ChangeError::TimedOut(format!("{to} did not take over as the leader"));
             self.answer_change(requester, Err(error));
             self.batch.is_due = true;
             return None;

@@ -1,5 +1,7 @@
-//! Tracks the writes that are not yet durable and the actions that wait for them. Also defines the hard
-//! state.
+//! Tracks the disk writes that are not yet durable, and the actions that wait for them. Writes are numbered
+//! in order with a log sequence number (LSN). In this file, "stored" means durable on this member's own disk.
+//!
+//! Also defines [`HardState`], the state that Raft persists in addition to the log entries.
 
 use std::collections::VecDeque;
 
@@ -20,7 +22,8 @@ pub(super) enum Deferred {
     Campaign(Term),
     /// Record that the snapshot on disk covers the log up to this index.
     RowsStored(Index),
-    /// Send greetings, now that the disk ID is durable.
+    /// Send the handshake to all peers, now that the random ID of this member's disk, which the handshake
+    /// carries, is durable.
     Greet,
     /// Start the first election of a log that this member has just bootstrapped.
     Elect,
@@ -33,10 +36,10 @@ pub(super) enum Deferred {
 pub(super) struct Disk {
     submitted: Lsn,
     stored: Lsn,
-    /// The appends in flight, as runs of consecutive entries with consecutive LSNs. Each run stores its last
-    /// LSN, its last index and its length.
+    /// The entries that are being written, grouped into runs in which both the indexes and the LSNs are
+    /// consecutive. Each run is described by its last LSN, its last index and its length.
     appends: VecDeque<Appends>,
-    /// The last durable entry that has not been truncated.
+    /// The last entry of the current log that is durable. Truncation lowers it.
     stored_index: Index,
     deferred: VecDeque<(Lsn, Deferred)>,
 }
@@ -105,7 +108,7 @@ impl Disk {
         }
     }
 
-    /// Forgets all stored entries, because a snapshot is about to replace the log.
+    /// Resets the tracking of entries, because a snapshot is about to replace the log.
     pub(super) fn restart(&mut self) {
         self.appends.clear();
         self.stored_index = Index(0);
@@ -137,13 +140,15 @@ impl Disk {
         }
     }
 
-    /// Removes and returns the next action whose write is durable.
+    /// Removes and returns the first deferred action that can run, because the write that it waits for is
+    /// durable.
     pub(super) fn due(&mut self) -> Option<Deferred> {
         let position = self.deferred.iter().position(|(until, _)| *until <= self.stored)?;
         self.deferred.remove(position).map(|(_, what)| what)
     }
 
-    /// Drops the deferred messages, which may be stale.
+    /// Drops the messages that are waiting for a write. Called when a new term or a disk failure makes them
+    /// obsolete.
     pub(super) fn drop_deferred_sends(&mut self) {
         self.deferred.retain(|(_, what)| !matches!(what, Deferred::Send(..)));
     }
@@ -154,11 +159,12 @@ impl Disk {
 pub(super) struct HardState {
     pub(super) term: Term,
     pub(super) voted_for: Option<MemberId>,
-    /// Whether this member's log is under repair.
+    /// Whether this member's log was damaged and is being recovered from the leader.
     pub(super) repairing: bool,
-    /// The memberships that are newer than the one in the snapshot.
+    /// The known cluster memberships, oldest first, each with the index of the entry that set it.
     pub(super) members: Vec<(Index, Membership)>,
-    /// The log's identity. Version 0.1 did not store it.
+    /// The IDs of the log, of this disk, and of the members that bootstrapped the log. Version 0.1 did not
+    /// store them.
     pub(super) founding: Option<Founding>,
 }
 
@@ -202,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_stored_one_by_one_even_if_they_were_written_together() {
+    fn the_durable_index_can_advance_to_the_middle_of_a_run_of_appends() {
         let mut disk = Disk::new(Index(4));
         for index in 5..=8 {
             disk.append(Index(index));
@@ -218,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_was_replaced_counts_only_when_the_new_one_is_stored() {
+    fn an_overwritten_index_is_durable_only_once_the_new_entry_is_durable() {
         let mut disk = Disk::new(Index(0));
         for index in 1..=3 {
             disk.append(Index(index));
@@ -233,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_action_is_due_when_its_write_is_stored() {
+    fn a_deferred_action_is_due_when_its_write_is_durable() {
         let mut disk = Disk::new(Index(0));
         let (one, two) = (disk.write(), disk.write());
         disk.defer(two, Deferred::RowsStored(Index(2)));

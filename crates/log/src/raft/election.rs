@@ -279,12 +279,12 @@ impl Raft {
         self.pending_reads.mark_unsent();
     }
 
-    /// Stores the hard state: term, vote and membership.
+    /// Writes the hard state (term, vote and membership) to disk.
     pub(super) fn persist(&mut self) {
         let mut founding = self.identity.own.clone();
         if self.members.history().len() > 1 {
-            // During a membership change, the hard state has no room for the founders. They are only needed
-            // during bootstrap.
+            // During a membership change, the hard state has no room for the list of members that
+            // bootstrapped the log. That list is only needed during bootstrap.
             founding.founders.clear();
         }
         let state = HardState {

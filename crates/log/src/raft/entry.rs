@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn records_share_memory_until_it_is_used_up() {
+    fn records_of_any_size_can_be_encoded_into_the_shared_buffer() {
         let mut encoder = RecordEncoder::default();
         let long = vec![7; 3 * CHUNK_BYTES];
         for (number, record) in [b"a".as_slice(), &long, b"b"].into_iter().enumerate() {

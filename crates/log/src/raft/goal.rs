@@ -1,13 +1,14 @@
-//! Reconciles a log's voters with the desired membership in a configuration ([`Goal`]).
+//! Reconciles a log's voters with its [`Goal`], the desired membership according to a configuration.
 //!
 //! **Problem.** A configuration names the voters that a log should have, which may differ from its current
 //! voters. Members receive a new configuration at different times, and all voters in the new configuration
 //! may have empty disks.
 //!
 //! **Rules.**
-//! - The log is bootstrapped only when every possible member, including the standbys, has reported that it
-//!   knows of no log. The first possible member is the founder, whether or not it is a voter. The others
-//!   learn the initial voters from a member that already knows them ([`Message::Joining`]).
+//! - The log is bootstrapped only when every possible member has reported that it knows of no log. The
+//!   possible members are the voters and the standbys, which hold no data but may become voters later. The
+//!   first possible member bootstraps the log, whether or not it is a voter. The others learn the initial
+//!   voters from a member that already knows them ([`Message::Joining`]).
 //! - Only the leader changes the voters. It uses joint consensus, and waits until all voters in its goal have
 //!   the log.
 //! - A member that should not be a voter and hears from no leader asks whether it is still needed. The leader
@@ -52,7 +53,8 @@ impl Raft {
         self.goal.as_ref().is_some_and(|goal| !goal.voters.is_voter(self.id))
     }
 
-    /// Whether this member is an idle standby: the goal excludes it, and it has neither entries nor a vote.
+    /// Whether this member is an idle standby: the goal excludes it, it has no entries, and it is not a
+    /// voter.
     pub(super) fn stands_by(&self) -> bool {
         let votes = self.repair.is_none() && self.members.latest().is_voter(self.id);
         self.should_stand_by() && self.log.last() == Index(0) && !votes

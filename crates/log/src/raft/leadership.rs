@@ -21,7 +21,7 @@ pub(super) struct Leadership {
     pub(super) progress: BTreeMap<MemberId, Progress>,
     /// The current heartbeat round. Rounds are numbered from 1.
     pub(super) round: u64,
-    /// The start times of the last round that a quorum has answered and of all later rounds.
+    /// The start time of each heartbeat round, from the last round that a quorum has answered onwards.
     pub(super) rounds: VecDeque<(u64, Time)>,
     pub(super) unconfirmed_reads: Vec<UnconfirmedRead>,
     /// The next expected record number of each session that has proposed in this term.

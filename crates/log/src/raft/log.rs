@@ -98,7 +98,8 @@ impl Log {
         self.base
     }
 
-    /// Whether a log with this last entry is at least as up to date as this one (Raft, section 5.4.1).
+    /// Whether a log whose last entry has index `last` and term `last_term` is at least as up to date as this
+    /// log (Raft, section 5.4.1).
     pub(super) fn is_no_newer_than(&self, last: Index, last_term: Term) -> bool {
         (last_term, last) >= (self.last_term(), self.last)
     }

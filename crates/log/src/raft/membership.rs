@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_more_than_half_of_each_side() {
+    fn a_quorum_needs_a_majority_of_both_the_old_and_the_new_voters() {
         let mut members = Membership::of_voters(["a", "b", "c", "d"]);
         let two = ids(&["a", "b"]);
         assert!(!members.has_quorum(|id| two.contains(&id)));

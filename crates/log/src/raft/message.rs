@@ -1,4 +1,5 @@
-//! The messages between members, and their encoding.
+//! The messages between Raft members, and their encoding. "Thesis" refers to Ongaro, "Consensus: Bridging
+//! Theory and Practice", 2014.
 
 use bytes::Bytes;
 use ovid_agent::{Applied, Entry, Index, Port, Row, Term, Wire, WireError};
@@ -28,7 +29,7 @@ pub enum Message {
     },
     /// Entries to append (`AppendEntries`; Raft, section 5.3).
     Append(Append),
-    /// The sender has stored the leader's log up to `stored`.
+    /// The leader's log is durable on the sender's disk up to `stored`.
     Appended {
         term: Term,
         stored: Index,
@@ -117,14 +118,15 @@ pub enum Message {
         /// The membership of the log.
         members: Vec<(Index, Membership)>,
     },
-    /// A greeting, which identifies the sender's log.
+    /// The handshake, which identifies the sender's log.
     Founding(Founding),
-    /// A greeting with the initial membership, for a member that is waiting to join a log with a goal.
+    /// A handshake that also carries the initial membership. It is sent to a member that is waiting to join a
+    /// log whose voters follow a configuration.
     Joining {
         founding: Founding,
         members: Membership,
     },
-    /// Asks whether the sender, which the goal excludes from the voters, may discard its data.
+    /// Asks whether the sender may discard its data, because the configuration no longer lists it as a voter.
     Leave,
     /// Confirms that the receiver is not a member as of the commit index `committed` in `term`.
     LeaveReply {
@@ -186,7 +188,7 @@ pub struct Snapshot {
     pub last: bool,
 }
 
-/// The identity of a member's log and disk, which members exchange as a greeting.
+/// The identity of a member's log and disk, which members exchange in their handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Founding {
     /// The log ID. It is 0 if the log has no ID or this member has not joined it yet.

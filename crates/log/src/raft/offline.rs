@@ -22,7 +22,7 @@ pub struct LaterRecords {
 }
 
 /// Extracts the records from `entries`, which follow the snapshot. `member` is the member's name, and `state`
-/// is its encoded hard state.
+/// is its encoded hard state (term, vote and membership).
 ///
 /// An entry is committed once a majority has it, so the records are known to be committed only if this member
 /// is the sole voter.

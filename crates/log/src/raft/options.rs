@@ -27,10 +27,11 @@ pub struct Options {
     pub pending_bytes_max: usize,
     /// The maximum number of this member's uncommitted proposals.
     pub pending_records_max: usize,
-    /// When the snapshot covers this many bytes of the log, the older half of them may be compacted.
+    /// The compaction threshold. When the entries that the snapshot covers reach this many bytes, the older
+    /// half of them may be removed from the log.
     pub compact_bytes: u64,
-    /// The delay between applying a record and requesting the service's changed snapshot rows. They are
-    /// requested earlier if 4 MiB of records have been applied.
+    /// The delay between applying a record and asking the service for the changes to its snapshot. The
+    /// service is asked earlier if 4 MiB of records have been applied.
     pub keep_after: Duration,
     /// The maximum size of a snapshot chunk.
     pub part_bytes_max: usize,
@@ -83,7 +84,7 @@ pub enum OptionsError {
     #[error("{0} has to be at least 1")]
     Zero(&'static str),
     /// The drift is too large for a usable lease.
-    #[error("a drift of {0} thousandths leaves no lease: expected fewer than 500")]
+    #[error("a clock drift of {0} thousandths is too large for a lease: it must be below 500")]
     Drift(u32),
 }
 

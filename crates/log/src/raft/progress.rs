@@ -75,7 +75,7 @@ impl Progress {
         }
     }
 
-    /// Records that the member has stored the log up to `stored`.
+    /// Records that the log is durable on the member up to `stored`.
     pub(super) fn acknowledge(&mut self, stored: Index) {
         self.matched = self.matched.max(stored);
         while self.inflight.front().is_some_and(|last| *last <= stored) {

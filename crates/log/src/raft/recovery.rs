@@ -19,7 +19,7 @@ pub(super) struct RecoveryPlan {
     compact_upto: Option<Index>,
     /// Restore the service from its snapshot.
     restore_service: bool,
-    /// Store the hard state, which has changed.
+    /// Write the hard state (term, vote and membership), which has changed.
     persist: bool,
     /// Whether the disk was used before.
     is_old: bool,
@@ -38,14 +38,17 @@ impl Raft {
 
     fn examine(&mut self, recovered: &Recovered) -> Result<RecoveryPlan, String> {
         if recovered.state.as_deref() == Some(JETSTREAM_STATE) {
-            return Err("its folder has a log on JetStream, but its \"log\" has no \"jetstream\"".to_owned());
+            return Err(
+                "its folder has a log on JetStream, but its \"log\" setting has no \"jetstream\" key"
+                    .to_owned(),
+            );
         }
         let applied = &recovered.applied;
         let mut plan = RecoveryPlan { restore_service: applied.index > Index(0), ..RecoveryPlan::default() };
         let mut meta_members = None;
         if plan.restore_service {
             let meta = Meta::decode(&applied.meta)
-                .map_err(|error| format!("the rows on the disk cannot be used: {error}"))?;
+                .map_err(|error| format!("the snapshot on the disk cannot be used: {error}"))?;
             meta_members = Some((meta.members_index, meta.members.clone()));
             (self.committed, self.applying.applied, self.follower.agreed) =
                 (applied.index, applied.index, applied.index);
@@ -90,7 +93,7 @@ impl Raft {
         }
         if last < applied.index {
             return Err(format!(
-                "the rows cover the log up to entry {}, but the log ends at entry {last}",
+                "the snapshot covers the log up to entry {}, but the log ends at entry {last}",
                 applied.index
             ));
         }
@@ -129,7 +132,7 @@ impl Raft {
     fn examine_damage(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) {
         let applied = recovered.applied.index;
         if recovered.damaged.iter().any(|(first, last)| *first <= applied && *last > applied) {
-            // Within the snapshot's range, only the term of the last entry is known for certain.
+            // Of the entries that the snapshot covers, only the last has a term that is known for certain.
             self.log = Log::new(applied, recovered.applied.term, self.options.cache_bytes_max);
             self.disk = Disk::new(applied);
             (plan.truncate_from, plan.compact_upto) = (Some(Index(applied.0 + 1)), Some(applied));
@@ -182,8 +185,8 @@ impl Raft {
             return self.wait_for_log();
         }
         if plan.persist {
-            // Persist before truncating. Otherwise a crash in between would hide that damage shortened the
-            // log.
+            // Persist the repair flag before truncating. Otherwise, after a crash between the two writes, the
+            // member would not know that its log was shortened because of damage.
             self.persist();
         }
         if let Some(from) = plan.truncate_from {

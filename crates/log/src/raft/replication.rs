@@ -292,8 +292,8 @@ impl Raft {
         self.batch.is_due = true;
     }
 
-    /// Handles a member's report that it has stored the log up to `stored`. If the report is a reply to an
-    /// append (`is_append_reply`), the logs match and pipelining can start.
+    /// Handles a member's report that the log is durable on its disk up to `stored`. If the report is a reply
+    /// to an append (`is_append_reply`), the logs match and pipelining can start.
     pub(super) fn on_appended(
         &mut self,
         from: MemberId,
@@ -392,8 +392,8 @@ impl Raft {
         }
     }
 
-    /// Advances the commit index to the last entry that a quorum has stored, provided that the entry is from
-    /// the current term (Raft, section 5.4.2).
+    /// Advances the commit index to the last entry that is durable on a quorum, provided that the entry is
+    /// from the current term (Raft, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {
         let Some(leadership) = &self.leadership else { return };
         let own = if self.rules.acknowledge_after_sync { self.disk.stored_index() } else { self.log.last() };

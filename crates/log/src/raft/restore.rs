@@ -16,8 +16,8 @@ pub fn log_number(state: &Bytes) -> Result<u64, WireError> {
     Ok(HardState::decode(state)?.founding.map_or(0, |founding| founding.log))
 }
 
-/// Returns the writes that turn a restored disk into a founder of a new log with ID `number`. The disk's last
-/// entry has index `last` and term `term`.
+/// Returns the writes that make a restored disk an initial member of a new log with ID `number`. The disk's
+/// last entry has index `last` and term `term`.
 ///
 /// The disks of all `voters` must get the same entries and the same ID. The ID must never have been used by
 /// another log, so that surviving members with different entries are rejected.
@@ -41,7 +41,7 @@ pub struct FromLocal<'a> {
 }
 
 impl FromLocal<'_> {
-    /// Returns the writes that go after the snapshot rows and before the remaining records. They open the
+    /// Returns the writes that go after the snapshot and before the records that follow it. They open the
     /// session to which all those records belong.
     pub fn begin(&self) -> Vec<Write> {
         let (index, members) = (self.covered, Membership::of_voters([self.member]));

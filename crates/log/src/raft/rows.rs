@@ -20,8 +20,8 @@ use crate::replicated::LogOutput;
 const APPLIED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The token for reading the member's own snapshot. Transfers to other members use higher tokens.
 pub(super) const OWN_TOKEN: u64 = 0;
-/// The log's size is tracked in spans, this many per `compact_bytes`, so that the older half can be
-/// compacted.
+/// The number of spans per `compact_bytes`. A span is a run of consecutive entries. Tracking the log's size
+/// in spans tells compaction where the older half of the log ends.
 pub(super) const SPANS: u64 = 16;
 
 /// The state of the snapshot on disk.
@@ -30,7 +30,8 @@ pub(super) struct Rows {
     /// The record bytes applied since rows were last requested. `request_at` is when they are requested next.
     applied_bytes: usize,
     request_at: Option<Time>,
-    /// Whether a request is outstanding. A service without rows never responds, so it is asked only once.
+    /// Whether a request is outstanding. A service that keeps no rows never responds, so it is asked only
+    /// once.
     is_requested: bool,
     /// The last entry that the snapshot on disk covers.
     kept: Index,
@@ -142,7 +143,7 @@ impl Meta {
         let version = reader.number()?;
         if version != FORMAT_VERSION {
             return Err(WireError::new(format!(
-                "the metadata of the rows has format {version}; only format {FORMAT_VERSION} is known"
+                "the snapshot metadata has format {version}; only format {FORMAT_VERSION} is known"
             )));
         }
         reader.read_all()

@@ -19,7 +19,8 @@ pub struct RuleSwitches {
     pub acknowledge_after_sync: bool,
     /// The term and vote are durable before they are sent.
     pub vote_after_sync: bool,
-    /// Entries that conflict with the leader's log are removed, with all that follow (section 5.3).
+    /// An entry that conflicts with the leader's log is removed, together with all later entries (section
+    /// 5.3).
     pub truncate_conflicts: bool,
     /// Membership changes use joint consensus, which needs majorities of the old and the new voters (section
     /// 6).

@@ -44,7 +44,7 @@ impl Scenario for RaftScenario {
     }
 
     fn about(&self) -> &'static str {
-        "a log replicated by 3, 5 or 7 servers: safe under all faults, and making progress within 2 s after them"
+        "a log replicated by 3, 5 or 7 servers: it must stay safe under all faults, and make progress within 2 s after they end"
     }
 
     fn default_plan(&self) -> Plan {
@@ -114,7 +114,7 @@ struct Parameters {
     counts: u64,
 }
 
-/// The session for commands during the steps.
+/// The session that sends the commands of the simulation's random steps.
 const USER: Session = Session(1);
 /// The session for the final commands, which are sent after all faults have ended.
 const USER_LAST: Session = Session(2);
@@ -184,8 +184,8 @@ impl Parameters {
     }
 }
 
-/// The interval between hello messages on a carrier without links. A server sends them until it knows all its
-/// peers.
+/// The interval between hello messages on a connectionless transport. A server sends them until it knows all
+/// its peers.
 const GREETING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An arbitrary salt that separates the parameters' random stream from other uses of the seed.

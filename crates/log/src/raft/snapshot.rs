@@ -1,5 +1,5 @@
 //! Snapshot transfer to members that need entries which the leader has compacted (`InstallSnapshot`; Raft,
-//! section 7). A snapshot consists of the service's rows and is sent in chunks.
+//! section 7). A snapshot consists of the service's rows (key-value pairs) and is sent in chunks.
 
 use ovid_agent::{Applied, Index, Read, Refusal, Row, Term, Write};
 
@@ -32,7 +32,11 @@ impl Raft {
     pub(super) fn begin_snapshot(&mut self, id: MemberId) {
         if self.applying.rows.kept() < self.log.base() {
             // There is a gap between the snapshot and the log, so the snapshot would be of no use.
-            self.out.note(|| format!("raft: cannot send a snapshot to {id}: the rows do not reach the log"));
+            self.out.note(|| {
+                format!(
+                    "raft: cannot send a snapshot to {id}: there is a gap between the snapshot and the log"
+                )
+            });
             return;
         }
         let now = self.now;
@@ -224,7 +228,8 @@ impl Raft {
             return self.proposals.skip_to(next);
         }
         let why = Refusal::Failed(
-            "this server was away for too long: whether the record is in the log is unknown".to_owned(),
+            "this server was out of contact for too long, so it is unknown whether the record is in the log"
+                .to_owned(),
         );
         for record in self.proposals.take_sent() {
             self.out.push(LogOutput::Refused { record, why: why.clone() });

@@ -1,4 +1,5 @@
-//! One test for each claim in the Raft paper and thesis, named after its section.
+//! One test for each claim in the Raft paper and in Ongaro's thesis, named after the section that makes the
+//! claim.
 
 mod bootstrap;
 mod clients;

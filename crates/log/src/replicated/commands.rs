@@ -1,4 +1,5 @@
-//! The operator commands for a replicated log, and their replies.
+//! The `log` commands, with which an operator inspects a replicated log and changes its members. Each reply
+//! is one line: `ok` with any result, or `error` followed by a one-word error code and a description.
 
 use std::fmt::Write as _;
 
@@ -24,7 +25,8 @@ pub(super) fn is_for_log(line: &[u8]) -> bool {
     line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty()) == Some(b"log")
 }
 
-/// Parses a `log` command. The error is the text of the reply.
+/// Parses a `log` command. `number` is the log's ID. If the command is invalid, the error is the reply to
+/// send.
 pub(super) fn parse(
     line: &str,
     status: &Status,
@@ -48,19 +50,18 @@ pub(super) fn parse(
         ["transfer", id] => Change::Transfer(id.to_owned()),
         ["alone", id] => Change::ContinueAlone(id.to_owned()),
         [verb @ ("add" | "remove" | "transfer" | "alone"), ..] => {
-            return Err(format!("error usage log {verb} needs one id: log {verb} <id>"));
+            return Err(format!("error usage expected exactly one server id: log {verb} <id>"));
         }
         ["voters", ..] => {
-            return Err(
-                "error usage log voters needs the ids of all voters: log voters <id> <id> ...".to_owned()
-            );
+            return Err("error usage expected the ids of all voters: log voters <id> <id> ...".to_owned());
         }
         [verb, ..] => return Err(format!("error usage unknown command {verb:?}; the commands are {HELP}")),
     };
     Ok(LogCommand::Change(change))
 }
 
-/// Checks that each of these servers exists: it has greeted this member, or it already belongs to the log.
+/// Checks that each of `ids` names a known server: one that has sent this member a handshake, or that already
+/// belongs to the log.
 fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), String> {
     let belongs = |id: &str| {
         let mut all = status.voters.iter().chain(&status.learners);
@@ -69,7 +70,7 @@ fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), S
     match ids.iter().find(|id| !belongs(id)) {
         None => Ok(()),
         Some(id) => Err(format!(
-            "error unknown no server {id:?} is known: it must be running, and listed among the log's members in the configuration"
+            "error unknown server {id:?}: the server must be running, and must be listed among the log's members in the configuration"
         )),
     }
 }
@@ -112,7 +113,7 @@ fn member_list(status: &Status, members: &Members) -> String {
     words.join(" ")
 }
 
-/// Converts the status to the form that operators see.
+/// Converts the log's internal [`Status`] to the [`LogStatus`] that servers report to operators.
 pub(super) fn log_status(status: &Status, members: &Members) -> LogStatus {
     let own = members.own_id();
     let progress = |member: MemberId| match member {
@@ -149,7 +150,7 @@ fn name(status: &Status, member: MemberId) -> String {
     all.find(|(id, _)| *id == member).map_or_else(|| member.to_string(), |(_, name)| name.clone())
 }
 
-/// Formats the result of a change as a reply.
+/// Formats the result of a membership change or leadership transfer as a reply.
 pub(super) fn outcome(result: &Result<(), ChangeError>) -> String {
     let word = match result {
         Ok(()) => return "ok".to_owned(),
@@ -194,7 +195,7 @@ mod tests {
     fn answer(line: &str) -> String {
         match parse(line, &status(), None, &members()) {
             Ok(LogCommand::Answer(text)) | Err(text) => text,
-            Ok(LogCommand::Change(change)) => panic!("no answer: {change:?}"),
+            Ok(LogCommand::Change(change)) => panic!("expected an immediate reply, but got {change:?}"),
         }
     }
 
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn status_and_members_are_shown_as_words() {
+    fn status_and_members_are_shown_as_name_value_pairs() {
         assert_eq!(
             answer("log status"),
             "ok standing=follower term=3 leader=b first=1 last=9 stored=0 committed=0 applied=0 records=0 kept=0"
@@ -245,16 +246,18 @@ mod tests {
     }
 
     #[test]
-    fn changes_name_known_servers() {
+    fn change_commands_are_parsed_and_only_known_servers_can_be_added() {
         let change = |line: &str| parse(line, &status(), None, &members());
         assert_eq!(change("log add e"), Ok(LogCommand::Change(Change::AddLearner("e".into()))));
         let voters = Change::SetVoters(vec!["a".into(), "e".into()]);
         assert_eq!(change("log  voters a e"), Ok(LogCommand::Change(voters)));
         assert_eq!(change("log remove x"), Ok(LogCommand::Change(Change::Remove("x".into()))));
         assert_eq!(change("log transfer b"), Ok(LogCommand::Change(Change::Transfer("b".into()))));
-        assert!(answer("log voters a x").starts_with("error unknown no server \"x\" is known"));
-        assert_eq!(answer("log add"), "error usage log add needs one id: log add <id>");
-        assert!(answer("log voters").starts_with("error usage log voters needs"));
+        assert!(
+            answer("log voters a x").starts_with("error unknown server \"x\": the server must be running")
+        );
+        assert_eq!(answer("log add"), "error usage expected exactly one server id: log add <id>");
+        assert!(answer("log voters").starts_with("error usage expected the ids of all voters"));
         assert!(
             answer("log delete")
                 .starts_with("error usage unknown command \"delete\"; the commands are log status")
@@ -267,7 +270,7 @@ mod tests {
         assert_eq!(outcome(&Ok(())), "ok");
         assert_eq!(
             outcome(&Err(ChangeError::NoLeader)),
-            "error no-leader nobody leads the log now: ask again"
+            "error no-leader the log currently has no leader: try again"
         );
         assert_eq!(outcome(&Err(ChangeError::Refused("no".into()))), "error refused no");
     }

@@ -16,15 +16,15 @@ impl Goal {
         self.voters.iter().any(|voter| voter == name)
     }
 
-    /// Encodes the goal as pseudo route names. A running agent only learns of a new configuration through
-    /// [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the host adds these names to that input.
+    /// Encodes the goal as a list of fake route names. A running agent only learns of a new configuration
+    /// through [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the host adds these names to that input.
     pub fn routes(&self) -> impl Iterator<Item = String> {
         let voters = self.voters.iter().map(|name| format!("{VOTER}{name}"));
         let standbys = self.standbys.iter().map(|name| format!("{STANDBY}{name}"));
         voters.chain(standbys).chain(self.leads.then(|| LEADS.to_owned()))
     }
 
-    /// Removes the pseudo route names from `routes`, and returns the goal that they encode.
+    /// Removes the fake route names from `routes`, and returns the goal that they encode.
     pub(super) fn take_from(routes: &mut Vec<String>) -> Option<Self> {
         let mut goal = Self::default();
         routes.retain(|route| {

@@ -68,8 +68,8 @@ pub trait ReplicatedLog {
     fn counters(&self) -> Vec<(&'static str, u64)>;
 }
 
-/// A request from a log that uses servers outside the grid. Its tokens must not collide with the service's
-/// tokens.
+/// A request to the host from a log that uses external servers, such as NATS. Its tokens must not collide
+/// with the tokens of the service that runs on the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HostRequest {
@@ -136,10 +136,10 @@ pub enum LogInput<'a, M> {
         token: u64,
         change: Change,
     },
-    /// The response to [`LogOutput::WantsRows`]: the snapshot rows that have changed since the last request.
-    /// They reflect exactly the records applied so far. The host passes this input after executing all
-    /// outputs of the input that caused the request, and before any other input that applies records. A
-    /// service without rows never responds.
+    /// The response to [`LogOutput::WantsRows`]: the rows (key-value pairs) of the service's snapshot that
+    /// have changed since the last request. They reflect exactly the records applied so far. The host passes
+    /// this input after executing all outputs of the input that caused the request, and before any other
+    /// input that applies records. A service that keeps no rows never responds.
     StoreRows {
         /// The changed rows. Each key appears at most once.
         rows: Vec<Row>,
@@ -268,10 +268,10 @@ pub enum Change {
 pub enum ChangeError {
     /// There is no leader, or the leader was deposed during the change. The change may or may not have taken
     /// effect.
-    #[error("nobody leads the log now: ask again")]
+    #[error("the log currently has no leader: try again")]
     NoLeader,
     /// Another change is in progress; nothing was changed.
-    #[error("another change is under way: ask again when it is done")]
+    #[error("another change is in progress: try again when it has finished")]
     Busy,
     /// The change is invalid; nothing was changed.
     #[error("{0}")]

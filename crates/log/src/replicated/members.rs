@@ -1,4 +1,5 @@
-//! Maps peers to members of the log, and tracks which members are reachable.
+//! Maps peers to members of the log, and tracks which members are reachable. Members identify themselves with
+//! a handshake message, `Hello`, which the code calls a greeting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,13 +21,13 @@ pub(super) struct Members {
 #[derive(Debug)]
 struct PeerState {
     member: MemberId,
-    /// The incarnation in the member's last greeting.
+    /// The incarnation (a number that changes on every start) in the member's last `Hello`.
     life: Option<u64>,
     /// Whether a message has arrived since the link came up.
     up: bool,
 }
 
-/// The recipients of a greeting.
+/// The recipients of a `Hello`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Greeting {
     /// All peers on the log's route. Used when it is unknown which member is at the other end of a new link.
@@ -61,17 +62,17 @@ impl Members {
         MemberId::of(&self.own.name)
     }
 
-    /// Starts the periodic greetings, if the carrier needs them.
+    /// Starts sending `Hello` periodically, if the transport is connectionless.
     pub(super) fn start(&mut self, now: Time) {
         self.greet_at = self.own.greets.filter(|(_, others)| *others > 0).map(|_| now);
     }
 
-    /// Returns the time of the next periodic greeting.
+    /// Returns the time of the next periodic `Hello`.
     pub(super) fn greet_at(&self) -> Option<Time> {
         self.greet_at
     }
 
-    /// Whether a periodic greeting is due now. If so, schedules the next one.
+    /// Whether a periodic `Hello` is due now. If so, schedules the next one.
     pub(super) fn take_greeting_due(&mut self, now: Time) -> bool {
         let Some((every, others)) = self.own.greets else { return false };
         if self.greet_at.is_none_or(|at| at > now) {
@@ -82,7 +83,7 @@ impl Members {
         !all
     }
 
-    /// Returns whom to greet after the link to `peer` has come up.
+    /// Returns the recipients of the `Hello` to send after the link to `peer` has come up.
     pub(super) fn link_up(&self, peer: Peer) -> Greeting {
         if self.known.contains_key(&peer) { Greeting::One(peer) } else { Greeting::Everyone }
     }
@@ -94,7 +95,7 @@ impl Members {
     }
 
     /// Handles a message from `member` via `peer`. `greeting` is the member's name and incarnation if the
-    /// message is a greeting.
+    /// message is a `Hello`.
     pub(super) fn on_message(
         &mut self,
         now: Time,
@@ -127,7 +128,7 @@ impl Members {
         let replaced = self.known.insert(peer, PeerState { member, life, up: true });
         if let Some(replaced) = &replaced {
             self.peers.remove(&replaced.member);
-            // A delayed message may have caused this, so resume greeting to find the displaced member.
+            // A delayed message may have caused this, so resume sending `Hello` to find the displaced member.
             self.greet_at = self.own.greets.map(|(every, _)| now + every);
         }
         let moved = self.peers.insert(member, peer).and_then(|before| self.known.remove(&before));
@@ -145,7 +146,7 @@ impl Members {
         self.peer(member).and_then(|peer| self.known.get(&peer)).is_some_and(|known| known.up)
     }
 
-    /// Whether `name` is this server's own name or the name of a server that has greeted it.
+    /// Whether `name` is this server's own name or the name of a server that has sent it a `Hello`.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.names.contains(name)
     }
@@ -183,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_member_was_down_even_if_its_link_stayed_up() {
+    fn a_restarted_member_is_reported_as_down_even_if_its_link_stayed_up() {
         let mut members = members(None);
         members.on_message(Time::ZERO, Peer(1), ANN, Some(hello(5)));
         assert_eq!(members.on_message(Time::ZERO, Peer(1), ANN, Some(hello(5))), Change::default());
@@ -213,13 +214,13 @@ mod tests {
     }
 
     #[test]
-    fn without_links_the_others_are_greeted_until_all_are_known() {
+    fn without_links_hello_is_repeated_until_all_members_are_known() {
         let every = Duration::from_millis(500);
         let mut members = members(Some((every, 1)));
         assert_eq!(members.greet_at(), None);
         members.start(Time::ZERO);
         assert!(members.take_greeting_due(Time::ZERO));
-        assert!(!members.take_greeting_due(Time::ZERO), "the next greeting is not due yet");
+        assert!(!members.take_greeting_due(Time::ZERO), "the next Hello is not due yet");
         assert_eq!(members.greet_at(), Some(Time::ZERO + every));
         members.on_message(Time::ZERO, Peer(1), ANN, None);
         assert!(!members.take_greeting_due(Time::ZERO + every));

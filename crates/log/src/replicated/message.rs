@@ -7,12 +7,12 @@ use super::MemberId;
 /// A message of the log or of the service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicatedMessage<L, S> {
-    /// A greeting that identifies the sender.
+    /// The handshake, which identifies the sender.
     Hello {
         name: String,
         /// The sender's incarnation, which changes on every start.
         life: u64,
-        /// Whether this is a reply to a greeting. Replies are not answered.
+        /// Whether this is a reply to another `Hello`. Replies are not answered.
         answer: bool,
     },
     /// A message for the log.

@@ -1,5 +1,6 @@
 //! Preferred leaders. A member that should lead requests a leadership transfer whenever another member leads.
-//! This spreads the leaders of logs that share boxes across those boxes, even after a box has been down.
+//! When several logs run on the same boxes (server processes), this keeps their leaders spread evenly, even
+//! after a box has been down.
 
 use std::time::Duration;
 

@@ -252,7 +252,10 @@ fn commands_for_the_log_may_be_mixed_with_those_for_the_service() {
     assert_eq!(harness.lines(b"two\nsure?\nlog status\n"), ("log status\n".len(), true));
     assert_eq!(harness.replies(), ["asked"]);
     assert_eq!(harness.lines(b"log remove bob\n"), (0, true));
-    assert_eq!(harness.replies(), ["error busy another change is under way: ask again when it is done"]);
+    assert_eq!(
+        harness.replies(),
+        ["error busy another change is in progress: try again when it has finished"]
+    );
     assert_eq!(harness.agent.service.inputs, ["barrier { token: 3 }"]);
 }
 
@@ -264,7 +267,7 @@ fn a_refused_proposal_is_reported_to_the_service() {
 }
 
 #[test]
-fn members_identify_each_other_by_greetings() {
+fn members_identify_each_other_with_a_handshake() {
     let mut harness = Harness::started();
     harness.input(Input::LinkUp { peer: BOB, epoch: Epoch(1) });
     let hello = |answer| ReplicatedMessage::Hello { name: "ann".into(), life: 1, answer };
@@ -274,7 +277,7 @@ fn members_identify_each_other_by_greetings() {
     let to_bob = |message| Output::Send { to: (BOB, Port::LOG).into(), message };
     assert_eq!(std::mem::take(&mut harness.outputs), [to_bob(hello(true))]);
     harness.hello(5, true);
-    assert_eq!(harness.outputs, [], "a reply to a greeting is not answered");
+    assert_eq!(harness.outputs, [], "a reply to a Hello is not answered");
     let bob = MemberId::of("bob");
     let log = |from, text: &str| ReplicatedMessage::Log { from, message: Text(text.to_owned()) };
     harness.input(Input::Message { from: BOB, port: Port::LOG, message: log(bob, "echo") });
@@ -318,7 +321,7 @@ fn commands_get_an_error_after_the_disk_has_failed() {
 }
 
 #[test]
-fn a_service_starts_after_its_rows_and_then_learns_of_earlier_links_and_routes() {
+fn a_service_starts_after_its_snapshot_is_restored_and_then_learns_of_earlier_links_and_routes() {
     let mut harness = Harness::new();
     let applied = Applied { index: Index(4), term: Term(1), meta: Bytes::new() };
     harness.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });

@@ -1,5 +1,5 @@
-//! Checks that copies of the shards' logs are mutually consistent. Each shard's backup is cut off by a
-//! different clock, so one shard may have deleted keys that another has not yet received.
+//! Checks that backups of the shards' logs are mutually consistent. Each shard's backup is cut off at a time
+//! measured by a different clock, so one shard may have deleted keys that another has not yet received.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,8 @@ use thiserror::Error;
 use super::message::{MARK, Record, unmarked};
 use super::ownership::Ownership;
 
-/// The history of moves in one shard's log. It can be read without the service.
+/// The history of moves (migrations of keys to new shards) in one shard's log. It can be read without the
+/// service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveHistory {
     /// The shard counts `(to, from)` of the last move that this shard has started.
@@ -25,11 +26,11 @@ pub struct MoveHistory {
 /// The reason why the logs are inconsistent. Shards are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Misfit {
-    #[error("it had {0} shards then, and the configuration has fewer")]
+    #[error("the service had {0} shards at that time, but the configuration has fewer")]
     Shards(u32),
-    #[error("keys were moving then, and shard {0} is behind the others")]
+    #[error("keys were being migrated at that time, and shard {0} is behind the others")]
     Behind(u32),
-    #[error("shard {0} has keys that the others had not given it then")]
+    #[error("shard {0} has keys that the other shards had not yet sent it at that time")]
     Ahead(u32),
 }
 

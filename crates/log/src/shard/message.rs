@@ -1,5 +1,6 @@
-//! The control messages between shards and fronts, and the log records of a move. They are interleaved with
-//! the service's own messages and records, and are distinguished by the prefix [`MARK`].
+//! The control messages between shards and [fronts](crate::front), and the log records of a move (a migration
+//! of keys to new shards). They are interleaved with the service's own messages and records, and are
+//! distinguished by the prefix [`MARK`].
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};

@@ -1,4 +1,5 @@
-//! The keys that a shard owns, derived from the records in its log.
+//! The keys that a shard owns, derived from the records in its log. During a move (a migration of keys to new
+//! shards), the shard hands over one batch of keys at a time. That batch is frozen: no shard serves its keys.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! The leader of an old shard sends the frozen batch to the new shards, and retransmits until each has
-//! acknowledged it.
+//! Sends migrating keys to their new shards. The leader of an old shard splits the current batch of keys into
+//! one parcel per new shard, and retransmits each parcel until it is acknowledged.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

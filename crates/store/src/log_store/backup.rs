@@ -13,7 +13,7 @@ impl<F: Files> LogStore<F> {
         Bytes::copy_from_slice(self.log.state().1)
     }
 
-    /// Returns the last entry that the rows cover.
+    /// Returns the last entry that the snapshot covers.
     pub fn rows_index(&self) -> Index {
         self.rows.progress().applied.index
     }

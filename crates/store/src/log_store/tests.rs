@@ -301,7 +301,7 @@ fn check_prefix(files: &Memory, prefixes: &[Model], loss: Loss, position: (u64, 
 }
 
 #[test]
-fn a_crash_at_any_call_leaves_a_prefix_that_covers_what_was_stored() {
+fn a_crash_at_any_call_leaves_a_prefix_that_includes_all_synced_writes() {
     for seed in 0..4 {
         crash_everywhere(seed, 60, false, &[Loss::All, Loss::Nothing, Loss::Torn, Loss::Torn]);
     }
@@ -311,7 +311,7 @@ fn a_crash_at_any_call_leaves_a_prefix_that_covers_what_was_stored() {
 }
 
 #[test]
-fn an_error_at_any_call_leaves_a_prefix_that_covers_what_was_stored_and_no_temporary_files() {
+fn an_error_at_any_call_keeps_all_synced_writes_and_leaves_no_temporary_files() {
     for seed in 20..24 {
         fail_everywhere(seed, 60, false, false, &[Loss::Nothing, Loss::All]);
     }

@@ -47,7 +47,9 @@ pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, fi
 /// The reason why a request failed. The request may still have taken effect.
 #[derive(Debug, PartialEq, Eq, Error)]
 pub(in crate::jetstream) enum ApiError {
-    #[error("JetStream does not answer; is it enabled, and does a majority of its servers run?")]
+    #[error(
+        "JetStream does not answer: check that it is enabled and that a majority of its servers is running"
+    )]
     Unanswered,
     #[error("there is no such stream")]
     NoStream,
@@ -100,10 +102,10 @@ impl StreamInfo {
                 config["persist_mode"] != "async" || !settings.needs_sync,
                 "the default persist mode".to_owned(),
             ),
-            (replicas >= settings.replicas, format!("{} replicas, and has {replicas}", settings.replicas)),
+            (replicas >= settings.replicas, format!("{} replicas, but has {replicas}", settings.replicas)),
             (
                 message_bytes_max >= PAYLOAD_BYTES_MIN,
-                format!("room for messages of {PAYLOAD_BYTES_MIN} bytes"),
+                format!("a message size limit of at least {PAYLOAD_BYTES_MIN} bytes"),
             ),
         ];
         if let Some((_, requirement)) = requirements.iter().find(|(is_met, _)| !is_met) {

@@ -26,8 +26,8 @@ pub(in crate::jetstream) struct Connection {
     /// When the current stage times out unless the server sends something.
     until: Time,
     ping_at: Time,
-    /// The token of the latest dial. It starts at a random value to avoid colliding with the service's own
-    /// tokens.
+    /// The token that identifies the latest dial. The log shares the token space with the service that runs
+    /// on it, so the token starts at a random value to avoid collisions.
     token: u64,
     /// The dials that the host has not reported as finished, including abandoned ones. `conns` tracks
     /// connections in the same way.
@@ -153,7 +153,7 @@ impl Connection {
         None
     }
 
-    /// Handles a network event. Returns `None` if the event belongs to the service.
+    /// Handles a network event. Returns `None` if the event is meant for the service that runs on the log.
     pub(in crate::jetstream) fn on_event(
         &mut self,
         event: &NetworkEvent<'_>,
@@ -173,8 +173,11 @@ impl Connection {
             }
             NetworkEvent::Unreachable { token, why } => {
                 if dial == Some(self.dials.take(&token)?) {
-                    let hint =
-                        if why.contains("not TLS") { " It needs `handshake_first` in its `tls`" } else { "" };
+                    let hint = if why.contains("not TLS") {
+                        " Set `handshake_first` in the server's `tls` block"
+                    } else {
+                        ""
+                    };
                     result = Err(self.transient_error(&format!("{why}{hint}")));
                 }
             }
@@ -231,9 +234,9 @@ impl Connection {
     fn log_in(&mut self, info: &Value) -> Result<(), Problem> {
         let (tls, version) = (self.servers[self.current].tls, info["version"].as_str().unwrap_or_default());
         if info["tls_required"] == true && !tls {
-            return Err(
-                self.permanent_error("it requires TLS: use tls://, and set `handshake_first` in its `tls`")
-            );
+            return Err(self.permanent_error(
+                "it requires TLS: use tls://, and set `handshake_first` in the server's `tls` block",
+            ));
         }
         if self.needs_sync && !can_sync(version) {
             return Err(self.permanent_error(&format!(

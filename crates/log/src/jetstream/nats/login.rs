@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Login {
-    /// No credentials, apart from the box's TLS certificate if it has one.
+    /// No credentials, apart from this process's TLS certificate if it has one.
     None,
     Password {
         user: String,

@@ -1,6 +1,6 @@
-//! Checks that the servers fsync before they acknowledge. The client protocol reveals only the server
-//! version, so the setting is read from `/varz` on each monitoring port. The endpoint is polled, because a
-//! server may restart with a different setting.
+//! Checks that the NATS servers fsync a message before they acknowledge it. The client protocol reveals only
+//! the server version, so the `sync_interval` setting is read from `/varz` on each monitoring port. The
+//! endpoint is polled, because a server may restart with a different setting.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ pub(in crate::jetstream) struct Monitors {
 #[derive(Debug)]
 struct Monitor {
     url: String,
-    /// Chosen at random to avoid colliding with the service's own tokens.
+    /// Identifies the HTTP request. It is random, to avoid colliding with the tokens of the service that runs
+    /// on the log.
     token: u64,
     /// The time of the next poll, or `None` while a request is in flight.
     poll_at: Option<Time>,
@@ -54,7 +55,7 @@ impl Monitors {
         self.requests.pop()
     }
 
-    /// Handles the result of a poll. Returns `false` if the token belongs to the service.
+    /// Handles the result of a poll. Returns `false` if the token is not a monitor's.
     pub(in crate::jetstream) fn on_response(&mut self, token: u64, done: &Done, clock: Time) -> bool {
         let Some(monitor) = self.all.iter_mut().find(|monitor| monitor.token == token) else { return false };
         let syncs = match done {
@@ -74,7 +75,7 @@ impl Monitors {
     pub(in crate::jetstream) fn verdict(&self) -> Result<(), Problem> {
         if let Some(Monitor { url, .. }) = self.all.iter().find(|monitor| monitor.syncs == Ok(false)) {
             return Err(Problem::Permanent(format!(
-                "the server of {url} acknowledges messages before they are on disk: it needs `sync_interval: always` and version 2.10.23 or later"
+                "the server at {url} acknowledges messages before they are on disk: it needs `sync_interval: always` and version 2.10.23 or later"
             )));
         }
         let unknown =
@@ -93,8 +94,8 @@ fn syncs(page: &[u8]) -> Option<bool> {
     Some(page["jetstream"].get("config")?["sync_always"] == true && can_sync(page["version"].as_str()?))
 }
 
-/// Whether `sync_interval: always` covers the Raft log of a stream in this version of nats-server, such as
-/// `2.11.0-RC.1`.
+/// Whether `sync_interval: always` also applies to a stream's Raft log in the given version of nats-server.
+/// `version` looks like `2.11.0-RC.1`.
 pub fn can_sync(version: &str) -> bool {
     version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([2, 10, 23])
 }

@@ -1,5 +1,5 @@
-//! Checkers for the properties that span all logs (Raft, figure 3). They inspect the simulated disks, because
-//! the servers' own reports could be wrong.
+//! Checkers for the properties that span all logs (figure 3 of the Raft paper). They inspect the simulated
+//! disks, because the servers' own reports could be wrong.
 
 use std::collections::BTreeMap;
 
@@ -103,8 +103,8 @@ impl Checker<Node> for Matching {
 /// servers commit the same entries (State Machine Safety).
 pub(super) struct Completeness {
     views: SharedViews,
-    /// For each committed entry, its term and the term in which it was committed. The entry's term is 0 if no
-    /// server could still report it.
+    /// For each committed entry, its term and the term in which it was committed. The entry's term is 0 if it
+    /// was no longer in the log of any server that reported it as committed.
     committed: Vec<(Term, Term)>,
     leading: BTreeMap<Term, Peer>,
 }
@@ -127,7 +127,7 @@ impl Completeness {
                 *known = term;
             } else if term != Term(0) && *known != term {
                 return Err(format!(
-                    "entry {index} is committed with term {known}, and with term {term} on server {peer}"
+                    "entry {index} was committed with term {known}, but server {peer} commits it with term {term}"
                 ));
             }
         }
@@ -145,7 +145,7 @@ impl Completeness {
             let own = contents.entry(index).map(|entry| entry.term);
             if own != Some(*term) {
                 return Err(format!(
-                    "server {peer} leads without entry {index} of term {term}, which is committed; its own entry at that index has term {own:?}"
+                    "server {peer} is the leader but lacks the committed entry {index} of term {term}; its own entry at that index has term {own:?}"
                 ));
             }
         }
@@ -166,7 +166,8 @@ impl Checker<Node> for Completeness {
                 continue;
             };
             if world.has_failed(peer) {
-                // Its writes are no longer executed, and it may not know that yet.
+                // This server's disk has failed and no longer executes writes, which the server may not know
+                // yet.
                 continue;
             }
             let before = views.before[peer.index()].as_ref().map_or(Index(0), |before| before.committed);

@@ -14,7 +14,8 @@ use super::{Node, USER_LAST};
 use crate::replicated::MemberRole;
 
 /// Checks that all services apply the same records in the same order, without gaps (State Machine Safety).
-/// Each proposal is applied once, and an incarnation's proposals are applied in the order it made them.
+/// Each proposal is applied once, and the proposals of one incarnation (one run of a server) are applied in
+/// the order in which they were made.
 pub(super) struct SameRecords {
     views: SharedViews,
     records: CommittedRecords,
@@ -58,7 +59,7 @@ impl SameRecords {
         let before = self.numbers.insert((peer, incarnation), number).unwrap_or_default();
         if number <= before {
             return Err(format!(
-                "record {index} is proposal {number} of server {peer}, after its proposal {before}"
+                "record {index} is proposal {number} of server {peer}, but that server's proposal {before} was already applied"
             ));
         }
         Ok(())
@@ -69,13 +70,15 @@ impl SameRecords {
         let records = self.records.borrow();
         if counted != last {
             return Err(format!(
-                "server {to} continues after record {last} with the rows of record {counted}"
+                "server {to} restores a snapshot that should end at record {last}, but its rows end at record {counted}"
             ));
         }
         for (index, record) in latest_of(last).zip(latest) {
             let known = usize::try_from(index).ok().and_then(|index| records.get(index - 1));
             if known != Some(record) {
-                return Err(format!("server {to} restores {record:?} as record {index}, which is {known:?}"));
+                return Err(format!(
+                    "server {to} restores {record:?} as record {index}, but that record is {known:?}"
+                ));
             }
         }
         Ok(())
@@ -137,25 +140,28 @@ impl Acknowledged {
                     usize::try_from(number).ok().and_then(|position| records.get(position.checked_sub(1)?));
                 if record.and_then(|record| Origin::of(record)).is_none_or(|origin| origin.peer != from) {
                     return Err(format!(
-                        "record {number} was acknowledged to server {from}, but it is {record:?}"
+                        "server {from} acknowledged its append as record {number}, but that record is {record:?}"
                     ));
                 }
                 if number <= seen.0 {
-                    return Err(format!("record {number} was proposed when record {seen} had been seen"));
+                    return Err(format!(
+                        "an append got index {number}, but a reply had shown index {seen} before the append was sent"
+                    ));
                 }
             }
             ("count", "count") if number < seen.0 => {
                 return Err(format!(
-                    "server {from} counts {number} records, but {seen} had been seen before the request"
+                    "server {from} counts {number} records, but a reply had shown {seen} before the request was sent"
                 ));
             }
             ("count", "count") => {}
-            // Both are legitimate: the service may be restoring its snapshot, which takes a few milliseconds,
-            // or it may have received a snapshot from the leader that includes the proposal.
+            // Both replies are legitimate. "error restoring" means that the service is restoring its
+            // snapshot, which takes a few milliseconds. "unknown" means that it has received a snapshot from
+            // the leader that may include the proposal.
             _ if answer.starts_with("error restoring") || answer.contains("unknown") => return Ok(()),
             _ if *last => {
                 return Err(format!(
-                    "after all faults have ended, {line:?} of server {from} is answered by {answer:?}"
+                    "after all faults have ended, server {from} answers {line:?} with {answer:?}"
                 ));
             }
             _ => return Ok(()),
@@ -200,7 +206,7 @@ impl Checker<Node> for Acknowledged {
         match open {
             None => Ok(()),
             Some(((peer, _), PendingCommand { line, .. })) => {
-                Err(format!("server {peer} has no answer to {line:?}"))
+                Err(format!("server {peer} has not answered {line:?}"))
             }
         }
     }
@@ -234,7 +240,7 @@ impl Checker<Node> for Progress {
             let behind = status.applied < leader.committed || status.records.0 < records;
             if behind || status.role == MemberRole::Repairing {
                 return Err(format!(
-                    "server {voter} is behind {records} records and server {leading}, {leader:?}: {status:?}"
+                    "server {voter} has not caught up with the log's {records} records: its status is {status:?}, and the leader, server {leading}, has {leader:?}"
                 ));
             }
         }

@@ -107,8 +107,8 @@ fn with_leases(plan: &mut Plan, cluster: &mut Cluster) {
     parameters.options.reads = Reads::Lease;
 }
 
-/// Like `with_leases`, but with a large clock drift and leases that allow for it. Leadership moves around, so
-/// that some leaders have slow clocks.
+/// Like `with_leases`, but with a large clock drift, and with leases that are shortened accordingly.
+/// Leadership moves around, so that some leaders have slow clocks.
 fn with_large_drift(plan: &mut Plan, cluster: &mut Cluster) {
     with_leases(plan, cluster);
     plan.faults = [Fault::OneWay, Fault::Partition].into();
@@ -147,7 +147,7 @@ fn the_correct_raft_passes_the_runs_that_expose_the_variants() {
 }
 
 #[test]
-fn committing_entries_of_earlier_terms_by_counting_is_caught() {
+fn committing_entries_of_earlier_terms_by_counting_replicas_is_caught() {
     let checker = caught(|rules| rules.commit_needs_current_term = false, with_short_leaderships, 237);
     assert!(["leader completeness", "same records"].contains(&checker), "{checker}");
 }

@@ -58,7 +58,7 @@ fn after_a_timeout_any_majority_can_bootstrap_the_log() {
         cluster.advance(ms(20_000));
         assert_eq!(role(&cluster, present[0]), MemberRole::Waiting, "one of three is not a majority");
         let notes = &cluster.node(present[0]).notes;
-        assert!(notes.iter().any(|note| note.starts_with("the log has not begun")), "{notes:?}");
+        assert!(notes.iter().any(|note| note.starts_with("the log cannot be bootstrapped")), "{notes:?}");
         cluster.restart(present[1]);
         cluster.advance(ms(15_000));
         assert_eq!(cluster.leaders().len(), 1);
@@ -122,7 +122,7 @@ fn a_member_with_a_wiped_disk_cannot_elect_a_leader_that_lacks_a_committed_recor
     cluster.restart("a");
     cluster.restart("c");
     cluster.advance(ms(5_000));
-    assert_eq!(cluster.leaders(), [""; 0], "b alone knows the record");
+    assert_eq!(cluster.leaders(), [""; 0], "only b has the record");
     assert_eq!(role(&cluster, "a"), MemberRole::Repairing);
     cluster.restart("b");
     cluster.advance(ms(5_000));
@@ -150,14 +150,16 @@ fn a_server_that_lost_its_disk_recovers_without_an_election() {
     assert_eq!(role(&cluster, lost), MemberRole::Follower);
     assert_eq!(cluster.status(lost).stored, cluster.status(&leader).stored);
     let notes = &cluster.node(lost).notes;
-    assert!(notes.iter().any(|note| note.starts_with("this server's disk is empty, and the log exists")));
+    assert!(
+        notes.iter().any(|note| note.starts_with("this server's disk is empty, but the log already exists"))
+    );
 }
 
 #[test]
-fn a_founder_that_learns_late_of_the_bootstrap_needs_no_repair() {
+fn an_initial_member_that_learns_of_the_bootstrap_late_needs_no_repair() {
     let mut cluster = before_bootstrap(&["a", "b", "c"]);
     cluster.start_all();
-    // All members have exchanged greetings, but c does not learn that the log was bootstrapped.
+    // All members have exchanged handshakes, but c does not learn that the log was bootstrapped.
     while !cluster.raft_of("a").identity.own.begun {
         for name in ["a", "b", "c"] {
             cluster.sync(name);
@@ -188,7 +190,7 @@ fn a_leader_that_had_lost_its_state_keeps_the_log_id() {
     cluster.node_mut("a").durable.state_lost = true;
     cluster.restart("a");
     cluster.advance(ms(1_000));
-    // Pretend that the greetings with the log ID were lost.
+    // Pretend that the handshakes with the log ID were lost.
     cluster.act("a", |raft| raft.identity.own.log = 0);
     cluster.campaign("a");
     cluster.advance(ms(1_000));

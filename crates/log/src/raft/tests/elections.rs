@@ -35,7 +35,7 @@ fn section_5_2_without_a_leader_one_is_elected_soon() {
 }
 
 #[test]
-fn leadership_is_reported_after_the_no_op_commits_and_its_loss_immediately() {
+fn gaining_leadership_is_reported_after_the_no_op_commits_and_losing_it_is_reported_immediately() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.node_mut("b").syncs = false;
     cluster.node_mut("c").syncs = false;
@@ -110,7 +110,7 @@ fn section_5_2_a_vote_is_given_only_when_it_is_on_the_disk() {
     cluster.input(id("a"), LogInput::Message { from: id("b"), message });
     assert_eq!(votes_for(&cluster, "a"), []);
     cluster.input(id("a"), LogInput::Stored(Lsn(1)));
-    assert_eq!(votes_for(&cluster, "a"), [], "its term is stored, its vote is not");
+    assert_eq!(votes_for(&cluster, "a"), [], "the term is durable, but the vote is not");
     cluster.input(id("a"), LogInput::Stored(Lsn(2)));
     assert_eq!(votes_for(&cluster, "a"), [(5, true)]);
 }
@@ -132,7 +132,7 @@ fn section_5_2_a_leader_needs_a_majority() {
     }
     cluster.campaign("a");
     cluster.settle();
-    assert_eq!(cluster.status("a").role, MemberRole::Candidate, "two of five");
+    assert_eq!(cluster.status("a").role, MemberRole::Candidate, "two votes of five are not a majority");
     cluster.heal();
     cluster.partition("a", "d");
     cluster.partition("a", "e");

@@ -42,7 +42,7 @@ fn section_6_4_a_replaced_leader_answers_no_read() {
 }
 
 #[test]
-fn section_6_4_a_new_leader_answers_only_when_something_of_its_term_is_committed() {
+fn section_6_4_a_new_leader_answers_only_after_an_entry_of_its_term_is_committed() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     for name in ["a", "b", "c"] {

@@ -68,7 +68,7 @@ fn a_damaged_member_neither_votes_nor_campaigns_and_reports_its_repair() {
 }
 
 #[test]
-fn acknowledgements_under_repair_do_not_count() {
+fn acknowledgements_from_a_member_under_repair_do_not_count() {
     let mut cluster = with_b_damaged(RuleSwitches::ALL);
     for name in ["a", "c"] {
         cluster.restart(name);
@@ -119,7 +119,7 @@ fn after_its_repair_a_member_counts_again() {
 }
 
 #[test]
-fn a_forgotten_vote_is_not_given_twice() {
+fn a_member_that_forgot_its_vote_does_not_vote_twice() {
     // c votes for b in term 7, and b waits for more votes. Then c loses its hard state.
     let mut cluster = Cluster::new(&["a", "b", "c", "d", "e"]);
     cluster.elect("a");
@@ -140,7 +140,7 @@ fn a_forgotten_vote_is_not_given_twice() {
     assert_eq!(cluster.status("c").role, MemberRole::Repairing);
     cluster.advance(ms(1000));
     assert_eq!(cluster.status("c").role, MemberRole::Follower);
-    // Before c may vote again, an entry commits that the candidate with c's forgotten vote cannot have.
+    // Before c may vote again, an entry must commit that the candidate for which c voted cannot have.
     assert!(cluster.status("c").stored > before);
     let mut others = ["a", "d", "e"].map(|name| cluster.status(name).committed);
     others.sort_unstable();

@@ -49,14 +49,14 @@ fn section_5_3_an_entry_is_committed_when_a_majority_has_it() {
     }
     cluster.propose("a", "x");
     cluster.settle();
-    assert_eq!(cluster.records("a").len(), 1, "two disks of five");
+    assert_eq!(cluster.records("a").len(), 1, "two disks of five are not a majority");
     cluster.sync("e");
     cluster.settle();
     assert_eq!(cluster.records("a").len(), 2);
 }
 
 #[test]
-fn an_entry_counts_for_a_member_only_when_stored_even_for_the_leader() {
+fn only_durable_entries_count_towards_a_quorum_even_on_the_leader() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
     cluster.elect("a");
     cluster.propose("a", "open the session");
@@ -69,7 +69,7 @@ fn an_entry_counts_for_a_member_only_when_stored_even_for_the_leader() {
     assert_eq!(cluster.status("c").last, cluster.status("a").last, "sent before the leader's own sync");
     cluster.sync("b");
     cluster.settle();
-    assert_eq!(cluster.records("a").len(), 1, "one disk of three");
+    assert_eq!(cluster.records("a").len(), 1, "one disk of three is not a majority");
     cluster.sync("c");
     cluster.settle();
     assert_eq!(cluster.records("a").len(), 2, "two follower disks are enough");
@@ -129,7 +129,7 @@ fn section_5_3_the_leader_skips_a_conflicting_term_at_a_time() {
     cluster.elect("a");
     assert_eq!(cluster.log("b"), cluster.log("a"));
     let rejected = cluster.delivered.iter().filter(|(_, _, message)| matches!(message, Message::Rejected(_)));
-    assert!(rejected.count() <= 3, "one for each term that differs");
+    assert!(rejected.count() <= 3, "expected one rejection for each term that differs");
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Executes and syncs a script without rows. Returns the files and their expected contents.
+/// Executes and syncs a random sequence of writes that creates no snapshot. Returns the files and their
+/// expected contents.
 fn stored(seed: u64, length: usize) -> (Memory, Model) {
     let (writes, _) = script(seed, length, false);
     let files = Memory::default();
@@ -125,7 +126,7 @@ fn a_missing_segment_loses_only_its_own_entries() {
 }
 
 #[test]
-fn the_state_is_lost_only_if_no_certain_copy_is_left() {
+fn the_state_is_lost_only_if_no_copy_is_known_to_be_the_newest() {
     let files = Memory::default();
     let mut opened = open(&files).expect("opened");
     write_state(&mut opened.store, b"term 1");
@@ -204,8 +205,10 @@ fn unreadable_rows_are_renamed_and_rebuilt_from_the_log() {
     for _ in 0..2 {
         let Opened { recovered, faults, .. } = open(&compacted).expect("opened");
         assert!(recovered.suspect && recovered.first > Index(1), "{recovered:?}");
-        let lost =
-            format!("lost: the rows produced by entries 1 to {}; nobody else has it", recovered.first.0 - 1);
+        let lost = format!(
+            "lost: the rows produced by entries 1 to {}; no other server has this data",
+            recovered.first.0 - 1
+        );
         assert!(faults.last().is_some_and(|fault| fault.starts_with(&lost)), "{faults:?}");
     }
     // Pretend that the database library was at fault, and that another version can read the file.
@@ -217,7 +220,10 @@ fn unreadable_rows_are_renamed_and_rebuilt_from_the_log() {
     shared.remove("rows.redb").expect("removed");
     write_state(&mut open(&shared).expect("opened").store, b"vote");
     let faults = open(&shared).expect("opened").faults;
-    assert!(faults.last().is_some_and(|fault| fault.contains("from the others by itself")), "{faults:?}");
+    assert!(
+        faults.last().is_some_and(|fault| fault.contains("from the other members automatically")),
+        "{faults:?}"
+    );
 }
 
 #[test]

@@ -113,7 +113,9 @@ fn with_script_flags(original: Command) -> Command {
         .filter_map(|line| <[&str; 5]>::try_from(line.split('\t').collect::<Vec<_>>()).ok());
     let mut rows = rows.filter(|[name, ..]| *name == original.get_name()).peekable();
     let name = rows.peek().expect("the file has the flags of both scripts")[0];
-    let mut command = Command::new(name).disable_version_flag(true).about(original.get_about().cloned().unwrap_or_default());
+    let mut command = Command::new(name)
+        .disable_version_flag(true)
+        .about(original.get_about().cloned().unwrap_or_default());
     for [_, heading, flag, value, help] in rows {
         let argument = match (flag.strip_prefix("--"), flag.strip_prefix('-')) {
             (Some(long), _) => Arg::new(flag).long(long),

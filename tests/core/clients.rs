@@ -103,7 +103,7 @@ fn addresses_in_use_closed_ports_and_dead_boxes_refuse() {
     let session = attach(&mut world, 0, "b");
     for (at, expected) in [
         ("127.0.0.1:80", "not listening 3 the address is in use"),
-        ("10.0.0.9:80", "not listening 3 10.0.0.9 is no address of this machine, which has 10.0.0.1"),
+        ("10.0.0.9:80", "not listening 3 10.0.0.9 is not this machine's address, which is 10.0.0.1"),
         ("10.0.0.1:0", "listening 3 10.0.0.1:49152 v1"),
     ] {
         world.send(session, format!("encrypt {at}\n").as_bytes());

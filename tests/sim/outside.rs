@@ -82,7 +82,7 @@ fn the_same_seed_gives_the_same_run() {
     let first = run_with_many_faults(5);
     assert_eq!(first, run_with_many_faults(5));
     assert_ne!(first.0, run_with_many_faults(6).0);
-    for word in ["frames", "datagram", "connection 3", "broken", "nobody is there", "closed"] {
+    for word in ["frames", "datagram", "connection 3", "broken", "nothing is listening", "closed"] {
         assert!(first.1.contains(word), "{word}");
     }
     assert!(!first.1.contains(Why::QueueFull.to_string().as_str()));

@@ -34,7 +34,7 @@ fn a_user_can_step_through_a_run_and_drop_a_message() {
     let number = |where_: &str| where_.split(' ').next().map(str::to_owned);
     assert_eq!(number(&browser.text("#step-where")), number(&here));
     assert_eq!(browser.text("#states"), states);
-    assert!(browser.text("#under-way").contains("you have dropped it"));
+    assert!(browser.text("#under-way").contains("you dropped it"));
     assert!(browser.text("#edits").contains("dropped"));
     browser.press("End");
     assert!(browser.text("#summary").contains("1 message that never arrived"));

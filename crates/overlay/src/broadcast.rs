@@ -66,8 +66,8 @@ pub struct Broadcast<I> {
     own_sent_at: Time,
     /// When the first link came up.
     linked_at: Option<Time>,
-    /// The sources for which this node has advanced without its neighbours knowing. Their watermarks are sent
-    /// at `progress_at`.
+    /// The sources whose messages this node has received without forwarding them, so that its neighbours do
+    /// not know. Their watermarks are sent at `progress_at`.
     progressed: BTreeSet<I>,
     progress_at: Option<Time>,
     events: VecDeque<OverlayEvent<I>>,
@@ -248,7 +248,7 @@ impl<I: Id> Broadcast<I> {
         let context = self.context(now, from);
         let new = self.streams.offer(context, &id, (now, payload), &self.options);
         // Plumtree has forwarded the message only if it is `fresh`. Otherwise the neighbours have to request
-        // it.
+        // it, so send them a watermark.
         if new && !fresh {
             self.note_progress(now, id.source);
         }

@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn hops_are_counted_and_lost_neighbours_get_nothing() {
+    fn hops_are_counted_and_nothing_is_sent_to_lost_neighbours() {
         let mut network = Network::new(4, |peer| Flood::<_, Nothing>::new(peer, 1, 4));
         for node in 0..3 {
             network.link(node, node + 1);

@@ -354,7 +354,7 @@ impl<I: Id> HyParView<I> {
         false
     }
 
-    /// Records an outgoing message from the upper layer, and returns whether it may be sent. The receiver
+    /// Records that the upper layer is sending a message, and returns whether it may be sent. The receiver
     /// must be a neighbour.
     #[must_use]
     pub fn may_send(&mut self, now: Time, to: I) -> bool {

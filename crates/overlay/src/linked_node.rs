@@ -1,4 +1,5 @@
-//! An overlay node together with its connections. Used both by overlay members and by servers.
+//! An overlay node together with its connections. It is used both by `Member`, the API for programs, and by
+//! the chat room's servers.
 //!
 //! **Usage.** The caller passes in network events. After each input, it drains the node's events
 //! ([`LinkedNode::next_event`]) and network requests ([`LinkedNode::next_request`]).
@@ -26,8 +27,8 @@ pub struct LinkedNode<L: Layer<BoxAddress>> {
     events: VecDeque<NodeEvent>,
 }
 
-/// A node's slot within its agent, which determines the port id and dial tokens that it uses with the host.
-/// Nodes in the same agent need different places.
+/// A node's slot within its agent. It determines the node's port id and its dial tokens (the ids of its
+/// connection attempts). Nodes in the same agent need different places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u32);
 
@@ -44,7 +45,8 @@ pub struct NodeSetup {
     pub tls: bool,
     /// The maximum size of a message between neighbours, in bytes.
     pub message_bytes_max: usize,
-    /// The maximum size of a one-shot message from a node that is not a neighbour.
+    /// The maximum size of a one-shot message, which a node that is not a neighbour sends over a temporary
+    /// connection.
     pub one_shot_bytes_max: usize,
     /// The random seed. It must be different each time the node starts.
     pub seed: u64,

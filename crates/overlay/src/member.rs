@@ -95,7 +95,7 @@ impl MemberSettings {
         }
         if self.at.ip().is_unspecified() && self.advertise.is_none() {
             return Err(format!(
-                "others cannot reach this member at {}: set the address to advertise",
+                "others cannot reach this member at the wildcard address {}: set `advertise`",
                 self.at
             ));
         }
@@ -124,8 +124,8 @@ pub enum MemberEvent {
         /// The message.
         bytes: Bytes,
     },
-    /// This many events were dropped because the program did not read them in time. Only a running member
-    /// that delivers its events through a channel reports this.
+    /// This many events were dropped because the program did not read them in time. This occurs only when a
+    /// standalone program receives the member's events through a channel.
     Missed(u64),
     /// Another member sent a broadcast.
     Broadcast {
@@ -179,7 +179,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The upper bound for `message_bytes_max`. A message must fit into a connection's send queue.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// How much larger than a message a frame may be. A repair reply carries several messages in one frame.
+/// How many bytes a frame may exceed the maximum message size by. A reply that fills a gap in a broadcast
+/// stream carries several messages in one frame.
 const ANSWER_BYTES: usize = 512 << 10;
 
 impl fmt::Debug for Member {

@@ -35,7 +35,7 @@ pub(super) struct Mesh<M> {
     me: BoxAddress,
     format: Box<dyn WireFormat<M>>,
     tls: bool,
-    /// The first dial token that this mesh may use.
+    /// The first dial token (the id of a connection attempt) that this mesh may use.
     dials_from: u64,
     connections: BTreeMap<Conn, Connection<M>>,
     /// Connections that this node has closed, pending the host's confirmation.
@@ -57,7 +57,8 @@ pub(super) struct MeshCounts {
     pub(super) refused: u64,
     /// Messages that could not be decoded.
     pub(super) misunderstood: u64,
-    /// One-shot messages dropped because too many were waiting for a connection.
+    /// One-shot messages (those sent without a link) that were dropped because too many were waiting for a
+    /// connection.
     pub(super) one_shots_dropped: u64,
 }
 
@@ -70,7 +71,7 @@ enum Link {
     Up {
         conn: Conn,
         epoch: Epoch,
-        /// The random id of the peer's current run, from its greeting.
+        /// A random id from the peer's handshake, which changes when the peer restarts.
         life: u64,
         /// Whether this node opened the connection.
         dialled: bool,
@@ -89,7 +90,7 @@ struct Connection<M> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
-    /// An incoming connection that has not sent a greeting yet.
+    /// An incoming connection that has not sent its handshake yet.
     Unknown,
     /// An outgoing connection for a link to this peer, which has not answered yet.
     Greeting(BoxAddress, Attempt),
@@ -293,7 +294,7 @@ impl<M: Wire> Mesh<M> {
         let Opening::Dialled(token) = by else {
             let oldest = self.unlinked().next().map(|(conn, _)| conn);
             if let Some(oldest) = oldest.filter(|_| self.unlinked().count() >= UNLINKED_MAX) {
-                self.refuse(oldest, "too many connections without a greeting");
+                self.refuse(oldest, "too many connections have not completed the handshake");
             }
             let channel = self.format.accept();
             return self.add(conn, channel, Role::Unknown, now + INCOMING_TIMEOUT);

@@ -15,8 +15,8 @@ pub enum Message<I, M> {
     Control(Control<I>),
 }
 
-/// The membership messages, named as in the paper (Sections 4.3 to 4.5, Algorithm 1). The sender is implied
-/// by the link.
+/// The membership messages, named as in the `HyParView` paper (DSN 2007, Sections 4.3 to 4.5, Algorithm 1).
+/// The sender is implied by the link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control<I> {
     /// A joining node's first message to its contact. Always accepted.
@@ -35,7 +35,7 @@ pub enum Control<I> {
         /// High priority, used when the sender has no neighbours.
         high: bool,
     },
-    /// The reply to `Neighbour` and, in our own dialect, also to `Join` and `JoinReply`.
+    /// The reply to `Neighbour`. In ovid's own wire protocol, it also acknowledges `Join` and `JoinReply`.
     NeighbourReply {
         /// Whether the request was accepted.
         accept: bool,
@@ -53,7 +53,7 @@ pub enum Control<I> {
         ids: Box<[I]>,
     },
     /// A sample of the passive view of the last node in a shuffle's walk. Sent to the origin as a one-shot
-    /// message.
+    /// message, which needs no link.
     ShuffleReply {
         /// The sequence number from the `Shuffle`.
         number: u32,
@@ -61,7 +61,7 @@ pub enum Control<I> {
     },
     /// The sender has removed the receiver from its active view. This is the last message on a link.
     Disconnect,
-    /// A heartbeat, which also carries the name of the sender's island.
+    /// A heartbeat, which also carries the name of the sender's [`Island`].
     KeepAlive(Option<Island<I>>),
     /// A one-shot message that lets the receiver check whether it is in a different island from the sender.
     Probe {
@@ -81,7 +81,8 @@ pub enum Control<I> {
         /// The number from the `Ping`.
         number: u32,
     },
-    /// Asks the receiver to replace a more distant neighbour of the sender. Answered by `NeighbourReply`.
+    /// Asks the receiver to take the place of `old`, a more distant neighbour of the sender. Answered by
+    /// `NeighbourReply`.
     Optimise {
         /// The neighbour to be replaced.
         old: I,
@@ -106,8 +107,8 @@ pub enum Control<I> {
         /// Whether the sender agrees to the exchange.
         accept: bool,
     },
-    /// Offers to replace the receiver's neighbour `initiator`, which is getting another neighbour. Answered
-    /// by `NeighbourReply`.
+    /// The sender offers to take the place of the receiver's neighbour `initiator`, which is switching to
+    /// another neighbour. Answered by `NeighbourReply`.
     Switch {
         /// The neighbour to be replaced.
         initiator: I,

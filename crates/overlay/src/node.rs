@@ -1,4 +1,5 @@
-//! An overlay node: the membership protocol with one layer on top.
+//! An overlay node: the `HyParView` membership protocol with one [`Layer`], such as a broadcast protocol, on
+//! top.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ pub trait Net<I, M> {
     fn note(&mut self, text: impl FnOnce() -> String);
 }
 
-/// The port for one-shot messages. Messages over links arrive on [`Port::ANSWERS`].
+/// The port for one-shot messages, which are sent without a link. Messages over links arrive on
+/// [`Port::ANSWERS`].
 pub const ONE_SHOT_PORT: Port = Port(1);
 
 /// A node of an overlay.

@@ -96,10 +96,15 @@ impl Options {
     /// Checks that all values are within their limits.
     pub fn check(&self) -> Result<(), OptionsError> {
         let limits = [
-            ("active_size", self.active_size, 1..=100, "a node has 1 to 100 links"),
-            ("passive_size", self.passive_size, 1..=10_000, "a node knows 1 to 10,000 others"),
+            ("active_size", self.active_size, 1..=100, "must be between 1 and 100"),
+            ("passive_size", self.passive_size, 1..=10_000, "must be between 1 and 10,000"),
             ("k_active", self.k_active, 0..=self.active_size, "at most active_size"),
-            ("k_passive", self.k_passive, 0..=self.passive_size.min(120), "at most passive_size, and 120"),
+            (
+                "k_passive",
+                self.k_passive,
+                0..=self.passive_size.min(120),
+                "at most passive_size and at most 120",
+            ),
             ("prwl", usize::from(self.prwl), 0..=usize::from(self.arwl), "at most arwl"),
             ("early_shuffles", usize::from(self.early_shuffles), 0..=16, "at most 16"),
             ("memory_size", self.memory_size, 0..=100_000, "at most 100,000"),
@@ -111,7 +116,7 @@ impl Options {
         }
         for (name, value) in [("shuffle_period", self.shuffle_period), ("timeout", self.timeout)] {
             if value.is_zero() {
-                return Err(OptionsError { name, value: 0, rule: "more than zero" });
+                return Err(OptionsError { name, value: 0, rule: "must be greater than zero" });
             }
         }
         Ok(())

@@ -76,8 +76,8 @@ pub struct Plumtree<I, P> {
     first_timeout: Duration,
     /// Until this time, newly missing messages do not cause another graft.
     grafted_until: Time,
-    /// The source whose messages may change the tree, and when that role expires. Each message from that
-    /// source extends the role.
+    /// The *shaper*: the source whose messages may change the tree, and when that role expires. Each message
+    /// from that source extends the role.
     shaper: Option<(I, Time)>,
     last: Option<(MessageId<I>, u16)>,
     /// The latest announcement dropped because the missing set was full.
@@ -127,9 +127,9 @@ pub struct PlumtreeCounts {
 pub struct Arrival<I, P> {
     pub id: MessageId<I>,
     pub payload: P,
-    /// Whether the message is certainly new. If false, it is 128 or more messages behind its source and
-    /// outside the duplicate detection window. It is then not forwarded, and only a caller that tracks every
-    /// sequence number can tell whether it is a duplicate.
+    /// Whether the message is certainly new. If false, the message is at least 128 sequence numbers behind
+    /// the latest one from its source, which is outside the duplicate detection window. It is then not
+    /// forwarded, and only a caller that tracks every sequence number can tell whether it is a duplicate.
     pub fresh: bool,
 }
 

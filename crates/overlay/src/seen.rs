@@ -129,7 +129,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn within_the_window_it_is_a_set(numbers in prop::collection::vec(1..200_u64, 0..300)) {
+        fn it_behaves_like_a_set_within_the_window(numbers in prop::collection::vec(1..200_u64, 0..300)) {
             let mut seen = Seen::new(4);
             let mut model = BTreeSet::new();
             let mut highest = 0;

@@ -73,7 +73,7 @@ struct Server {
     confirmed_at: Time,
     /// The refresh interval that the server announced.
     refresh: Duration,
-    /// The state is `Alive`, but the server's refreshes have timed out.
+    /// Whether the server's refreshes have timed out although its state is still `Alive`.
     silent: bool,
     /// When the server's `Dead` entry was last resent to the neighbours.
     death_repeated_at: Time,
@@ -207,8 +207,8 @@ impl<I: Id> ServerTable<I> {
             return None;
         }
         let (before, refresh) = (self.own(now).refresh, self.refresh());
-        // When the interval jumps, stagger the next refresh, because many servers learn of the larger grid at
-        // the same time.
+        // When the interval at least doubles, stagger the next refresh, because many servers learn of the new
+        // servers at the same time.
         let next = if refresh < before * 2 { refresh } else { refresh * self.spread() / SPREAD };
         self.timers.as_mut()?.refresh_at = now + next;
         self.servers.get_mut(&self.number)?.refresh = refresh;

@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Combines reliable broadcast with a table of live servers. The first byte of each broadcast payload
-/// distinguishes application messages from the table's refreshes.
+/// distinguishes application messages from *refreshes*, the heartbeats that keep the table up to date.
 #[derive(Debug)]
 pub struct Service<I> {
     broadcast: Broadcast<I>,

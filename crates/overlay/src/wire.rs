@@ -67,7 +67,7 @@ pub(super) trait Channel<M>: fmt::Debug + Send {
     /// The number of bytes buffered for an incomplete frame.
     fn pending_bytes(&self) -> usize;
 
-    /// The reply that accepts the peer's greeting, if the format has one.
+    /// The reply that accepts the peer's handshake, if the format has one.
     fn welcome(&mut self) -> Option<Bytes>;
 
     /// The reply that rejects the peer's link, if the format has one.
@@ -105,7 +105,7 @@ pub(super) enum OneShot<'a> {
 /// An item decoded from a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Arrival<M> {
-    /// The purpose of the connection. Always the first item.
+    /// The handshake, which states the purpose of the connection. Always the first item.
     Greeting(Greeting),
     /// A message from the neighbour.
     Message(Message<BoxAddress, M>),

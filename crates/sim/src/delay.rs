@@ -17,8 +17,8 @@ pub enum Delay {
         longest: Duration,
     },
     /// Usually short, occasionally very long. The excess over `shortest` follows a truncated Pareto
-    /// distribution with exponent 1: of the draws that reach twice `usual_excess`, about half reach four
-    /// times, and so on up to 1,024 times.
+    /// distribution with exponent 1: each doubling of the excess is about half as likely as the one before,
+    /// up to 1,024 times `usual_excess`.
     LongTailed {
         /// The lower bound.
         shortest: Duration,

@@ -9,8 +9,8 @@
 //! invariants must also hold while a message is in flight.
 //!
 //! **Assumptions.** Clocks are not synchronised, so a timeout may fire at any point. A crash loses everything
-//! that is not yet on disk. On the `stream` carrier, all other agents detect a crash before the agent
-//! restarts, and any of its messages still in flight at that point are lost.
+//! that is not yet on disk. With ordered links (the `stream` carrier), all other agents detect a crash before
+//! the crashed agent restarts, and any of its messages still in flight at that point are lost.
 //!
 //! **State equality.** Agents are compared by their `Debug` output, with times taken relative to the agent's
 //! own clock. States are stored as 64-bit fingerprints. With ten million states, the probability of a

@@ -1,5 +1,5 @@
 //! The `flood` scenario: each agent forwards new rumours to its neighbours. This is the smallest service that
-//! exercises a whole world, so it is used to test and benchmark the simulator.
+//! exercises a whole simulated world, so it is used to test and benchmark the simulator.
 
 use std::collections::BTreeSet;
 

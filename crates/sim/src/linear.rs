@@ -185,9 +185,9 @@ struct Search<'a, M: Model> {
     seen: BTreeSet<Seen<M::State>>,
 }
 
-/// The memoization key: the linearized calls, the state, and [`Search::before`]. The linearized completed
-/// calls are encoded as [`Search::first`] plus the linearized calls invoked after it, which are few however
-/// long the history is.
+/// The memoization key: the linearized calls, the state, and [`Search::before`]. To keep the key small
+/// however long the history is, the linearized completed calls are encoded as [`Search::first`] plus the few
+/// linearized calls that were invoked after that event.
 type Seen<S> = (usize, Vec<CallId>, Vec<CallId>, S, Option<S>);
 
 /// A choice point in the search: the calls that can be linearized next, and how to backtrack.
@@ -300,9 +300,9 @@ impl<'a, M: Model> Search<'a, M> {
         pending.filter(|call| !self.linearized[call.0] && self.may_help(*call, &next)).collect()
     }
 
-    /// Whether a pending call makes one of the calls in `next` legal, or changes its resulting state. If not,
-    /// the pending call can be linearized later or never. If pending calls can affect each other, any call
-    /// that changes the state counts.
+    /// Whether a pending call makes one of the calls in `next` legal, or changes that call's resulting state.
+    /// If not, the pending call can be linearized later or never. If pending calls can affect each other,
+    /// this is true for every pending call that changes the state.
     fn may_help(&self, pending: CallId, next: &[CallId]) -> bool {
         let Some(state) = self.step(&self.state, pending).filter(|state| *state != self.state) else {
             return false;

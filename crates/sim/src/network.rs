@@ -175,8 +175,8 @@ impl<N, P> Network<N, P> {
         self.packets.clear();
     }
 
-    /// Advances the clock to the next event, or to `end` if none is due by then. Packets come before timeouts
-    /// of the same time.
+    /// Advances the clock to the next event, or to `end` if none is due by then. If a packet and a timeout
+    /// are due at the same time, the packet comes first.
     pub fn next_event(&mut self, end: Time) -> Option<Event<P>> {
         self.update_timers();
         loop {

@@ -29,7 +29,7 @@ pub enum PlanError {
         known: String,
     },
     /// The scenario does not run on this carrier.
-    #[error("{scenario} does not run on {}; it runs on {known}", carrier.name())]
+    #[error("{scenario} does not run on the {} carrier; it runs on {known}", carrier.name())]
     UnfittingCarrier {
         /// The name of the scenario.
         scenario: &'static str,

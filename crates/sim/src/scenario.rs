@@ -114,8 +114,8 @@ pub struct Plan {
 pub struct Violation {
     /// The name of the checker that found it.
     pub checker: &'static str,
-    /// The step in which the violation was found. A violation found after healing has the plan's number of
-    /// steps.
+    /// The step in which the violation was found. For a violation found after the last step, when all faults
+    /// have healed, this equals [`Plan::steps`].
     pub step: u64,
     /// The simulated time, in nanoseconds.
     pub at_ns: u64,

@@ -64,9 +64,9 @@ impl<V: Fn(&Plan) -> bool, R: FnMut(&Plan) -> Option<Violation>> Search<V, R> {
         }
     }
 
-    /// Drops the steps after the violation, which cannot affect it because a shorter plan is a prefix, and
-    /// then bisects. If failure is not monotonic in the number of steps, the result is a local minimum: the
-    /// run with one step fewer passes.
+    /// Reduces the number of steps. First drops the steps after the violation, which cannot affect it because
+    /// a shorter plan runs a prefix of the longer one. Then bisects. If failure is not monotonic in the
+    /// number of steps, the result is a local minimum: the run with one step fewer passes.
     fn fewer_steps(&mut self) {
         let steps = |best: &Shrunk| best.plan.steps.min(best.violation.step.saturating_add(1));
         let first = steps(&self.best);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_at_a_known_step_shrinks_to_just_that() {
+    fn a_failure_at_a_known_step_shrinks_to_the_minimal_plan() {
         let plan = plan(100, 100_000, &Fault::ALL);
         let shrunk = shrink(&plan, &known(&plan).expect("fails"), |_| true, known);
         assert_eq!(shrunk.plan, Plan { servers: 3, steps: 38, faults: [Fault::Pause].into(), ..plan });

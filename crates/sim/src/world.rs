@@ -1,10 +1,11 @@
 //! The simulated world. It hosts thousands of agents of one type, each on its own virtual server, delivers
-//! their messages without encoding them, and injects the faults that the caller requests.
+//! their messages without encoding them, and injects the faults that the caller requests. The *carrier* is
+//! the kind of network between the agents.
 //!
-//! **The `stream` carrier.** An agent can reach the peers to which it has a link that is up. Within one epoch
-//! of a link, messages arrive in order and exactly once, and none arrives after
-//! [`Input::LinkDown`](ovid_agent::Input::LinkDown). Partitions and stalls delay messages. A broken link or a
-//! crash of the receiver drops the messages in flight.
+//! **The `stream` carrier.** An agent can reach the peers to which it has a link that is up. An *epoch* lasts
+//! from when a link comes up until it goes down. Within one epoch, messages arrive in order and exactly once,
+//! and none arrives after [`Input::LinkDown`](ovid_agent::Input::LinkDown). Partitions and stalls delay
+//! messages. A broken link or a crash of the receiver drops the messages in flight.
 //!
 //! Links added by the caller ([`World::link`]) are persistent: they reconnect whenever they go down. Links
 //! opened by an agent ([`Output::Link`](ovid_agent::Output::Link)) do not.
@@ -12,9 +13,9 @@
 //! **The `datagram` carrier.** There are no links. Each message travels independently, and a partition drops
 //! it.
 //!
-//! The connections, datagrams and HTTP requests that agents exchange with programs outside the grid are
-//! subject to the same faults; see the `outside` module. All random choices derive from [`Settings::seed`],
-//! so the same sequence of calls produces the same run.
+//! The connections, datagrams and HTTP requests that agents exchange with external programs are subject to
+//! the same faults; see the `outside` module. All random choices derive from [`Settings::seed`], so the same
+//! sequence of calls produces the same run.
 
 mod agent_links;
 mod clock;
@@ -303,9 +304,10 @@ impl<A: Agent> World<A> {
         std::mem::take(&mut self.happened)
     }
 
-    /// The first violation of the host contract by any agent. Examples are a message that does not survive
-    /// encoding and decoding, a deadline that never advances, and sending lab protocol lines, which only
-    /// whole servers can carry.
+    /// The first violation of the host contract by any agent. Examples:
+    /// - A message does not survive encoding and decoding.
+    /// - A deadline never advances.
+    /// - An agent sends lines of a lab's text protocol, which only simulations of whole servers support.
     pub fn wrong(&self) -> Option<&BrokenRule> {
         self.wrong.as_ref()
     }

@@ -1,9 +1,11 @@
-//! Black-box benchmarks of grids: the load generator, the baselines and the result tables.
+//! Black-box benchmarks of grids (sets of running servers): the load generator, the baselines and the result
+//! tables.
 //!
-//! Every benchmark relies only on the lab's contract. It starts each server in its own process group, talks
-//! to the master ports, and kills every group on every exit path. Our servers, the two baselines (the
-//! [`bare`] and the [`naive`] grid) and any other implementation are therefore measured in the same way,
-//! interleaved within one run. On a shared machine, only the ratio of two such figures is meaningful.
+//! The benchmarks rely only on the interface that the chat room lab specifies, in which a test driver, the
+//! *master*, sends commands to each server's master port. They start each server in its own process group,
+//! and kill every group on every exit path. Our servers, the two baselines (the [`bare`] and the [`naive`]
+//! grid) and any other implementation are therefore measured in the same way, interleaved within one run. On
+//! a shared machine, only the ratio between two systems' results is meaningful.
 //!
 //! This module never uses the server's internals: it measures what users see.
 
@@ -87,8 +89,8 @@ impl Setup {
     }
 
     /// Formats a table cell with the ratios of the first system's samples to those of system `index`. Samples
-    /// are paired by repeat: both were taken within seconds, so other load on the machine affected them
-    /// alike.
+    /// are paired by repeat: the two samples of a pair were taken seconds apart, so other load on the machine
+    /// affected them alike.
     fn ratio_cell(&self, index: usize, samples: &[Vec<f64>]) -> String {
         if index == 0 {
             return if self.systems.len() == 1 { "-".to_owned() } else { "1".to_owned() };

@@ -27,7 +27,7 @@ use self::faults::FaultKind;
 /// The options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The number of servers (for a chat, per cluster).
+    /// The number of servers. For the chat service, this is the number in each cluster.
     pub servers: usize,
     pub clients: usize,
     /// How long faults are injected.
@@ -36,11 +36,12 @@ pub struct Options {
     pub seed: u64,
     /// The kinds of faults to inject.
     pub kinds: Vec<FaultKind>,
-    /// The maximum number of operations per second for each client (for a chat, the average).
+    /// The maximum number of operations per second for each client. For the chat service, this is the average
+    /// rate instead.
     pub rate: u32,
     /// The folder for configuration, logs and data.
     pub folder: PathBuf,
-    /// The link port of the first server.
+    /// The port on which the first server listens for other servers.
     pub base_port: u16,
 }
 
@@ -48,7 +49,7 @@ pub struct Options {
 /// event.
 pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
-/// The control port of a box.
+/// The address of the control port of the box (server process) at `on`.
 pub fn control_of(on: SocketAddr) -> SocketAddr {
     SocketAddr::new(on.ip(), on.port() + CONTROL_PORT_ABOVE)
 }
@@ -59,7 +60,7 @@ pub fn check_port_range(base_port: u16, count: usize) -> anyhow::Result<()> {
     ensure!(
         (1..=base_port_max).contains(&base_port),
         "--base-port {base_port}: expected 1 to {base_port_max}, since the run uses {count} consecutive \
-         ports, and control ports {CONTROL_PORT_ABOVE} above them"
+         ports, each with a control port that is {CONTROL_PORT_ABOVE} higher"
     );
     Ok(())
 }

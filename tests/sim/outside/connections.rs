@@ -56,8 +56,8 @@ fn ports_are_per_agent_and_cannot_be_opened_twice() {
     assert_eq!(
         new_events(&world, A),
         [
-            "no port 1: 10.9.9.9 is no address of this server, which has 10.0.0.1",
-            "no port 1: this agent has a port of that number already",
+            "no port 1: 10.9.9.9 is not this server's address, which is 10.0.0.1",
+            "no port 1: this agent already has a port with that id",
         ]
     );
     command(&mut world, A, "shut");

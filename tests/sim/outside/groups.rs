@@ -133,5 +133,5 @@ fn with_a_ttl_of_0_datagrams_stay_on_their_machine() {
 #[test]
 fn only_a_multicast_address_is_a_group() {
     let mut world = members(&[&["10.0.0.1"]], |_| ());
-    assert_eq!(received(&mut world), [["no port 1: 10.0.0.1 is no multicast address"]]);
+    assert_eq!(received(&mut world), [["no port 1: 10.0.0.1 is not a multicast address"]]);
 }

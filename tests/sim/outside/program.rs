@@ -78,5 +78,5 @@ fn the_program_cannot_connect_in_a_datagram_world() {
     let to = ([10, 0, 0, 1], 1).into();
     world.outside(NetworkRequest::Connect { token: 3, to, stream: FRAMES });
     let wrong = world.wrong().expect("a violation");
-    assert!(wrong.what.starts_with("agent outside requested a connection"), "{wrong:?}");
+    assert!(wrong.what.starts_with("agent outside tried to dial or listen"), "{wrong:?}");
 }

@@ -9,7 +9,8 @@ use super::message::{ANSWERS_MAX, CachedMessage, WATERMARKS_MAX, Watermark};
 use super::{Broadcast, BroadcastMessage, Out};
 
 impl<I: Id> Broadcast<I> {
-    /// Handles a watermark: neighbour `from` has received the source's messages up to `watermark.id`.
+    /// Handles a watermark, which says that neighbour `from` has received a source's messages up to
+    /// `watermark.id`.
     pub(super) fn on_watermark(&mut self, now: Time, from: I, watermark: &Watermark<I>) {
         if watermark.id.source != self.own.source {
             let context = self.context(now, from);
@@ -132,8 +133,8 @@ impl<I: Id> Broadcast<I> {
         }
     }
 
-    /// Records that this node has advanced in `source`'s stream without its neighbours knowing, and schedules
-    /// a watermark.
+    /// Records that this node has received messages from `source` that it has not forwarded, and schedules a
+    /// watermark to tell the neighbours.
     pub(super) fn note_progress(&mut self, now: Time, source: I) {
         self.progressed.insert(source);
         self.progress_at.get_or_insert(now + WATERMARK_BATCH_DELAY);

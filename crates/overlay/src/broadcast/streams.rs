@@ -37,7 +37,8 @@ pub(super) struct Stream<I> {
     given_up: u64,
     /// Buffered out-of-order messages, with their arrival times.
     early: BTreeMap<u64, (Time, Bytes)>,
-    /// True until a message has been delivered, or skipped for predating this node.
+    /// True until the first message has been delivered, or has been skipped because it was sent before this
+    /// node joined.
     fresh: bool,
     /// The arrival time of the last delivered message.
     delivered_at: Time,
@@ -182,10 +183,11 @@ impl<I: Id> Streams<I> {
         self.sources.keys().filter_map(move |source| self.watermark(now, *source))
     }
 
-    /// The watermark of a source, or `None` if none of its messages has arrived.
+    /// The watermark of a source (its latest message that has arrived here), or `None` if none has arrived.
     ///
-    /// Buffered out-of-order messages count too. The recipient of the watermark then also requests the
-    /// messages before them, which matters because it is not notified when those are delivered here.
+    /// Buffered out-of-order messages count too. The neighbour that receives the watermark then also requests
+    /// the messages in the gap before them. Otherwise it could miss them, because it is not notified when
+    /// this node fills the gap.
     pub(super) fn watermark(&self, now: Time, source: I) -> Option<Watermark<I>> {
         let stream = self.sources.get(&source)?;
         let delivered = (stream.next - 1, stream.delivered_at);
@@ -214,7 +216,8 @@ impl<I: Id> Streams<I> {
     }
 
     /// Skips a gap. If no later message is buffered, the missing messages are known only from watermarks.
-    /// They are then marked as given up, so that a later message is delivered without waiting for them again.
+    /// They are then marked as abandoned, so that a later message is delivered without waiting for them
+    /// again.
     pub(super) fn skip(&mut self, context: Context<I>, source: I, options: &BroadcastOptions) {
         let Some(stream) = self.sources.get_mut(&source) else { return };
         stream.repair = None;

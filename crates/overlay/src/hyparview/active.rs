@@ -1,4 +1,4 @@
-//! The active view.
+//! The active view: a node's current neighbours.
 
 use ovid_agent::Epoch;
 use ovid_agent::time::Time;
@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Active<I> {
-    /// Stored inline for up to five neighbours, the active view size in the paper.
+    /// Stored inline for up to five neighbours, the active view size in the `HyParView` paper.
     peers: SmallVec<[I; 5]>,
     states: Vec<NeighbourState>,
 }
@@ -26,7 +26,7 @@ pub(super) struct NeighbourState {
     pub(super) rtt_us: u32,
     /// Whether the neighbour has ever sent a `KEEPALIVE`.
     pub(super) sends_keep_alives: bool,
-    /// Whether the neighbour has been sent the current island name.
+    /// Whether the neighbour has been sent the current name of this node's island (its connected component).
     pub(super) knows_island: bool,
 }
 

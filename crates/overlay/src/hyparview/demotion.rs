@@ -1,4 +1,5 @@
-//! Removal of neighbours from the active view.
+//! Removal of neighbours from the active view. "Algorithm 1" refers to the `HyParView` paper (DSN 2007). The
+//! *memory* is a reserve of node ids beyond the passive view.
 
 use ovid_agent::time::Time;
 
@@ -42,7 +43,7 @@ impl<I: Id> HyParView<I> {
     }
 
     /// Removes a neighbour whose link failed or that went silent. It may be dead or merely unreachable, so it
-    /// goes into the memory and is not retried until the next round.
+    /// goes into the memory and is not retried until the next round of neighbour requests.
     pub(super) fn lose(&mut self, now: Time, index: usize, reason: Reason) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.lost = self.counts.lost.wrapping_add(1);

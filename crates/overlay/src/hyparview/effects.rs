@@ -1,4 +1,4 @@
-//! The queue of pending effects.
+//! The queue of effects: the actions that the membership protocol asks its host to perform.
 
 use smallvec::SmallVec;
 

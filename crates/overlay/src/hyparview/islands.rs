@@ -1,5 +1,5 @@
-//! Reconnects an overlay that has split into *islands* (disconnected components). In the paper, a split is
-//! permanent.
+//! Reconnects an overlay that has split into *islands* (disconnected components). In the `HyParView` paper, a
+//! split is permanent.
 //!
 //! Each island has a name, which spreads to all its nodes in `KEEPALIVE` messages. The name consists of the
 //! *root*, which is the smallest node id, and the *beat*, a heartbeat counter that the root increments. A
@@ -148,8 +148,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Sends a `PROBE` to a random node from the memory or the passive view. Many nodes share the same
-    /// contacts, so nodes other than the root probe a contact only rarely.
+    /// Sends a `PROBE` to a random node from the passive view or from the memory (the ids evicted from that
+    /// view). The root also probes one of the contacts that it joined through. Other nodes do so only rarely,
+    /// because many nodes share the same contacts.
     fn probe(&mut self, now: Time) {
         let Some(island) = self.settled_island(now) else { return };
         if self.active.is_empty() {
@@ -203,8 +204,9 @@ impl<I: Id> HyParView<I> {
 /// hop.
 const NAME_EXPIRY_PERIODS: u32 = 20;
 
-/// A restarted root resumes from its former beat only if that beat is less than this far ahead. No root can
-/// have run long enough to exceed this, so a higher beat is forged and could exhaust the counter.
+/// A restarted root resumes from its former beat only if that beat exceeds its current one by less than this.
+/// No root can have run long enough to get further ahead, so a higher beat is forged and could exhaust the
+/// counter.
 const BEATS_AHEAD_MAX: u64 = 1 << 32;
 
 /// The number of periods for which an expired name is ignored.

@@ -1,4 +1,4 @@
-//! The join procedure (Section 4.2).
+//! The join procedure (`HyParView` paper, DSN 2007, Section 4.2).
 
 use ovid_agent::time::Time;
 
@@ -37,8 +37,8 @@ impl<I: Id> HyParView<I> {
         self.refill(now);
     }
 
-    /// Removes a node that is known to have stopped from the passive view and the memory. If `contact` is
-    /// true, also removes it from the contacts.
+    /// Removes a node that is known to have stopped from the passive view and from the memory (the ids
+    /// evicted from that view). If `contact` is true, also removes it from the contacts.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.passive.remove(peer);
         self.memory.peers().remove(peer);
@@ -79,8 +79,8 @@ impl<I: Id> HyParView<I> {
             Some(next) => {
                 self.send_to_neighbour(now, next, Control::ForwardJoin { joiner, ttl: ttl - 1 });
             }
-            // The paper does not cover the case where the joiner is the only other neighbour. It is already
-            // in the active view, so nothing is left to do.
+            // The paper does not cover the case where the joiner is the only other neighbour. The joiner is
+            // then already in the active view, so `adopt` does nothing.
             None => self.adopt(now, joiner),
         }
     }
@@ -98,7 +98,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Acknowledges a request that is always accepted. The `gen_hypar` dialect has no such acknowledgement.
+    /// Acknowledges a request that is always accepted. The wire protocol of `gen_hypar`, an Erlang
+    /// implementation, has no such acknowledgement.
     pub(super) fn acknowledge(&mut self, peer: I) {
         if self.own_dialect() {
             self.send(peer, Control::NeighbourReply { accept: true });

@@ -53,7 +53,8 @@ impl<I: Id> HyParView<I> {
     pub(super) fn send_keep_alives(&mut self, now: Time) {
         let period = self.options.keep_alive;
         self.keep_alive_at = now + period;
-        // `gen_hypar` nodes never send keep-alives, so their silence does not indicate a failure.
+        // Nodes that run the Erlang implementation `gen_hypar` never send keep-alives, so their silence does
+        // not indicate a failure.
         let all_send_keep_alives = self.own_dialect();
         let silent = |state: &NeighbourState| {
             now.since(state.last_received) > period * SILENT_PERIODS
@@ -63,9 +64,9 @@ impl<I: Id> HyParView<I> {
             self.lose(now, index, Reason::Silent);
         }
         let island = self.renew_island_name(now);
-        // Even without an island name to announce, each neighbour gets one `KEEPALIVE`. It tells the
-        // neighbour that this node sends keep-alives, so that silence can be treated as a failure. On a link
-        // that is never idle, the neighbour would otherwise never learn this.
+        // Even without an island name to announce (see `islands.rs`), each neighbour gets one `KEEPALIVE`. It
+        // tells the neighbour that this node sends keep-alives, so that silence can be treated as a failure.
+        // On a link that is never idle, the neighbour would otherwise never learn this.
         let has_update = island.is_some() || !all_send_keep_alives;
         for index in 0..self.active.len() {
             let peer = self.active.peers()[index];

@@ -18,9 +18,9 @@ pub(super) enum RequestKind {
     JoinReply,
     /// `NEIGHBOUR`, to fill a free slot. The priority is chosen when the message is sent.
     Neighbour,
-    /// A high-priority `NEIGHBOUR` to a node in another island.
+    /// A high-priority `NEIGHBOUR` to a node in another island (a disconnected component of the overlay).
     Bridge,
-    /// An X-BOT request to replace an existing neighbour.
+    /// A request to replace an existing neighbour with a closer one (X-BOT; see `optimise.rs`).
     Exchange,
 }
 

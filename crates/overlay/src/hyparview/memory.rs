@@ -22,7 +22,8 @@ impl<I: Copy + PartialEq> Memory<I> {
         Self { peers: PeerSet::new(size), buffer: Vec::new() }
     }
 
-    /// Adds an id. If the memory is full, the id replaces a random entry.
+    /// Adds an id. If the memory is full, the id replaces a random entry. A `fresh` id may be tried in the
+    /// current round of neighbour requests.
     pub(super) fn insert(&mut self, id: I, fresh: bool, rng: &mut Rng) {
         if !fresh {
             self.peers().insert(id, fresh, rng);

@@ -194,8 +194,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles `SWITCH`: the sender offers to replace our neighbour `initiator`, which is about to drop this
-    /// node.
+    /// Handles `SWITCH`: the sender offers to take the place of our neighbour `initiator`, which is about to
+    /// drop this node.
     pub(super) fn on_switch(&mut self, now: Time, index: usize, initiator: I) {
         let instead = self.links[index].peer;
         if !self.can_exchange() || !self.is_active(initiator) {

@@ -1,5 +1,5 @@
-//! Fills the active view with neighbour requests (Section 4.3). Each request uses its own link, and retries
-//! back off.
+//! Fills the active view by sending neighbour requests (`HyParView` paper, DSN 2007, Section 4.3). Each
+//! request uses its own link, and retries back off.
 
 use std::time::Duration;
 
@@ -85,7 +85,8 @@ impl<I: Id> HyParView<I> {
             RequestKind::Exchange => self.on_exchange_link_up(now),
         };
         self.send(peer, control);
-        // The `gen_hypar` dialect does not acknowledge these requests, so they count as accepted immediately.
+        // The wire protocol of the Erlang implementation `gen_hypar` does not acknowledge these requests, so
+        // they count as accepted immediately.
         if !self.own_dialect() && matches!(kind, RequestKind::Join | RequestKind::JoinReply) {
             self.admit(now, index);
             self.notify_up(peer);
@@ -144,7 +145,7 @@ impl<I: Id> HyParView<I> {
             && (why != Why::Unreachable || self.active.is_empty())
         {
             // If an isolated node cannot reach a peer, the fault may be on its own side, so keep the peer in
-            // the memory.
+            // the memory (the reserve of ids beyond the passive view).
             self.remember_lost(peer);
         }
         if kind == RequestKind::Neighbour || kind == RequestKind::Join {

@@ -1,4 +1,5 @@
-//! Shuffles, which refresh the passive views (Section 4.4).
+//! Shuffles, in which two nodes exchange samples of their views to refresh their passive views (`HyParView`
+//! paper, DSN 2007, Section 4.4).
 
 use std::time::Duration;
 

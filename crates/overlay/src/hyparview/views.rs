@@ -1,9 +1,9 @@
-//! Sets of node ids: the passive view and the memory.
+//! Sets of node ids, used for the passive view and for the *memory* (the ids evicted from that view).
 
 use ovid_agent::rng::Rng;
 
-/// A bounded set of ids. *Fresh* ids, which have not been tried in this round, are kept at the front. The
-/// order is otherwise arbitrary.
+/// A bounded set of ids. *Fresh* ids, which have not been tried in the current round of neighbour requests,
+/// are kept at the front. The order is otherwise arbitrary.
 #[derive(Debug)]
 pub(super) struct PeerSet<I> {
     ids: Vec<I>,

@@ -1,4 +1,5 @@
-//! Lets one agent join many overlays. The members can share a port, so hundreds of overlays need only one.
+//! Lets one agent join many overlays, with one `Member` for each. The members can share a port, so hundreds
+//! of overlays need only one port.
 //!
 //! **Invariant.** A removed member is kept until its connections have closed, because its last messages may
 //! still be in flight. It reports no further events.
@@ -119,7 +120,7 @@ impl Members {
         None
     }
 
-    /// The place that an event belongs to, even if its member no longer exists.
+    /// The place (member slot) that an event belongs to, even if its member no longer exists.
     fn place_of(&self, event: &NetworkEvent<'_>) -> Option<Place> {
         match event {
             NetworkEvent::Listening { port, .. }

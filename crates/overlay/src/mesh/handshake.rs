@@ -8,7 +8,7 @@ use super::{Link, LinkEvent, Mesh, MeshRecord, Role};
 use crate::wire::Greeting;
 
 impl<M: Wire> Mesh<M> {
-    /// Handles the peer's greeting, which states the purpose of the connection.
+    /// Handles the peer's handshake message, which states the purpose of the connection.
     pub(super) fn greeted(&mut self, conn: Conn, role: Role, greeting: Greeting) {
         match (role, greeting) {
             (_, Greeting::Link { from, .. }) if from == self.me => {
@@ -38,17 +38,17 @@ impl<M: Wire> Mesh<M> {
             // The contact advertises a different address from the one that was dialled.
             (Role::Greeting(..), Greeting::Link { from, .. }) => {
                 self.events.push_back(LinkEvent::Found(from));
-                self.refuse(conn, &format!("{from} answers in place of the node that was dialled"));
+                self.refuse(conn, &format!("the dialled node advertises a different address, {from}"));
             }
             (Role::Finding, Greeting::Link { from, .. }) => {
                 self.events.push_back(LinkEvent::Found(from));
                 self.hang_up(conn);
             }
-            _ => self.refuse(conn, "an unexpected greeting"),
+            _ => self.refuse(conn, "unexpected handshake message"),
         }
     }
 
-    /// Sends the reply to a greeting, if the wire format has one.
+    /// Sends the handshake reply, if the wire format has one.
     fn answer(&mut self, conn: Conn, welcome: bool) {
         let Some(connection) = self.connections.get_mut(&conn) else { return };
         let channel = &mut connection.channel;

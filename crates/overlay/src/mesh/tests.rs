@@ -1,4 +1,5 @@
-//! Property test with two meshes whose traffic is interleaved arbitrarily, in both wire formats.
+//! A property test of two meshes (the link managers of two nodes) whose traffic is interleaved arbitrarily,
+//! in both wire formats.
 
 use std::collections::VecDeque;
 

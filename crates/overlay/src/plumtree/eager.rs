@@ -1,4 +1,5 @@
-//! Chooses the eager links, which form the spanning tree.
+//! Chooses the eager links, which carry payloads and form the spanning tree. Algorithm and section numbers
+//! refer to the Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007).
 
 use ovid_agent::time::Time;
 
@@ -134,8 +135,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Makes a neighbour eager. Flushes the queued announcements first, because an eager neighbour would no
-    /// longer get them.
+    /// Makes a neighbour eager. Flushes the queued announcements first, because announcements go only to lazy
+    /// neighbours and this one would miss them.
     pub(super) fn make_eager(&mut self, now: Time, peer: I, out: &mut Out<I, P>) {
         let Some(index) = self.position_of(peer).filter(|index| !self.neighbours[*index].eager) else {
             return;

@@ -1,4 +1,5 @@
-//! Lazy push: announcements, and requests for announced messages that do not arrive.
+//! Lazy push: announcements, and requests for announced messages that do not arrive. Algorithm numbers refer
+//! to the Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007).
 
 use ovid_agent::time::Time;
 
@@ -94,8 +95,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 }
 
-/// Extends the last run with a broadcast if the key matches and the broadcast is next in sequence. Otherwise
-/// starts a new run.
+/// Adds a broadcast to a list of runs (ranges of consecutive broadcasts). Extends the last run if its key
+/// matches and the broadcast is next in sequence. Otherwise starts a new run.
 pub(super) fn add_to_runs<K: PartialEq, I: Id>(
     runs: &mut Vec<(K, Run<I>)>,
     key: K,

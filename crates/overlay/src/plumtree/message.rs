@@ -5,7 +5,8 @@ use ovid_agent::{Port, Wire, WireError};
 use super::super::id::take;
 use super::super::{Id, MessageId, Payload};
 
-/// The Plumtree messages, named as in the paper. The sender is implied by the link.
+/// The Plumtree messages, named as in "Epidemic Broadcast Trees" (SRDS 2007). The sender is implied by the
+/// link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlumtreeMessage<I, P> {
     /// `GOSSIP`: a broadcast.
@@ -21,8 +22,8 @@ pub enum PlumtreeMessage<I, P> {
     IHaves(Box<[Run<I>]>),
     /// `GRAFT`: makes the link eager and optionally requests missing messages.
     Graft(Option<Run<I>>),
-    /// Requests missing messages without making the link eager, for example because it has just been pruned.
-    /// Not in the paper.
+    /// Requests missing messages without making the link eager, for example because the link has just been
+    /// pruned. Not in the paper.
     Fetch(Run<I>),
     /// `PRUNE`: makes the link lazy.
     Prune,

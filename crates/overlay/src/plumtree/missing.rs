@@ -10,7 +10,8 @@ use super::super::{Id, MessageId};
 /// A neighbour that announced a message, and the round number that it announced.
 pub(super) type Announcer<I> = (I, u16);
 
-/// The paper's `missing` set and its timers. The set is bounded, and each entry has exactly one live timer.
+/// The `missing` set of the Plumtree paper, and its timers. The set is bounded, and each entry has exactly
+/// one live timer.
 #[derive(Debug)]
 pub(super) struct Missing<I> {
     /// Sorted by id.
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_without_announcers_is_given_up() {
+    fn a_message_without_announcers_is_abandoned() {
         let mut missing = Missing::new(10);
         assert_eq!(missing.announce(id(1), (Peer(1), 0), at(10)), Ok(()));
         missing.forget(Peer(1));

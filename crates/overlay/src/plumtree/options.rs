@@ -1,4 +1,4 @@
-//! The parameters of Plumtree.
+//! The parameters of Plumtree. "The paper" is "Epidemic Broadcast Trees" (SRDS 2007).
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ pub struct PlumtreeOptions {
     /// sender and 7 for multiple senders. `None` disables the optimisation.
     pub optimisation_threshold: Option<u16>,
     /// How many consecutive messages must take too long a path over a link before the link is replaced, from
-    /// 1 to 255. The paper uses 1, which lets each of many senders optimise the tree for itself and lengthen
-    /// the paths of the others.
+    /// 1 to 255. The paper uses 1. With that value and many senders, each sender optimises the tree for
+    /// itself and lengthens the paths of the others.
     pub optimisation_patience: u8,
     /// How long a source remains the *shaper* after its last message. Not in the paper.
     ///
@@ -41,7 +41,8 @@ pub struct PlumtreeOptions {
     pub cache_bytes: usize,
     /// The maximum age of a cached message.
     pub cache_age: Duration,
-    /// The maximum size of the missing set. Further announcements are ignored.
+    /// The maximum number of messages that are tracked as announced but not received. Further announcements
+    /// are ignored.
     pub missing_max: usize,
     /// The maximum number of sources tracked for duplicate detection.
     pub sources_max: usize,

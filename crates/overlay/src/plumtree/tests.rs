@@ -1,4 +1,5 @@
-//! Single-node tests, one for each rule of the paper. Tests on whole networks are in `networks`.
+//! Single-node tests, one for each rule of the Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007). Tests
+//! on whole networks are in `networks`.
 
 mod networks;
 
@@ -201,7 +202,7 @@ fn a_new_neighbour_is_eager() {
 }
 
 #[test]
-fn a_lost_neighbour_is_in_no_set_and_is_not_asked() {
+fn a_lost_neighbour_is_neither_eager_nor_lazy_and_gets_no_requests() {
     let mut node = Node::new(3);
     node.receive(2, Msg::Prune);
     node.receive(1, i_have(1, 1));
@@ -320,7 +321,7 @@ fn with_many_senders_only_the_smallest_source_shapes_the_tree() {
 }
 
 #[test]
-fn the_link_that_won_a_prune_is_protected_for_a_while() {
+fn a_link_is_protected_for_a_while_after_another_is_pruned_in_its_favour() {
     let mut node = Node::new(2);
     node.receive(1, gossip(1, 0));
     node.receive(2, gossip(2, 0));

@@ -16,7 +16,7 @@ pub struct ServerEntry {
     pub state: ServerState,
     /// The time since the state was confirmed. Includes the time spent at each hop, but not link latency.
     pub age: Duration,
-    /// The maximum time from that confirmation to the server's next refresh.
+    /// The maximum time from that confirmation to the server's next refresh (periodic heartbeat).
     pub refresh: Duration,
 }
 

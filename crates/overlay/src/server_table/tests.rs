@@ -1,4 +1,4 @@
-//! Tests of the table's rules, and of networks of services that maintain it.
+//! Tests of the table of live servers: first its rules on one server, then whole networks of servers.
 
 use std::collections::BTreeSet;
 
@@ -90,7 +90,7 @@ fn a_neighbour_that_is_lost_is_dead_and_one_that_is_demoted_is_not() {
 }
 
 #[test]
-fn a_restarted_server_does_not_die_with_its_earlier_incarnation() {
+fn losing_the_link_to_an_earlier_incarnation_does_not_mark_a_restarted_server_dead() {
     let mut table = table();
     receive(&mut table, at(1), entry(2, 2, ServerState::Alive));
     assert_eq!(table.link_down(at(1), Peer(2), Reason::Silent), None);
@@ -148,7 +148,7 @@ fn the_refresh_interval_grows_with_the_number_of_servers() {
 }
 
 #[test]
-fn a_server_with_a_longer_refresh_interval_is_waited_for_longer() {
+fn a_server_with_a_longer_refresh_interval_gets_a_longer_timeout() {
     let mut table = table();
     table.refreshed(at(0), 3, 1, Duration::from_secs(140));
     for seconds in 0..=420 {
@@ -324,7 +324,7 @@ fn assert_alive(network: &Network<Service<Peer>>, among: impl Fn(usize) -> bool,
 }
 
 #[test]
-fn all_servers_know_each_other_soon_after_their_links_are_up_and_while_they_live() {
+fn all_servers_list_each_other_soon_after_their_links_are_up_and_keep_doing_so() {
     let mut network = network(40);
     network.link_at_random(2, &mut Rng::new(1));
     network.run(Duration::from_millis(50));

@@ -144,7 +144,7 @@ impl Checker<Member> for Order {
 /// Safety: every neighbour has a link that is up.
 ///
 /// Liveness: eventually every link connects mutual neighbours, except for short-lived links that carry a
-/// neighbour request. Those never stop, because a server with a free slot keeps retrying.
+/// neighbour request. Such links keep appearing, because a server with a free slot keeps retrying.
 #[derive(Default)]
 pub(super) struct Links {
     /// The time of the first check after all faults have healed.
@@ -192,7 +192,7 @@ impl Checker<Member> for Links {
         let is_too_old = |since: &Time| now.since(*since) >= STRAY_LINK_AGE_MAX;
         match self.stray.iter().find(|(_, since)| is_too_old(since)) {
             Some(((peer, other, epoch), since)) => Err(format!(
-                "{peer} and {other} are not neighbours and have had a link, epoch {epoch}, since {since:?}"
+                "{peer} and {other} are not neighbours, but have had a link (epoch {epoch}) since {since:?}"
             )),
             None => Ok(()),
         }
@@ -247,7 +247,7 @@ impl Checker<Member> for Degrees {
             if let Some(other) =
                 with_room[place + 1..].iter().find(|&&other| !are_neighbours(world, one, other))
             {
-                return Err(format!("{one} and {other} have room for a neighbour and are not neighbours"));
+                return Err(format!("{one} and {other} both have a free slot, but are not neighbours"));
             }
         }
         Ok(())
@@ -300,7 +300,9 @@ impl Checker<Member> for Alive {
         for (peer, member) in living(world) {
             let reported: Vec<u16> = member.layer().alive().collect();
             if reported != alive {
-                return Err(format!("{peer} considers {reported:?} alive, but {alive:?} are"));
+                return Err(format!(
+                    "{peer} considers {reported:?} alive, but the live servers are {alive:?}"
+                ));
             }
         }
         Ok(())

@@ -67,7 +67,7 @@ pub struct Unit {
     pub level: u64,
 }
 
-/// One of the papers' experiments.
+/// An experiment from the `HyParView` or Plumtree paper.
 pub trait Experiment: Sync {
     /// The experiment's name on the command line.
     fn name(&self) -> &'static str;

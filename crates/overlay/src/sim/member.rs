@@ -163,8 +163,8 @@ impl Agent for Member {
     }
 }
 
-/// The options shared by all servers. They follow the paper, but with shorter periods to keep runs short. The
-/// passive view is small enough that the default 30 servers do not all know each other.
+/// The options shared by all servers. They follow the `HyParView` paper, but with shorter periods to keep
+/// runs short. The passive view is small enough that the default 30 servers do not all know each other.
 pub(super) fn options() -> Options {
     Options {
         passive_size: 12,

@@ -93,10 +93,10 @@ impl Monitor {
         let violation = match input {
             LayerInput::LinkUp(peer) if !self.up.insert(*peer) => format!("{peer} came up twice"),
             LayerInput::LinkDown(peer, why) if !self.up.remove(peer) => {
-                format!("{peer} went down ({why}) and was not up")
+                format!("{peer} went down ({why}) although its link was not up")
             }
             LayerInput::Message { from, .. } if !self.up.contains(from) => {
-                format!("{from} sent a message and was not up")
+                format!("{from} sent a message although its link was not up")
             }
             _ => return,
         };

@@ -73,8 +73,8 @@ impl Service for Overlay {
         self.make_member(peer, !seed, contacts)
     }
 
-    /// All servers join through the first. Depending on the seed, they join one at a time or all at once,
-    /// which creates islands.
+    /// All servers join through the first. Depending on the seed, they join one at a time or all at once.
+    /// Joining all at once creates islands (disconnected components).
     fn build(&mut self, world: &mut World<Member>, plan: &Plan) {
         let pause = Duration::from_millis([0, 5, 40][self.rng.index(3)]);
         for peer in (0..plan.servers).map(Peer) {

@@ -1,12 +1,12 @@
 //! The wire format of `gen_hypar`, an Erlang implementation of `HyParView`, so that its nodes and ours can
 //! form one overlay.
 //!
-//! Both implementations follow the paper. The frames cannot express replies to `JOIN` and `JOINREPLY`,
-//! shuffle numbers, island names or probes, so those are omitted. Node ids are IPv4 addresses. A `gen_hypar`
-//! shuffle also lists its origin as the first id, whereas our `Shuffle` has the origin only in a separate
-//! field.
+//! Both implementations follow the `HyParView` paper. The frames cannot express our extensions, so these are
+//! omitted: replies to `JOIN` and `JOINREPLY`, shuffle numbers, and the island names and probes that detect a
+//! split overlay. Node ids are IPv4 addresses. A `gen_hypar` shuffle also lists its origin as the first id,
+//! whereas our `Shuffle` has the origin only in a separate field.
 //!
-//! Only the dialling side introduces itself. An outgoing link is therefore up as soon as it is connected, and
+//! Only the dialling side identifies itself. An outgoing link is therefore up as soon as it is connected, and
 //! an incoming link is up with its first frame, which identifies the peer.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
@@ -35,7 +35,7 @@ struct Connection {
     turn: Turn,
     /// Whether the first frame, which states the connection's purpose, has yet to arrive.
     is_new: bool,
-    /// Decoded items that `read` has yet to return: the greeting, then the first message.
+    /// Decoded items that `read` has yet to return: the handshake, then the first message.
     greeting: Option<Greeting>,
     first: Option<Control<BoxAddress>>,
 }
@@ -149,8 +149,8 @@ impl<M: Plain> Channel<M> for Connection {
         (self.turn == Turn::Answer).then(|| bytes_of(&HyparFrame::Answer { accept: false }))
     }
 
-    /// A request may be dropped here. When two nodes send each other requests simultaneously, only one link
-    /// survives, and the request on that link settles both.
+    /// Encodes a message, but may drop a neighbour request. That is harmless: when two nodes send each other
+    /// requests simultaneously, only one link survives, and the request on that link settles both.
     fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes> {
         let frame = match message {
             Message::Payload(message) => message.plain().map(HyparFrame::Message),
@@ -270,7 +270,8 @@ pub(crate) fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, Wi
 
 /// The placeholder shuffle number, because the frames have no field for it.
 const NO_NUMBER: u32 = 0;
-/// The placeholder for `life`, because the frames have no field for it.
+/// The placeholder for `life` (the id that changes when a node restarts), because the frames have no field
+/// for it.
 const NO_LIFE: u64 = 0;
 
 pub(crate) fn frame_of(me: BoxAddress, control: &Control<BoxAddress>) -> Option<HyparFrame<'static>> {

@@ -41,7 +41,7 @@ fn read(channel: &mut dyn Channel<Msg>, mut stream: &[u8], pieces: &[usize]) -> 
 
 proptest! {
     #[test]
-    fn a_link_delivers_the_greeting_and_all_messages_however_it_is_split(
+    fn a_link_delivers_the_handshake_and_all_messages_however_it_is_split(
         texts in proptest::collection::vec("[a-z]{0,30}", 0..10),
         pieces in proptest::collection::vec(1..40_usize, 1..20),
     ) {
@@ -77,7 +77,7 @@ proptest! {
 }
 
 #[test]
-fn a_one_shot_connection_starts_with_its_greeting() {
+fn a_one_shot_connection_starts_with_its_handshake() {
     let control = Control::ShuffleReply { number: 0, ids: [address(3)].into() };
     for dialect in DIALECTS {
         let bytes = format(dialect, 1, "test")

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_set_while_it_grows() {
+    fn the_table_behaves_like_a_set_across_resizes() {
         let (mut seen, mut model, mut rng) = (Seen::new(), BTreeSet::new(), Rng::new(1));
         for _ in 0..20_000 {
             // Small numbers cause duplicates, and multiples of a power of two cause collisions.

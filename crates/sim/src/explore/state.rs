@@ -143,8 +143,9 @@ impl<A: Agent + Clone + Debug> State<A> {
         choices
     }
 
-    /// The successor state for `choice`. Returns `None` if an unordered message has no effect now, because it
-    /// can still be delivered later.
+    /// The successor state for `choice`. Returns `None` if `choice` delivers an unordered message that has no
+    /// effect in this state. Skipping that transition is safe, because the message can still be delivered
+    /// later.
     pub(super) fn after<M: Model<Agent = A>>(
         &self,
         search: &Search<'_, M>,

@@ -1,4 +1,5 @@
-//! Links that agents open and close. Unlike persistent links, they are removed once they are down.
+//! Links that agents open and close. Unlike the persistent links that a test adds, they are removed once they
+//! are down.
 //!
 //! All of an agent's outputs are applied before any agent handles another input. A notification caused by an
 //! output is therefore queued as a [`PendingLinkDown`] until the next event.
@@ -37,7 +38,7 @@ impl<A: Agent> World<A> {
         if self.settings.carrier == Carrier::Datagram {
             return self.report_violation(
                 "outputs",
-                format!("agent {peer} requested a link, which datagrams do not have"),
+                format!("agent {peer} requested a link, but the datagram carrier has no links"),
             );
         }
         if other == peer || other.index() >= self.nodes.len() {

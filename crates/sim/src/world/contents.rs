@@ -1,5 +1,6 @@
-//! The disk contents of an agent that implements its own log, as the result of a sequence of writes. This is
-//! pure data, with no latency or random faults.
+//! The disk contents of an agent that implements its own log: the log entries, the state stored alongside
+//! them, and the *rows* (the key-value pairs of the service's snapshot). This is pure data, with no latency
+//! or random faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -158,7 +159,7 @@ impl Contents {
             return Err(format!("entry {} cannot follow entry {last}", entry.index));
         }
         if self.term(last).is_some_and(|term| term > entry.term) {
-            return Err(format!("entry {} of term {} follows a greater term", entry.index, entry.term));
+            return Err(format!("entry {} has term {}, lower than its predecessor", entry.index, entry.term));
         }
         self.entries.push_back(entry.clone());
         Ok(())
@@ -167,7 +168,7 @@ impl Contents {
     fn truncate(&mut self, from: Index) -> Result<(), String> {
         if from <= self.applied.index {
             return Err(format!(
-                "entry {from} cannot be truncated: it is applied, as are all up to entry {}",
+                "entry {from} cannot be truncated: all entries up to {} are already applied",
                 self.applied.index
             ));
         }
@@ -186,7 +187,7 @@ impl Contents {
         if applied.index < self.applied.index || applied.index > self.last() {
             let (before, last) = (self.applied.index, self.last());
             return Err(format!(
-                "cannot apply up to entry {}, which is not within {before} to {last}",
+                "cannot apply up to entry {}: the index must be between {before} and {last}",
                 applied.index
             ));
         }
@@ -220,7 +221,7 @@ impl Contents {
         if self.parts_received == 0 || applied.index < self.applied.index {
             let (parts, before) = (self.parts_received, self.applied.index);
             return Err(format!(
-                "cannot install {parts} parts up to entry {} over rows up to {before}",
+                "cannot install a snapshot of {parts} parts at entry {}; the current rows are at {before}",
                 applied.index
             ));
         }

@@ -8,7 +8,7 @@ use super::{Agent, Event, World, mark};
 use crate::Carrier;
 
 /// The drop reason for a message that the user dropped while stepping through a run.
-const DROPPED: &str = "you have dropped it";
+const DROPPED: &str = "you dropped it";
 
 impl<A: Agent> World<A> {
     /// Sends one message to one agent.
@@ -133,8 +133,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Applies [`Output::Post`](ovid_agent::Output::Post). A one-shot message uses its own connection, so it
-    /// also pays the connection latency.
+    /// Applies [`Output::Post`](ovid_agent::Output::Post), which sends a one-shot message without a link.
+    /// Such a message uses its own connection, so it also pays the connection latency.
     pub(super) fn post(&mut self, from: Peer, to: Peer, port: Port, message: A::Msg) {
         if from == to || to.index() >= self.nodes.len() || self.settings.carrier == Carrier::Datagram {
             return self.send(from, to, port, message);
@@ -174,7 +174,7 @@ impl<A: Agent> World<A> {
         let (from, to, id) = (flight.from, flight.to, flight.id);
         if self.node(to).agent.is_none() {
             self.flights.remove(slot);
-            return self.record_drop(from, to, id, "nobody is there");
+            return self.record_drop(from, to, id, "the receiver is down");
         }
         if self.partitions.between(from, to) {
             self.flights.remove(slot);

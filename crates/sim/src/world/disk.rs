@@ -1,8 +1,9 @@
 //! Simulated disks for agents that use a host-provided log. The log has the same file format as a real one.
 //!
-//! A proposal is written immediately. After a delay, everything written so far is synced together, and the
-//! agent learns that its records are committed. A crash keeps the synced data. The unsynced data is lost,
-//! except that [`Settings::torn`](super::Settings::torn) keeps a random prefix of it.
+//! A proposed record is written immediately. After a delay, everything written so far is synced together. The
+//! log is not replicated, so the agent is then told that these records are committed. A crash keeps the
+//! synced data. The unsynced data is lost, except that [`Settings::torn`](super::Settings::torn) keeps a
+//! random prefix of it.
 
 use std::collections::VecDeque;
 
@@ -106,7 +107,7 @@ impl<A: Agent> World<A> {
     /// # Panics
     /// If the agent is running. A disk can be damaged only while its agent is down.
     pub fn log_mut(&mut self, peer: Peer) -> &mut Vec<u8> {
-        assert!(!self.is_alive(peer), "agent {peer} runs, so its log cannot be damaged");
+        assert!(!self.is_alive(peer), "agent {peer} is running, so its log cannot be damaged");
         &mut self.disk_mut(peer).bytes
     }
 
@@ -166,8 +167,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Completes a barrier without delay. Only this agent writes to its log, so it has already seen every
-    /// committed record.
+    /// Completes a barrier (a request to catch up with all committed records) without delay. Only this agent
+    /// writes to its log, so it has already seen every committed record.
     pub(super) fn barrier(&mut self, peer: Peer, token: u64) {
         let incarnation = self.node(peer).incarnation;
         let disk = self.disk_mut(peer);

@@ -128,7 +128,7 @@ impl<A: Agent> World<A> {
                 Output::Lines { .. } => {
                     self.report_violation(
                         "outputs",
-                        format!("agent {peer} sent a lab's lines; only whole servers carry them"),
+                        format!("agent {peer} sent lab protocol lines, which need a whole-server simulation"),
                     );
                 }
                 Output::Reply { to, parts } => self.answer(peer, to, &parts),
@@ -144,7 +144,7 @@ impl<A: Agent> World<A> {
                 Output::Unlink { peer: other } => self.close_link(peer, other),
                 Output::Post { to: (to, port), message } => self.post(peer, to, port, message),
                 Output::Barrier { token } => self.barrier(peer, token),
-                // Host-provided logs are never compacted in the simulator, so they have no rows.
+                // The simulator never compacts a host-provided log, so there are no snapshot rows to scan.
                 Output::Look(scan) => self.answer_empty_scan(peer, scan.token),
                 Output::Outside(request) => self.handle_request(peer, request),
                 Output::Compute { token, work } => self.start_work(peer, token, work),
@@ -160,7 +160,7 @@ impl<A: Agent> World<A> {
     fn send_on_route(&mut self, from: Peer, name: &str, message: A::Msg) {
         let node = &mut self.nodes[from.index()];
         let Some(position) = node.routes.iter().position(|route| route.name == name) else {
-            let what = || What::Note { text: format!("sent to {name:?}, which is no route of this agent") };
+            let what = || What::Note { text: format!("sent to {name:?}, but has no route with that name") };
             return self.trace_event(from, |_| what());
         };
         let targets = std::mem::take(&mut node.routes[position].targets);
@@ -234,7 +234,7 @@ impl<A: Agent> World<A> {
         self.encoded = bytes;
         decoded
             .map_err(|error| {
-                let what = format!("{message:?} of agent {from} to port {port} cannot be decoded: {error}");
+                let what = format!("cannot decode {message:?} from agent {from} to port {port}: {error}");
                 self.report_violation("wire", what);
             })
             .ok()

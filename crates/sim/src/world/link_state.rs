@@ -162,8 +162,8 @@ impl<A: Agent> World<A> {
             return self.connecting_failed(id);
         }
         // An end that has not detected its peer's crash learns of it now, because the new connection replaces
-        // the old one. The notified agent may request the link, which this attempt then satisfies, or close
-        // it.
+        // the old one. The notified agent may close the link or request it again. In the second case, this
+        // attempt satisfies the request.
         let generation = self.cut(id, Why::Broken);
         for peer in ends {
             self.start(peer);

@@ -53,8 +53,8 @@ pub(super) struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Lane {
     pub(super) chain: Chain,
-    /// Whether the arrival of the first message is scheduled. False while a fault of unknown duration, a
-    /// partition or a pause, blocks the lane.
+    /// Whether the arrival of the first message is scheduled. False while a partition or a pause blocks the
+    /// lane, because the duration of those faults is unknown.
     pub(super) scheduled: bool,
 }
 

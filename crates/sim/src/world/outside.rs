@@ -108,7 +108,8 @@ enum PendingEvent {
     HttpClosed {
         exchange: Exchange,
     },
-    /// The result of a range scan, which is always empty because host-provided logs have no rows here.
+    /// The result of a range scan of the agent's snapshot rows. It is always empty, because the simulator
+    /// keeps no rows for host-provided logs.
     Looked {
         token: u64,
     },
@@ -133,7 +134,7 @@ impl<A: Agent> World<A> {
     pub(super) fn handle_request(&mut self, peer: Peer, request: NetworkRequest) {
         if self.settings.carrier == Carrier::Datagram && needs_connections(&request) {
             let what = format!(
-                "agent {} requested a connection or a port for connections, which datagrams do not have",
+                "agent {} tried to dial or listen, but the datagram carrier has no connections",
                 self.name_of(peer)
             );
             return self.report_violation("outputs", what);

@@ -109,7 +109,7 @@ impl<A: Agent> World<A> {
     /// # Panics
     /// If the agent is running. A disk can be damaged only while its agent is down.
     pub fn damage(&mut self, peer: Peer, damage: Damage) -> bool {
-        assert!(!self.is_alive(peer), "agent {peer} runs, so its disk cannot be damaged");
+        assert!(!self.is_alive(peer), "agent {peer} is running, so its disk cannot be damaged");
         let Some(store) = self.node_mut(peer).disk.as_mut().and_then(|disk| disk.store.as_mut()) else {
             return false;
         };
@@ -127,7 +127,7 @@ impl<A: Agent> World<A> {
     /// If either agent is running.
     pub fn exchange_disks(&mut self, one: Peer, other: Peer) {
         for peer in [one, other] {
-            assert!(!self.is_alive(peer), "agent {peer} runs, so it cannot be given another disk");
+            assert!(!self.is_alive(peer), "agent {peer} is running, so it cannot be given another disk");
             self.trace_event(peer, |_| What::Note {
                 text: format!("{one} and {other} exchange their disks"),
             });
@@ -200,7 +200,7 @@ impl<A: Agent> World<A> {
         if self.store(peer).is_none() {
             self.report_violation(
                 "outputs",
-                format!("agent {peer} implements a log itself and was given no disk for it"),
+                format!("agent {peer} implements its own log but has no disk; call `give_store`"),
             );
         }
         self.nodes[peer.index()].disk.as_mut().and_then(|disk| disk.store.as_deref_mut())
@@ -253,7 +253,7 @@ impl<A: Agent> World<A> {
         let upto = self.store_mut(peer).and_then(Store::take_synced);
         let Some(upto) = upto else { return };
         self.digest(mark::STORED, peer, upto.0);
-        self.trace_event(peer, |_| What::Note { text: format!("write {upto} and those before are durable") });
+        self.trace_event(peer, |_| What::Note { text: format!("all writes up to {upto} are durable") });
         self.apply_input(peer, Input::Stored { upto });
         self.sync_store(peer);
     }

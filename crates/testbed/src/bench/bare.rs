@@ -1,11 +1,11 @@
-//! The *bare grid*: only the hot path of a server, as fast as it can be made without tricks. It is the
-//! baseline for the cost of everything that a real server adds: heartbeats, failure detection, limits and
-//! validation.
+//! The *bare grid*: a minimal chat room server that has only the hot path, as fast as it can be made without
+//! tricks. It is the baseline for the cost of everything that a real server adds: heartbeats, failure
+//! detection, limits and validation.
 //!
 //! It uses one thread, edge-triggered readiness and no locks. All lines of one read are framed into one
 //! reference-counted buffer, and each link gets a reference. Each socket is written immediately, and only the
-//! unwritten remainder is queued. The message log is stored comma-separated, ready for `get`. Input is not
-//! validated.
+//! unwritten remainder is queued. The message log is stored comma-separated, which is the format of the
+//! response to `get`. Input is not validated.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -22,8 +22,8 @@ use super::node::Node;
 
 /// The read buffer size: large enough to amortize the system call, small enough to fit in the L2 cache.
 pub(super) const READ_BYTES: usize = 64 * 1024;
-/// Reading from masters pauses while any link has more than this queued, because queued data falls out of the
-/// CPU cache.
+/// Reading from masters (the clients that send commands) pauses while any link has more than this many bytes
+/// queued, because queued data falls out of the CPU cache.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 const DIAL_RETRY: Duration = Duration::from_millis(5);
 const MASTERS: Token = Token(0);
@@ -146,7 +146,8 @@ impl Bare {
         }
     }
 
-    /// Dials every lower id that is not yet linked. On loopback, a connect succeeds or fails immediately.
+    /// Dials every server with a lower id that is not yet linked. On loopback, a connect succeeds or fails
+    /// immediately.
     fn dial(&mut self) -> anyhow::Result<()> {
         for address in std::mem::take(&mut self.undialled) {
             if let Ok(stream) = BlockingStream::connect(address) {

@@ -1,5 +1,5 @@
-//! The baseline servers. Each is a hidden subcommand that implements just enough of the lab's contract to be
-//! driven like any other server, and each fits in one short file.
+//! The baseline servers. Each is a hidden subcommand that implements just enough of the chat room lab's
+//! protocol to be driven like any other server, and each fits in one short file.
 
 use std::io;
 use std::net::TcpListener;

@@ -1,4 +1,5 @@
-//! The throughput benchmark: every server's master pipelines broadcasts until every server has every message.
+//! The throughput benchmark. The load generator connects to every server as its *master* (the client that
+//! sends commands), and pipelines broadcasts until every server has every message.
 //!
 //! A *delivery* is one message entering one server's message log. The measured time runs from the first byte
 //! written to a master port until the last server is known to have all messages. Afterwards, every log is
@@ -56,8 +57,8 @@ pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
         "million deliveries/s",
         "ratio",
         "CPU ns/delivery",
-        "load share",
-        "load reserve",
+        "generator CPU",
+        "generator headroom",
     ];
     let mut report = Report::new("broadcast", setup, json!(options), &head);
     let outcome = check_options(setup, options).and_then(|()| measure_all(setup, options, &mut report));
@@ -190,10 +191,10 @@ fn tabulate(
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}; ratio: {} to this system, paired by repeat; CPU: total of all \
-         servers, largely unaffected by other load on the machine; load share: the load generator's use of \
-         one core; load reserve: how many times as fast the generator can write to a sink that discards \
-         everything",
+        "median (smallest..largest) of {} runs; ratio: {} divided by this row's system, paired by repeat; \
+         CPU: the total of all servers, largely unaffected by other load on the machine; generator CPU: the \
+         load generator's use of one core; generator headroom: how many times as fast the generator can \
+         write to a sink that discards everything",
         setup.repeats,
         setup.systems[0].name()
     ));

@@ -1,5 +1,5 @@
 //! The failure detection benchmark: how long the other servers take to drop a killed or frozen server from
-//! `alive`, and to list a resumed server again.
+//! their response to the `alive` command, and to list a resumed server again.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -63,7 +63,7 @@ struct Sample {
 
 /// Measures each system on its own grids.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
-    let head = ["servers", "system", "event", "times", "median ms", "worst ms", "resolution ms"];
+    let head = ["servers", "system", "event", "samples", "median ms", "worst ms", "resolution ms"];
     let facts = json!({"kills": options.kills, "stops": options.stops, "seed": SEED});
     let mut report = Report::new("detect", setup, facts, &head);
     let outcome = measure_all(setup, options, &mut report);
@@ -86,9 +86,9 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         }
     }
     report.note(
-        "from the signal until each other server has answered `alive` correctly, polled one after the other \
-         (every 1 ms after a kill, otherwise every 5 ms); resolution: the median time since the previous \
-         polling round"
+        "each time runs from the signal until every server's response to `alive` omits the signalled server \
+         (gone) or lists it again (back); the servers are polled in turn, every 1 ms after a kill and \
+         otherwise every 5 ms; resolution: the median time since the previous polling round"
             .to_owned(),
     );
     Ok(())
@@ -180,8 +180,9 @@ impl Grid {
         Ok([stop, Sample { event: Event::Continue, victim, took, resolution }])
     }
 
-    /// Polls `ids` in rounds until each has reported `expected` alive. An untimed final round confirms that
-    /// no answer has reverted. Returns the time since `start` and the time since the previous round.
+    /// Polls the servers `ids` in rounds until each has reported exactly `expected` as alive. An untimed
+    /// final round confirms that no answer has reverted. Returns the time since `start` and the time since
+    /// the previous round.
     fn await_view(
         &mut self,
         ids: &[usize],

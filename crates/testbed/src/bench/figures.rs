@@ -8,7 +8,7 @@ pub struct Figure {
     pub values: Vec<f64>,
 }
 
-/// All of one engine's figures, in table order.
+/// All metrics of one measured system, in table order.
 #[derive(Debug, Default)]
 pub struct Figures(pub Vec<Figure>);
 

@@ -1,4 +1,5 @@
-//! A running grid under measurement: its process groups, their standard error, and the master connections.
+//! The servers under measurement: their process groups, their standard error, and the connections on which
+//! the benchmark, acting as their *master*, sends commands.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
@@ -18,7 +19,7 @@ use super::usage::{Memory, Usage, is_stopped};
 
 /// How long the servers of a new grid may take to see each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How a start script exits when it leaves its server running in the background.
+/// The exit description of a start script that leaves its server running in the background.
 const CLEAN_EXIT: &str = "exited with status 0";
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -77,8 +78,8 @@ impl Fleet {
         Ok(Self { system: system.clone(), n, ports, servers: (0..n).map(|_| None).collect() })
     }
 
-    /// Starts all servers and waits until each reports all alive. Returns the master connections, indexed by
-    /// id.
+    /// Starts all servers and waits until each one reports that all servers are alive. Returns the master
+    /// connections, indexed by id.
     pub fn launch(system: &System, n: usize, ports: Ports) -> anyhow::Result<(Self, Vec<Master>)> {
         let mut fleet = Self::new(system, n, ports)?;
         for id in 0..n {
@@ -124,7 +125,7 @@ impl Fleet {
         self.servers.iter().flatten().map(|server| server.group.pgid()).collect()
     }
 
-    /// Waits for each of `ids` in turn to report exactly `expected` alive.
+    /// Waits for each of the servers `ids` in turn to report exactly the servers `expected` as alive.
     pub fn await_alive(&self, ids: &[usize], expected: &[usize]) -> anyhow::Result<Vec<Master>> {
         let deadline = Instant::now() + READY_TIMEOUT;
         ids.iter()
@@ -155,8 +156,8 @@ impl Fleet {
                 Ok(master) => return Ok(master),
                 Err(error) => {
                     let failed_start = self.exit_of(id).filter(|end| end != CLEAN_EXIT);
-                    anyhow::ensure!(failed_start.is_none(), "it never listened for its master");
-                    anyhow::ensure!(Instant::now() < deadline, "it does not listen for its master: {error}");
+                    anyhow::ensure!(failed_start.is_none(), "it exited before opening its master port");
+                    anyhow::ensure!(Instant::now() < deadline, "its master port is not open: {error}");
                 }
             }
             thread::sleep(POLL_INTERVAL);
@@ -200,8 +201,8 @@ impl Fleet {
 }
 
 impl Drop for Fleet {
-    /// Kills all servers before waiting for any. Otherwise the last ones would react to the loss of the
-    /// others.
+    /// Kills all servers before waiting for any. Otherwise the servers that are killed last would react to
+    /// the loss of the others.
     fn drop(&mut self) {
         for server in self.servers.iter().flatten() {
             // Signalling fails if the group has already exited, which is fine.

@@ -86,7 +86,7 @@ impl Group {
         let status = waitid(WaitId::Pid(self.pgid), options).ok()??;
         Some(match (status.exit_status(), status.terminating_signal()) {
             (Some(code), _) => format!("exited with status {code}"),
-            (None, Some(signal)) => format!("was ended by signal {signal}"),
+            (None, Some(signal)) => format!("was killed by signal {signal}"),
             (None, None) => "ended".to_owned(),
         })
     }

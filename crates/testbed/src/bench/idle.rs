@@ -31,8 +31,8 @@ pub fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
         "CPU % of one core, whole grid",
         "wake-ups/s, whole grid",
         "resident MiB per server",
-        "anonymous",
-        "file-backed",
+        "anonymous MiB",
+        "file-backed MiB",
     ];
     let mut report = Report::new("idle", setup, json!({"seconds": seconds}), &head);
     let outcome = measure_all(setup, seconds, &mut report);
@@ -73,16 +73,16 @@ fn measure_all(setup: &Setup, seconds: f64, report: &mut Report) -> anyhow::Resu
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}, over {seconds} s; CPU from schedstat, wake-ups are voluntary \
-         context switches, resident is the mean of VmRSS over the servers (split into RssAnon and RssFile; \
-         the executable's pages are shared)",
+        "median (smallest..largest) of {} runs of {seconds} s; CPU time is read from schedstat; wake-ups \
+         are voluntary context switches; resident memory is the servers' mean VmRSS, which consists of \
+         anonymous (RssAnon) and file-backed (RssFile) memory; the servers share the executable's pages",
         setup.repeats
     ));
     Ok(())
 }
 
 fn measure(system: &System, n: usize, seconds: f64, ports: Ports) -> anyhow::Result<Sample> {
-    // The masters stay connected but send nothing, as an instructor's master would.
+    // The master connections stay open but carry no commands, like those of an idle test driver.
     let (fleet, _masters) = Fleet::launch(system, n, ports)?;
     thread::sleep(SETTLE);
     let before = fleet.usage()?;

@@ -1,9 +1,10 @@
-//! The latency benchmark: single broadcasts at a steady rate, from server 0's master to an observing member.
+//! The latency benchmark. Server 0 is told to broadcast single messages at a steady rate, and an *observer*,
+//! which joins the grid like a server, records when they arrive.
 //!
 //! The load is open-loop: message `k` is due at `start + k / rate`, regardless of earlier messages. Latency
 //! is measured from that due time, so a stall shows up in every message that it delays and not only in the
 //! first. This corrects for *coordinated omission*. The JSON output also has the latency measured from just
-//! before the write.
+//! before the message is sent.
 
 use std::sync::atomic::Ordering;
 use std::thread;
@@ -40,11 +41,12 @@ pub struct Options {
 
 /// The latencies of one run, sorted, in microseconds.
 struct Run {
-    /// From a message's due time to its arrival.
+    /// The time from when a message was due to its arrival.
     from_due: Vec<f64>,
-    /// From just before a message's write to its arrival.
+    /// The time from just before a message was sent to its arrival.
     from_write: Vec<f64>,
-    /// From a message's due time to just before its write: the delay added by the load generator itself.
+    /// The time from when a message was due to just before it was sent: the delay added by the load generator
+    /// itself.
     lateness: Vec<f64>,
 }
 
@@ -60,8 +62,8 @@ const FIGURES: [Figure; 6] = [
     Figure { head: "p90 us", has_ratio: false, of: |run| percentile(&run.from_due, 90.0) },
     Figure { head: "p99 us", has_ratio: true, of: |run| percentile(&run.from_due, 99.0) },
     Figure { head: "max us", has_ratio: false, of: |run| percentile(&run.from_due, 100.0) },
-    Figure { head: "p99 from write us", has_ratio: true, of: |run| percentile(&run.from_write, 99.0) },
-    Figure { head: "generator late p99 us", has_ratio: false, of: |run| percentile(&run.lateness, 99.0) },
+    Figure { head: "p99 from send us", has_ratio: true, of: |run| percentile(&run.from_write, 99.0) },
+    Figure { head: "generator lag p99 us", has_ratio: false, of: |run| percentile(&run.lateness, 99.0) },
 ];
 
 /// Measures all systems side by side.
@@ -95,10 +97,10 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
         tabulate(setup, n, &runs, report);
     }
     report.note(format!(
-        "median (smallest..largest) of {}; from a broadcast's due time at {}/s until it arrived at an \
-         observing member; servers: including that member; ratio: {} to this system, paired by repeat; \
-         generator late: from the due time to just before the write, caused by other load on the machine \
-         and not by the system",
+        "median (smallest..largest) of {} runs at {} broadcasts/s; latency runs from the time when a \
+         broadcast is due until it reaches the observer, which counts as one of the servers; ratio: {} \
+         divided by this row's system, paired by repeat; generator lag: the time from when a broadcast is \
+         due until it is sent, which is caused by other load on the machine and not by the system",
         setup.repeats,
         options.rate,
         setup.systems[0].name()
@@ -193,7 +195,7 @@ fn broadcast_all(
     while signals.arrived.load(Ordering::Relaxed) < sent.len() as u64 {
         anyhow::ensure!(
             Instant::now() < deadline,
-            "{} of {} messages arrived within {} s of the last",
+            "only {} of {} messages had arrived {} s after the last one was sent",
             signals.arrived.load(Ordering::Relaxed),
             sent.len(),
             ARRIVAL_TIMEOUT.as_secs()

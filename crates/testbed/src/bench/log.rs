@@ -1,10 +1,15 @@
-//! Compares replicated logs: ours, an installed etcd, and an installed nats-server with `JetStream`.
+//! Compares implementations of a replicated log, called *engines*: ours, an installed etcd, and an installed
+//! nats-server with `JetStream`.
 //!
-//! Each run takes a fresh cluster through these phases: one record at a time, many records in flight to the
-//! leader, many in flight spread over all servers, and repeated kills and freezes of the leader
-//! ([`failover`]). The first runs also fill a fresh cluster, kill it and restart it ([`restart`]). The runs
-//! of the engines ([`engine`]) are interleaved. All engines get the same load ([`load`]); only the client
-//! protocol differs ([`wire`]).
+//! Each run takes a fresh cluster through these phases:
+//! - one record at a time;
+//! - many records in flight to the leader;
+//! - many records in flight, spread over all servers;
+//! - repeated kills and freezes of the leader ([`failover`]).
+//!
+//! The first few runs also fill a fresh cluster, kill it and restart it ([`restart`]). The runs of the
+//! engines ([`engine`]) are interleaved. All engines get the same load ([`load`]); only the client protocol
+//! differs ([`wire`]).
 
 mod attempts;
 pub mod cluster;
@@ -44,7 +49,8 @@ use super::{Setup, require};
 
 /// How many records are in flight while a log is filled for the restart phase.
 const FILL_IN_FLIGHT: usize = 1024;
-/// The maximum record size, which fits in one frame of every engine and in one record of ours.
+/// The maximum record size. A record of this size fits in one protocol frame of every engine, and in one
+/// record of our log.
 const RECORD_BYTES_MAX: usize = 8192;
 const PROBES: usize = 200;
 /// The election timeout for every engine that lets us set it; this is etcd's default. Each member waits a
@@ -62,7 +68,7 @@ pub struct Options {
     pub repeats: usize,
     /// The size of each record.
     pub bytes: usize,
-    /// The numbers of records in flight, with one phase per number.
+    /// How many records to keep in flight. Each value is measured in its own phase.
     pub in_flight: Vec<usize>,
     /// How many records are in flight in the phase that spreads them over all servers; 0 skips it.
     pub spread: usize,
@@ -74,7 +80,7 @@ pub struct Options {
     pub failovers: usize,
     /// How many times the leader is frozen, in total over all repeats.
     pub freezes: usize,
-    /// How many records the log has in the restart phase; 0 skips it.
+    /// How many records are written before the restart is measured; 0 skips that phase.
     pub records: u64,
     /// How many times a restart is measured.
     pub restarts: usize,
@@ -126,7 +132,7 @@ fn check(engines: &[Engine], options: &Options) -> anyhow::Result<()> {
     require(options.records <= 100_000_000, "--records must be at most 100000000")?;
     require(
         options.failovers + options.freezes == 0 || options.servers.iter().all(|&servers| servers >= 3),
-        "--failovers and --freezes need at least 3 --servers: with fewer no server can take over",
+        "--failovers and --freezes need --servers 3 or more, so that another server can take over",
     )
 }
 
@@ -141,8 +147,8 @@ fn measure_all(
     }
     if options.failovers + options.freezes > 0 {
         report.note(format!(
-            "elections begin {ELECTION_MS} to {} ms after the last heartbeat of a leader, which sends one \
-             every {HEARTBEAT_MS} ms; nats-server's timeouts are fixed at 4 to 9 s and 1 s",
+            "the election timeout is {ELECTION_MS} to {} ms and the heartbeat interval is {HEARTBEAT_MS} ms, \
+             except in nats-server, where they are fixed at 4 to 9 s and 1 s",
             2 * ELECTION_MS
         ));
     }
@@ -167,8 +173,10 @@ fn measure_all(
         outcome?;
     }
     report.note(format!(
-        "median (smallest..largest) of {} runs; {}-byte records; each phase {} s after {} s of warm-up; \
-         ratio: {} to the system, medians; load and servers on this machine",
+        "median (smallest..largest) of {} runs; {}-byte records; each phase lasts {} s, after {} s of \
+         warm-up; ratio: the median of {} divided by the median to the left; the load generator and all \
+         servers run on this machine; `a record` means per record; `load` is the load generator's CPU use; \
+         `most resident MiB` is the highest peak memory of any server",
         options.repeats,
         options.bytes,
         options.seconds,
@@ -295,7 +303,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// This repeat's share of `all` repetitions.
+    /// How many of the `all` faults to inject in this repeat, so that they are spread evenly over the
+    /// repeats.
     fn share(&self, all: usize) -> usize {
         let repeats = self.options.repeats;
         all / repeats + usize::from(self.repeat < all % repeats)
@@ -334,7 +343,7 @@ fn disk_note(data: &Path) -> anyhow::Result<String> {
     }
     let times = sorted(&times);
     Ok(format!(
-        "fdatasync of an appended 4 KiB in {}, before the runs: p50 {:.2} ms, p99 {:.2} ms",
+        "fdatasync latency after a 4 KiB append in {}, measured before the runs: p50 {:.2} ms, p99 {:.2} ms",
         data.display(),
         percentile(&times, 50.0),
         percentile(&times, 99.0)

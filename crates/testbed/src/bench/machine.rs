@@ -27,7 +27,7 @@ pub fn summary(facts: &Value) -> String {
     let build =
         if facts["optimized"] == true { "" } else { "; UNOPTIMIZED BUILD, the figures are meaningless" };
     format!(
-        "{} cores, {}, {}, load {} before the run{build}",
+        "{} cores, {}, {}, load average {} before the run{build}",
         facts["cores"],
         text("cpu_model"),
         text("kernel"),

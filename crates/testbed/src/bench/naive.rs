@@ -1,6 +1,6 @@
-//! The *naive grid*: a straightforward first implementation, which shows the value of batching. It has one
-//! thread per connection, does one write per message and link under that link's lock, and keeps a log of
-//! strings under another lock.
+//! The *naive grid*: a straightforward first implementation of a chat room server, which shows the value of
+//! batching. It has one thread per connection. It writes each message to each link separately, holding that
+//! link's lock. Its message log is a list of strings under another lock.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};

@@ -22,7 +22,7 @@ pub fn enter_namespace() -> anyhow::Result<()> {
     }
     let status =
         Command::new("ip").args(["link", "set", "lo", "up"]).status().context("cannot run ip (iproute2)")?;
-    require(status.success(), "the loopback interface of the namespace cannot be used")
+    require(status.success(), "cannot bring up the namespace's loopback interface")
 }
 
 pub fn ip_of(member: usize) -> String {

@@ -1,5 +1,6 @@
-//! Measures an installed nats-server with the same fan-out as a grid. Each of `n` clients subscribes to one
-//! subject and publishes its share, so every client receives every message, including its own.
+//! Measures an installed nats-server with the same fan-out as a grid of `n` chat room servers. Each of `n`
+//! clients subscribes to one subject and publishes its share of the messages, so every client receives every
+//! message, including its own.
 //!
 //! Core publish/subscribe is the broker's fastest mode. It stores nothing, so a late subscriber misses all
 //! earlier messages, whereas a grid keeps every message on every server. A delivery is one message frame that

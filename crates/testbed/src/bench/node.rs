@@ -11,7 +11,7 @@ pub struct Node {
     pub id: usize,
     /// The number of servers in the grid.
     pub n: usize,
-    /// The port where it listens for its master.
+    /// The port on which the server accepts commands from its master (the test driver).
     pub port: u16,
     /// Server `i` listens for other servers on this port plus `i`.
     pub link_base: u16,

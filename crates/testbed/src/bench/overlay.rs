@@ -38,7 +38,7 @@ pub struct Options {
 struct Figure(&'static str, usize, fn(&Run) -> f64);
 
 const FIGURES: [Figure; 21] = [
-    Figure("last exec until all see all, ms", 0, |run| run.start.all_seen_ms),
+    Figure("startup: ms until every server sees all others", 0, |run| run.start.all_seen_ms),
     Figure("neighbours per server, mean", 2, |run| run.start.neighbours_mean),
     Figure("idle: CPU per server, % of one core", 3, |run| run.idle.cpu_percent),
     Figure("idle: wake-ups/s per server", 1, |run| run.idle.wakeups_per_second),
@@ -48,18 +48,18 @@ const FIGURES: [Figure; 21] = [
     Figure("one by one: ms to the last server, p50", 2, |run| percentile(&run.single.to_last_ms, 50.0)),
     Figure("one by one: ms to the last server, p99", 2, |run| percentile(&run.single.to_last_ms, 99.0)),
     Figure("one by one: ms to the last server, max", 2, |run| percentile(&run.single.to_last_ms, 100.0)),
-    Figure("one by one: ms to any server, p50", 2, |run| percentile(&run.single.to_each_ms, 50.0)),
-    Figure("one by one: generator late, ms, p99", 2, |run| run.single.late_ms),
+    Figure("one by one: ms to each server, p50", 2, |run| percentile(&run.single.to_each_ms, 50.0)),
+    Figure("one by one: load generator's lag in ms, p99", 2, |run| run.single.late_ms),
     Figure("one by one: CPU us per delivery, all servers", 1, |run| run.single.cpu_ns_per_delivery / 1e3),
     Figure("pipelined: million deliveries/s", 2, |run| run.burst.millions_per_second),
     Figure("pipelined: CPU ns per delivery, all servers", 0, |run| run.burst.cpu_ns_per_delivery),
     Figure("after the kill: survivors", 0, |run| run.failure.survivors),
     Figure("after the kill: connected components of survivors", 0, |run| run.failure.islands),
-    Figure("after the kill: ms until broadcasts had reached all still connected", 1, |run| {
+    Figure("after the kill: ms until broadcasts had reached all connected survivors", 1, |run| {
         run.failure.connected_ms
     }),
     Figure("after the kill: ms until broadcasts had reached all survivors", 1, |run| run.failure.all_ms),
-    Figure("after the kill: ms until `alive` is right everywhere", 0, |run| run.failure.alive_ms),
+    Figure("after the kill: ms until every `alive` response is correct", 0, |run| run.failure.alive_ms),
     Figure("after the kill: neighbours per survivor, mean", 2, |run| run.failure.neighbours_mean),
 ];
 
@@ -74,7 +74,7 @@ fn check(setup: &Setup, options: &Options) -> anyhow::Result<()> {
     require(setup.servers.iter().all(|&n| n >= 2), "--servers must be at least 2")?;
     require((1..=1_000_000).contains(&options.broadcasts), "--broadcasts must be between 1 and 1000000")?;
     require((1.0..=1e6).contains(&options.rate), "--rate must be between 1 and 1000000 per second")?;
-    require(options.pipelined <= MESSAGES_MAX / 2, "--pipelined is too large for messages to be numbered")?;
+    require(options.pipelined <= MESSAGES_MAX / 2, "--pipelined exceeds the range of message numbers")?;
     require((0.01..=86_400.0).contains(&options.seconds), "--seconds must be between 0.01 and 86400")?;
     require(options.killed_percent <= 95, "--kill must be at most 95 per cent: some servers have to survive")
 }
@@ -103,9 +103,9 @@ fn measure_all(setup: &Setup, options: &Options, report: &mut Report) -> anyhow:
     }
     report.note(format!(
         "median (smallest..largest) of {} runs; all servers start at once and join through server 0; one by \
-         one: {} broadcasts at {}/s, by all servers in turn, timed from their due times; pipelined: {} by \
-         every master; then a random {} % of the servers get SIGKILL and every survivor broadcasts \
-         immediately; every log was checked before and after",
+         one: the servers take turns to send {} broadcasts at {}/s, each timed from when it is due; \
+         pipelined: every server sends {} broadcasts; then a random {} % of the servers get SIGKILL and \
+         every survivor broadcasts immediately; every message log was checked before and after the kill",
         setup.repeats, options.broadcasts, options.rate, options.pipelined, options.killed_percent
     ));
     Ok(())

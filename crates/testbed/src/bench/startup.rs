@@ -1,4 +1,5 @@
-//! The startup benchmark: the time from the last `exec` until every server reports all ids `alive`.
+//! The startup benchmark: the time from starting the last server until every server lists all ids in its
+//! response to `alive`.
 
 use std::time::{Duration, Instant};
 
@@ -43,7 +44,7 @@ impl Order {
 
 /// Measures all systems side by side.
 pub fn run(setup: &Setup) -> (Report, anyhow::Result<()>) {
-    let head = ["servers", "order", "system", "ms until all see all", "ratio"];
+    let head = ["servers", "order", "system", "ms until all servers see each other", "ratio"];
     let mut report = Report::new("startup", setup, json!({"seed": SEED}), &head);
     let outcome = measure_all(setup, &mut report);
     (report, outcome)
@@ -75,8 +76,8 @@ fn measure_all(setup: &Setup, report: &mut Report) -> anyhow::Result<()> {
         }
     }
     report.note(format!(
-        "median (smallest..largest) of {}; from just before the last exec until the last server has \
-         answered `alive` with all ids, polled one after the other every millisecond",
+        "median (smallest..largest) of {} runs; each time runs from just before the last server is started \
+         until every server has answered `alive` with all ids; the servers are polled in turn, every 1 ms",
         setup.repeats
     ));
     Ok(())
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shuffled_order_holds_every_id_and_depends_on_the_repeat_alone() {
+    fn a_shuffled_order_contains_every_id_and_depends_only_on_the_repeat() {
         let orders: Vec<_> = (0..3).map(|repeat| Order::Shuffled.ids(16, repeat)).collect();
         assert_eq!(orders[0], Order::Shuffled.ids(16, 0));
         assert_ne!(orders[0], orders[1]);

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn the_range_holds_both_ends() {
+    fn the_range_is_the_minimum_and_the_maximum() {
         assert_eq!(format!("{:?}", range(&[2.0, -1.0, 5.0])), "(-1.0, 5.0)");
     }
 }

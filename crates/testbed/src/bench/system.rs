@@ -10,7 +10,7 @@ use anyhow::Context;
 /// The ports of a grid's servers.
 #[derive(Debug, Clone, Copy)]
 pub struct Ports {
-    /// Server `i` listens for its master on this port plus `i`.
+    /// Server `i` listens for its master (the test driver) on this port plus `i`.
     pub master_base: u16,
     /// Server `i` listens for other servers on this port plus `i`.
     pub link_base: u16,
@@ -32,7 +32,7 @@ fn offset(base: u16, id: usize) -> anyhow::Result<u16> {
     u16::try_from(id)
         .ok()
         .and_then(|id| base.checked_add(id))
-        .with_context(|| format!("port {base} + {id} is not a port; choose a smaller base or fewer servers"))
+        .with_context(|| format!("port {base} + {id} is out of range; use a lower base or fewer servers"))
 }
 
 /// A system to measure.
@@ -65,7 +65,7 @@ pub struct ProcessSpec {
 
 impl ProcessSpec {
     /// Parses the command line of the implementation at position `index` in the list. If it has no `{id}`
-    /// placeholder, the contract's three arguments are appended.
+    /// placeholder, the lab's standard arguments `{id} {n} {port}` are appended.
     pub fn parse(line: &str, index: usize, has_status: bool) -> anyhow::Result<Self> {
         let mut words = split_words(line)?;
         anyhow::ensure!(

@@ -1,4 +1,5 @@
-//! Measures the resources that a grid uses, summed over all threads of all processes in the servers' groups.
+//! Measures the resources that the servers use, summed over all threads of all processes in their process
+//! groups.
 //!
 //! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
 //! `/proc/<pid>/stat` are far too coarse for servers that run for microseconds. Threads that have exited are
@@ -125,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_group_is_found_after_any_name() {
+    fn the_process_group_is_parsed_whatever_the_command_name() {
         assert_eq!(process_group("42 (a) (b 7) S 1 77 77 0 -1"), Some(77));
         assert_eq!(process_group("gone"), None);
     }

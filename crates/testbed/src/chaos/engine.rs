@@ -1,5 +1,5 @@
-//! Supports runs that keep their logs on JetStream. The three nats-servers are killed and frozen on their own
-//! schedule, concurrently with the faults of the boxes.
+//! Supports chaos runs that keep their replicated logs on JetStream. The three nats-servers are killed and
+//! frozen on their own schedule, concurrently with the faults injected into ovid's servers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -84,6 +84,6 @@ impl Engine {
     }
 }
 
-/// The factor by which faults and the gaps between them are longer than for boxes, since a NATS election
-/// starts only after 4 to 9 s.
+/// Faults of the nats-servers, and the gaps between them, last this many times as long as for ovid's servers,
+/// because a NATS election starts only after 4 to 9 s.
 const SLOWDOWN: u32 = 6;

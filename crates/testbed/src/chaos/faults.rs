@@ -67,11 +67,11 @@ impl fmt::Display for Fault {
         match self {
             Self::Kill(servers) => {
                 let servers: Vec<String> = servers.iter().map(|server| (server + 1).to_string()).collect();
-                write!(f, "kill -9 of {}", servers.join(", "))
+                write!(f, "kill -9 of server {}", servers.join(", "))
             }
-            Self::Freeze(server) => write!(f, "{} is frozen", server + 1),
-            Self::Cut(server) => write!(f, "{} is cut off", server + 1),
-            Self::Wipe(server) => write!(f, "{} loses its disk", server + 1),
+            Self::Freeze(server) => write!(f, "server {} is frozen", server + 1),
+            Self::Cut(server) => write!(f, "server {} is cut off", server + 1),
+            Self::Wipe(server) => write!(f, "server {} loses its disk", server + 1),
         }
     }
 }

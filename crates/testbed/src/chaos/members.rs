@@ -107,7 +107,7 @@ impl<S: Service> Members<S> {
             steps(fault.kind(), fault, Due::At(*from), Due::At(*until))
         });
         let mut steps: Vec<_> = steps.collect();
-        // The sort is stable, so a repair follows its fault and precedes the member's next one.
+        // The sort is stable, so a repair stays after its own fault and before the member's next fault.
         steps.sort_by_key(|step| step.due);
         let mut counts = self.apply(steps, Duration::MAX, || false, progress)?;
         for kind in kinds {

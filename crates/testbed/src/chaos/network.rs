@@ -93,7 +93,8 @@ impl Network {
     pub fn set_address(&self, server: usize, number: usize) -> anyhow::Result<()> {
         let (name, address) = (name_of(server), Self::host(number));
         ip(&["-n", &name, "address", "flush", "dev", "eth0"])?;
-        // Derive the MAC address from the IP address, so that no host sends to the address's previous owner.
+        // Derive the MAC address from the IP address, so that stale ARP entries do not send packets to the
+        // address's previous owner.
         let ethernet = format!("02:00:0a:4e:00:{:02x}", last_byte(number));
         ip(&["-n", &name, "link", "set", "eth0", "address", &ethernet])?;
         ip(&["-n", &name, "address", "add", &format!("{address}/24"), "dev", "eth0"])?;
@@ -128,7 +129,7 @@ pub fn check() -> anyhow::Result<()> {
     )?;
     ensure!(
         tried.status.success(),
-        "no network namespaces for this user: {}; try as root, with `ip` (Debian: iproute2)",
+        "this user cannot create network namespaces: {}; run as root, and install `ip` (Debian: iproute2)",
         String::from_utf8_lossy(&tried.stderr).trim()
     );
     Ok(())
@@ -137,7 +138,7 @@ pub fn check() -> anyhow::Result<()> {
 /// Re-executes this program with `arguments` in new namespaces, and waits for it. The child's standard input
 /// is closed when this process exits.
 pub fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
-    check().context("the network cannot be cut; skip that fault with --faults kill,freeze")?;
+    check().context("cannot inject partitions; skip them with --faults kill,freeze")?;
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Only this process holds the write end of the pipe, so the child notices when this process exits, even
     // if it is killed.

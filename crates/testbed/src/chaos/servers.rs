@@ -90,7 +90,8 @@ impl Servers {
     }
 
     /// Injects faults for `duration`. All servers are running again when this returns. Setting `ending` stops
-    /// the faults early. An error here also sets it, which stops the faults in other clusters.
+    /// the faults early. On an error, this function sets `ending` itself, which stops the faults in the other
+    /// clusters of the run.
     pub fn inject_faults(
         &mut self,
         faults: &mut FaultSchedule,
@@ -226,7 +227,7 @@ pub fn launch(command: &mut Command, name: &str, folder: &Path) -> anyhow::Resul
 pub fn check(group: Option<&Group>, name: &str, folder: &Path) -> anyhow::Result<()> {
     match group.and_then(Group::leader_end) {
         None => Ok(()),
-        Some(end) => bail!("the box of {name} {end} unexpectedly; see {}", log_path(folder, name).display()),
+        Some(end) => bail!("the server {name} {end} unexpectedly; see {}", log_path(folder, name).display()),
     }
 }
 

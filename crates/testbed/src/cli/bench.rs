@@ -34,16 +34,17 @@ pub struct NodeArgs {
 /// The arguments that most benchmarks share.
 #[derive(Debug, Args)]
 struct CommonArgs {
-    /// Measure the server that this shell-quoted command starts, instead of ovid. `{link_base}` is also a
-    /// placeholder. Without placeholders, `<id> <n> <port>` are appended. Repeat the option to compare
-    /// builds; the later commands are named `process2` and so on.
+    /// Measure the server that this shell-quoted command starts, instead of ovid. The placeholders `{id}`,
+    /// `{n}`, `{port}` and `{link_base}` are replaced. If the command has no `{id}`, then `<id> <n> <port>`
+    /// are appended. Repeat the option to compare builds; the later commands are named `process2` and so on.
     #[arg(long, value_name = "CMD {id} {n} {port}")]
     process: Vec<String>,
-    /// The servers of --process answer `status` with one line of JSON that contains `"messages":<count>`.
+    /// Declare that the servers started by --process answer `status` with one line of JSON that contains
+    /// `"messages":<count>`.
     #[arg(long, requires = "process")]
     process_status: bool,
-    /// The systems to compare; each ratio compares the first system to another [default: ovid or --process,
-    /// and the baselines].
+    /// The systems to compare; each ratio compares the first system to another [default: ovid (or the
+    /// --process servers), followed by the baselines].
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     systems: Option<Vec<SystemName>>,
     /// The grid sizes to measure, in servers.
@@ -56,11 +57,12 @@ struct CommonArgs {
 /// The options for the servers' ports and for the output.
 #[derive(Debug, Args)]
 pub struct OutputArgs {
-    /// The port that masters connect to on server 0; server i uses this port + i.
+    /// The port on which server 0 accepts commands from the test driver (the master); server i uses this
+    /// port + i.
     #[arg(long, default_value_t = 10000, value_name = "PORT")]
     master_base: u16,
-    /// The port that server 0 listens on for other servers; server i uses this port + i. Implementations with
-    /// fixed ports need 3000.
+    /// The port on which server 0 listens for other servers; server i uses this port + i. Keep the default
+    /// for implementations that hard-code these ports.
     #[arg(long, default_value_t = 3000, value_name = "PORT")]
     link_base: u16,
     /// Write all samples, the machine's description and the command line as JSON; `-` prints the JSON instead
@@ -94,7 +96,7 @@ pub struct BroadcastArgs {
     /// The number of messages that each master sends [default: enough for a run of about one second].
     #[arg(long, value_name = "COUNT")]
     messages: Option<u64>,
-    /// Send from only one master, by default 200,000 messages.
+    /// Send messages through only one server; --messages then defaults to 200,000.
     #[arg(long)]
     one_sender: bool,
     /// The maximum total size of all servers' message logs, in MiB.
@@ -152,7 +154,7 @@ pub struct OverlayArgs {
     /// The grid sizes to measure, in servers.
     #[arg(long, value_delimiter = ',', default_values_t = [64], value_name = "LIST")]
     servers: Vec<usize>,
-    /// The number of broadcasts that all servers send in turn, one by one.
+    /// The total number of single broadcasts, which the servers take turns to send.
     #[arg(long, default_value_t = 1000, value_name = "COUNT")]
     broadcasts: u64,
     /// The rate of these broadcasts, per second.

@@ -24,16 +24,17 @@ const EXIT_FAILED: u8 = 1;
 
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
-    /// The number of servers (for a chat, per cluster); a single server uses a local log [default: 3, for
-    /// gossip 20, for herd 12]
+    /// The number of servers (for chat, per cluster). With one server, the log is not replicated [default: 3,
+    /// for gossip 20, for herd 12]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=100))]
     servers: Option<u8>,
-    /// Split the service into this many shards. A store starts with one shard and grows under fault
-    /// injection, while its replicas move among the servers (4 unless --servers is given)
+    /// Split the service into this many shards. The key-value store starts with one shard and adds the others
+    /// while faults are injected and its replicas move between servers. With this option, --servers defaults
+    /// to 4
     #[arg(long, value_name = "COUNT", conflicts_with = "engine", value_parser = clap::value_parser!(u32).range(1..=32))]
     shards: Option<u32>,
-    /// The number of clients (at least 4 for a chat); gossip and herd have one client per daemon or node
-    /// [default: 8, for a chat 16]
+    /// The number of clients (at least 4 for chat); gossip and herd have one client per daemon or node
+    /// [default: 8, for chat 16]
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: Option<u8>,
     /// How long faults are injected, in seconds
@@ -48,8 +49,8 @@ pub struct ChaosArgs {
     /// available]
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     faults: Option<Vec<FaultKind>>,
-    /// The maximum operations per second for each client (the average for a chat, gossip and herd) [default:
-    /// 100, for a chat 10, for gossip and herd 1]
+    /// The maximum number of operations per second for each client; for chat, gossip and herd, the average
+    /// number [default: 100, for chat 10, for gossip and herd 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub rate: Option<u32>,
     #[command(flatten)]
@@ -133,7 +134,7 @@ pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()>
         servers > 2 || !kinds.contains(&FaultKind::Wipe),
         "--faults wipe: with fewer than 3 servers, data would be lost; use --servers 3 or more"
     );
-    ensure!(servers <= 9, "--servers {servers}: expected at most 9, except for gossip and herd");
+    ensure!(servers <= 9, "--servers {servers}: at most 9 are allowed, except in gossip and herd");
     ensure!(
         !kinds.contains(&FaultKind::Move),
         "--faults move: only the members of a gossip cluster can move to other addresses"

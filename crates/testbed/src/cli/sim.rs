@@ -130,7 +130,7 @@ fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Ve
     let optimise_period = args.experiments.only_optimise_period();
     let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
     let optimise_period = optimise_period.context(
-        "overlay options need --experiment, except --optimise-period-ms with the scenario overlay",
+        "overlay options need --experiment; only --optimise-period-ms also works with the overlay scenario",
     )?;
     if !optimise_period.is_zero() {
         known.insert(0, Box::new(OverlayScenario { optimise_period }));
@@ -190,7 +190,7 @@ fn run_one_of(
 /// The scenario with this name or alias.
 fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'a dyn Scenario> {
     let named = |name: &str| scenarios.iter().find(|scenario| scenario.name() == name);
-    // The scenarios of the chat are named after its agent type.
+    // The chat's scenarios are named after its agent type, `messenger`. Accept `chat` as an alias.
     let aliased = || named(&format!("messenger{}", name.strip_prefix("chat")?));
     if let Some(scenario) = named(name).or_else(aliased) {
         return Ok(scenario.as_ref());
@@ -207,7 +207,8 @@ fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'
 }
 
 impl SimArgs {
-    /// The name of a given option that applies only to scenarios, if there is one.
+    /// The name of an option on the command line that applies to scenarios but not to experiments, if there
+    /// is one.
     pub fn scenario_only_option(&self) -> Option<&'static str> {
         let given = [
             ("--servers", self.servers.is_some()),

@@ -1,12 +1,12 @@
-//! The scenarios for the chat room lab: whole servers with their links, masters that send commands, and
-//! network and process faults. `checker.rs` describes the safety properties of the message logs. After all
-//! faults are healed, two liveness properties must hold:
+//! The scenarios for the chat room lab. They simulate whole servers with their links, *masters* (clients that
+//! send commands), and network and process faults. `checker.rs` describes the safety properties of the
+//! message logs. After all faults are healed, two liveness properties must hold:
 //!
 //! - *alive*: within 8 s of simulated time, every server reports exactly the running servers as alive, and
 //!   keeps doing so. The limit covers these delays: a blocked stream resumes within the length of the outage
 //!   (3 s), an unanswered dial is abandoned after 3 s, a refused server redials within 1 s, and a silent
 //!   server is suspected after 0.8 s.
-//! - *reach*: a broadcast that each server then sends reaches every log within 5 s.
+//! - *reach*: each server then sends one broadcast, which must reach every message log within 5 s.
 //!
 //! For servers on an overlay, the two limits are 30 s and 15 s.
 
@@ -45,7 +45,8 @@ const STARTS_WITHIN: Duration = Duration::from_millis(300);
 pub struct Chatroom;
 
 /// The scenario `overlay-chatroom`: servers that communicate through an overlay. It checks the same
-/// properties except *gap*, because message loss on an overlay does not depend on a single link.
+/// properties except *gap* (no message is lost while a link is up), because message loss on an overlay does
+/// not depend on a single link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayChatroom;
 
@@ -61,8 +62,8 @@ impl Topology {
     fn alive_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(8),
-            // A server that all others have forgotten is rediscovered at its next refresh. A server whose
-            // death was not announced is forgotten after three refreshes.
+            // A server that all others have forgotten is rediscovered at its next refresh (periodic
+            // heartbeat). A server whose death was not announced is forgotten after three refresh intervals.
             Self::Overlay => Duration::from_secs(30),
         }
     }
@@ -78,8 +79,8 @@ impl Topology {
     }
 
     fn maker(self, n: u16) -> Maker {
-        // Short-lived masters count against the limit until a paused server learns that they have left. Raise
-        // the limit so that this never disconnects a master.
+        // Short-lived masters count against the connection limit until a paused server learns that they have
+        // left. Raise the limit, so that no master is disconnected for exceeding it.
         const MASTERS_MAX: usize = 10_000;
         match self {
             Self::Complete => lab(n, |settings| settings.server.masters_max = MASTERS_MAX),

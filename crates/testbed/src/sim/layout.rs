@@ -1,5 +1,5 @@
-//! The configuration entry of a multi-box key-value store, which tests change as an operator would. Used with
-//! both simulated and real boxes.
+//! The configuration entry of a key-value store that spans several boxes (server processes). Tests change it
+//! as an operator would, with both simulated and real boxes.
 
 use std::net::SocketAddr;
 

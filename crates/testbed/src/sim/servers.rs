@@ -1,14 +1,18 @@
-//! A simulated world of whole servers. It runs sans-io servers with their links and masters over simulated
-//! byte streams, so dialling, heartbeats, handshakes and `alive` work as they do over real sockets. It uses
-//! no socket, clock or thread: everything is derived from one seed.
+//! A simulated world of whole servers. It runs sans-io servers over simulated byte streams, together with
+//! their links and their *masters* (the clients that send commands). Dialling, heartbeats, handshakes and the
+//! `alive` command therefore work as they do over real sockets. The world uses no socket, clock or thread:
+//! everything is derived from one seed.
 //!
-//! **Simulated:** processes (start, crash, freeze), machines (which may disappear), and TCP as a process sees
-//! it: reads and writes of any size, full buffers, delays, stalls, resets, refused or unanswered connections,
-//! and partitions that hold data back. The agents of boxes can use connections, datagrams, HTTP and on-disk
-//! logs. [`ServerWorld`] explains how to drive the world.
+//! **Simulated:**
+//! - Processes, which start, crash and freeze, and machines, which may disappear.
+//! - TCP as a process sees it: reads and writes of any size, full buffers, delays, stalls, resets, refused or
+//!   unanswered connections, and partitions that hold data back.
+//! - The connections, datagrams, HTTP and on-disk logs of the agents that a server hosts.
 //!
 //! **Not simulated:** the time that a server takes to handle an input, bandwidth limits other than buffer
 //! sizes, and encryption. A TLS port behaves as if every handshake succeeded.
+//!
+//! [`ServerWorld`] explains how to drive the world.
 
 mod actions;
 mod boxes;

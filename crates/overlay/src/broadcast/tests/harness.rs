@@ -13,8 +13,8 @@ use crate::{
 
 pub(super) type Msg = BroadcastMessage<Peer>;
 
-/// A node with neighbours 1, 2, and so on. It predates every message in the tests, unless it is created with
-/// `newcomer`.
+/// A node with neighbours 1, 2, and so on. It joined before any message in the tests was sent, unless it is
+/// created with `newcomer`.
 pub(super) struct Node {
     pub(super) broadcast: Broadcast<Peer>,
     pub(super) now: Time,

@@ -1,5 +1,5 @@
-//! Single-node tests of our extensions to the paper: concurrent and late requests, keep-alives, islands and
-//! X-BOT.
+//! Single-node tests of our extensions to the `HyParView` paper: concurrent and late requests, keep-alives,
+//! the merging of islands (disconnected components) and X-BOT link optimisation.
 
 use std::mem::offset_of;
 use std::time::Duration;
@@ -37,7 +37,7 @@ fn a_request_is_repeated_on_the_link_that_the_peer_has_opened_at_the_same_time()
 }
 
 #[test]
-fn a_late_answer_does_not_make_a_neighbour() {
+fn a_late_reply_does_not_add_a_neighbour() {
     let mut harness = Harness::new(options(), &[1, 2, 3, 4, 5], &[7]);
     harness.down(1, Why::Broken);
     harness.up(7);
@@ -155,7 +155,7 @@ fn an_isolated_node_retries_known_nodes_for_ever() {
 }
 
 #[test]
-fn an_idle_link_carries_keepalives_and_a_busy_one_none() {
+fn keepalives_are_sent_on_idle_links_only() {
     let never = Duration::from_secs(24 * 3600);
     let options = Options { probe_period: Duration::ZERO, shuffle_period: never, ..Options::default() };
     let mut harness = Harness::new(options, &[1, 2], &[]);
@@ -239,7 +239,7 @@ fn the_smallest_island_name_wins_and_expires_unless_it_is_renewed() {
 }
 
 #[test]
-fn a_forged_beat_does_not_stop_a_root_from_counting() {
+fn a_forged_beat_does_not_exhaust_the_roots_counter() {
     let mut harness = Harness::new(Options::default(), &[1], &[]);
     let own = |harness: &Harness| harness.node.island().expect("island detection is enabled");
     let first = own(&harness).beat;
@@ -375,7 +375,7 @@ fn an_initiator_replaces_its_second_slowest_neighbour_by_a_nearer_candidate() {
 
 // X-BOT, Section 4: the candidate.
 #[test]
-fn a_candidate_takes_the_initiator_when_its_own_neighbour_agrees() {
+fn a_candidate_accepts_the_initiator_when_its_own_neighbour_agrees() {
     let offer = || Control::Optimise { old: Peer(8), gain_us: 300 };
     let mut harness = measured();
     let replace = Control::Replace { initiator: Peer(9), old: Peer(8), limit_us: 700 };
@@ -408,7 +408,7 @@ fn a_displaced_node_has_a_new_neighbour_before_it_loses_the_old_one() {
 
 // X-BOT, Section 4: the old node.
 #[test]
-fn an_old_neighbour_gets_the_displaced_one_when_the_initiator_leaves() {
+fn the_old_neighbour_links_to_the_displaced_node_when_the_initiator_leaves() {
     let mut harness = measured();
     assert_eq!(sent(&harness.opened(8, Control::Switch { initiator: Peer(4) })), [(8, ACCEPT)]);
     assert_eq!(harness.active(), [1, 2, 3, 4, 5]);
@@ -454,7 +454,7 @@ fn nodes_refuse_an_exchange_without_a_gain() {
 }
 
 #[test]
-fn a_node_stays_small() {
+fn a_nodes_state_fits_in_448_bytes() {
     let bytes = size_of::<Overlay>();
     assert!(bytes <= 448, "{bytes} bytes for each node of a simulation");
     // The hot fields fit in four cache lines, together with the data that the host stores before them.

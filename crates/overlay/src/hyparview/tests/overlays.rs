@@ -11,7 +11,8 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Options that enable only the paper's rules. Nodes detect failures only through broken links.
+/// Options that enable only the rules of the `HyParView` paper. Nodes detect failures only through broken
+/// links.
 fn paper() -> Options {
     Options { keep_alive: Duration::ZERO, ..Options::default() }
 }
@@ -79,7 +80,8 @@ fn roots(net: &Net) -> Vec<Peer> {
 fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
     let dead = [0, 2, 3, 5, 6, 8, 9, 11];
     let mut islands = 0;
-    // The survivors' island name is new, established, about to expire, or long expired.
+    // Depending on these times, the survivors' island name is new, established, about to expire, or long
+    // expired when the dead nodes restart.
     for (age, away) in [(5, 1), (30, 1), (30, 8), (30, 15), (30, 40)] {
         for seed in 0..12 {
             let mut net = Net::joined(16, Options::default(), seed, seconds(age));

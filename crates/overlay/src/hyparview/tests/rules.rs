@@ -1,4 +1,5 @@
-//! Single-node tests, one for each rule of the paper.
+//! Single-node tests, one for each rule of the `HyParView` paper (DSN 2007). ARWL and PRWL are the paper's
+//! active and passive random walk lengths.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Peer, Why};
@@ -44,7 +45,7 @@ fn forwardjoin_ends_at_ttl_zero_where_the_node_links_to_the_joiner() {
 
 // Algorithm 1, ForwardJoin: "or #activeView = 1".
 #[test]
-fn forwardjoin_ends_where_there_is_one_neighbour() {
+fn forwardjoin_ends_at_a_node_with_one_neighbour() {
     let mut harness = Harness::new(options(), &[1], &[]);
     assert_eq!(linked(&harness.receive(1, forward_join(6))), [9]);
 }
@@ -93,7 +94,7 @@ fn joinreply_is_always_accepted() {
 
 // Section 4.3.
 #[test]
-fn neighbour_is_of_high_priority_only_if_there_is_no_neighbour() {
+fn a_neighbour_request_has_high_priority_only_if_the_active_view_is_empty() {
     let mut harness = Harness::new(options(), &[1], &[7]);
     assert_eq!(linked(&harness.down(1, Why::Broken)), [7, 1]);
     assert_eq!(sent(&harness.up(7)), [(7, Control::Neighbour { high: true })]);
@@ -104,7 +105,7 @@ fn neighbour_is_of_high_priority_only_if_there_is_no_neighbour() {
 
 // Section 4.3.
 #[test]
-fn neighbour_of_high_priority_is_accepted_by_evicting_a_neighbour() {
+fn a_high_priority_neighbour_request_is_accepted_by_evicting_a_neighbour() {
     let mut harness = Harness::new(options(), &[1, 2, 3, 4, 5], &[]);
     let effects = harness.opened(9, Control::Neighbour { high: true });
     assert!(sent(&effects).contains(&(9, ACCEPT)));
@@ -114,7 +115,7 @@ fn neighbour_of_high_priority_is_accepted_by_evicting_a_neighbour() {
 
 // Section 4.3.
 #[test]
-fn neighbour_of_low_priority_is_accepted_only_if_there_is_room() {
+fn a_low_priority_neighbour_request_is_accepted_only_if_there_is_room() {
     let mut harness = Harness::new(options(), &[1, 2, 3, 4], &[]);
     assert_eq!(sent(&harness.opened(8, Control::Neighbour { high: false })), [(8, ACCEPT)]);
     assert_eq!(sent(&harness.opened(9, Control::Neighbour { high: false })), [(9, DECLINE)]);
@@ -160,7 +161,7 @@ fn a_node_that_declined_is_asked_again_after_all_others_and_a_backoff() {
 
 // Section 4.4.
 #[test]
-fn shuffle_carries_its_origin_and_ka_active_and_kp_passive_ids_with_arwl() {
+fn a_shuffle_starts_with_ttl_arwl_and_carries_its_origin_and_a_sample_of_both_views() {
     let passive: Vec<u32> = (10..30).collect();
     let mut harness = Harness::new(options(), &[1, 2, 3, 4, 5], &passive);
     let sent = sent(&harness.wait());
@@ -222,7 +223,7 @@ fn ids_that_were_sent_in_a_shuffle_are_replaced_first() {
 }
 
 #[test]
-fn a_shuffle_reply_is_accepted_once_if_requested_and_up_to_its_limit() {
+fn only_the_first_solicited_shuffle_reply_is_accepted_and_surplus_ids_are_ignored() {
     let mut harness = Harness::new(options(), &[1], &[]);
     let reply = |number, from: u32| {
         let ids: Vec<Peer> = (from..from + 20).map(Peer).collect();

@@ -41,7 +41,7 @@ fn assert_eager_links_are_symmetric(network: &Network<Plumtree<Peer, Nothing>>) 
 }
 
 #[test]
-fn with_one_sender_every_node_gets_one_payload_about_as_early_as_by_a_flood() {
+fn with_one_sender_every_node_gets_one_payload_in_about_as_few_hops_as_with_flooding() {
     let mut tree = network(300, 1, &options());
     let (reached, flood_hops, _) = broadcast(&mut tree, 7);
     assert_eq!(reached, 300);

@@ -68,9 +68,13 @@ impl Experiment for Churn {
         let least = seconds.iter().filter_map(|&second| samples.min("second", second)).reduce(f64::min);
         let sum = |what: &str| samples.all(what, 0).iter().sum::<f64>();
         let mean = (sum("grown") > 0.0).then(|| 100.0 * sum("reached") / sum("grown"));
-        let mut table = Table::new(["1 % churn per second", "wanted", "ours"]);
+        let mut table = Table::new(["1 % churn per second", "target", "ovid"]);
         table.row(["mean reliability, %".to_owned(), "99.9".to_owned(), shown(mean, 4)]);
-        table.row(["worst second of any seed, %".to_owned(), "-".to_owned(), shown(least, 3)]);
+        table.row([
+            "reliability in the worst second of any run, %".to_owned(),
+            "-".to_owned(),
+            shown(least, 3),
+        ]);
         table.row([
             "largest component at the end, % of live nodes".to_owned(),
             "-".to_owned(),

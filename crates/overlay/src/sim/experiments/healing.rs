@@ -1,5 +1,5 @@
-//! Healing time: the number of cycles until broadcast reliability recovers after a failure (`HyParView`,
-//! Section 5.3).
+//! Healing time: the number of shuffle cycles until broadcast reliability recovers after a failure
+//! (`HyParView` paper, Section 5.3).
 
 use ovid_agent::Peer;
 
@@ -47,11 +47,11 @@ impl Experiment for Healing {
         let mut table = Table::new([
             "failed %",
             "HyParView (paper): cycles",
-            "ours: cycles",
-            "seeds from .. to",
-            "healed seeds",
-            "before, %",
-            "first cycle, %",
+            "ovid: cycles",
+            "range over seeds",
+            "runs that recovered",
+            "reliability before, %",
+            "reliability in cycle 1, %",
         ]);
         for level in samples.places("before") {
             let cycles = |value| shown(value, 0);

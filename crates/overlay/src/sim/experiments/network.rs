@@ -1,5 +1,5 @@
-//! A simulated overlay set up as in the papers: constant latency, nodes that join one at a time, and then a
-//! number of shuffle cycles.
+//! A simulated overlay set up as in the `HyParView` and Plumtree papers: latency is constant, nodes join one
+//! at a time, and a number of shuffle cycles follow.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -77,7 +77,7 @@ impl Experiment for Partition {
         let runs = samples.all("reached", 0).len();
         let together = samples.all("together", 0).len();
         let mut table =
-            Table::new(["half of the nodes cut off for 60 s", "wanted", "ours: mean", "seeds from .. to"]);
+            Table::new(["half of the nodes cut off for 60 s", "target", "ovid: mean", "range over seeds"]);
         let mut row = |name: &str, wanted: &str, what: &str, at: u64, digits: usize| {
             let spread = format!(
                 "{} .. {}",
@@ -86,8 +86,8 @@ impl Experiment for Partition {
             );
             table.row([name.to_owned(), wanted.to_owned(), shown(samples.mean(what, at), digits), spread]);
         };
-        row("islands at the end of the cut", "-", "islands", CUT_SECONDS, 1);
-        row("seconds from healing until one component", "30", "together", 0, 1);
+        row("islands at the end of the partition", "-", "islands", CUT_SECONDS, 1);
+        row("seconds from healing until reconnected", "30", "together", 0, 1);
         row("islands 60 s after healing", "1", "islands", CUT_SECONDS + WATCHED_SECONDS, 1);
         row("flood reliability afterwards, %", "100", "reached", 0, 2);
         row("links between the halves afterwards, %", "-", "between", 0, 2);
@@ -97,7 +97,7 @@ impl Experiment for Partition {
         let plot = Plot {
             name: "overlay-partition",
             title: "Half of the nodes cut off from second 0 to 60".to_owned(),
-            x: Axis::linear("seconds since the cut"),
+            x: Axis::linear("seconds since the partition began"),
             y: Axis::linear("islands"),
             series: vec![Series::ours("ovid", samples.series("islands"))],
         };
@@ -115,7 +115,7 @@ impl Experiment for Partition {
              Islands are the connected components of the active views, sampled {CHECKS_PER_SECOND} times \
              per second."
         );
-        let goal = Goal::at_most("one component again after healing, slowest seed", 30.0, " s", slowest);
+        let goal = Goal::at_most("time to reconnect after healing, slowest seed", 30.0, " s", slowest);
         Report { method: vec![method], tables: vec![table], goals: vec![goal], plots: vec![plot] }
     }
 }

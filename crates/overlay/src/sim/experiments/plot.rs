@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_are_not_connected_and_bands_stay_on_the_drawing() {
+    fn dots_are_not_connected_and_bands_are_clipped_to_the_plot() {
         let plot = plot(vec![Series::dots("requests", vec![(0.0, 0.0), (0.01, 0.0), (100.0, 50.0)])]);
         let svg = plot.svg_with_bands("a < b", &[(50.0, f64::MAX)]);
         assert!(svg.contains("d=\"M736 212h0M76 372h0\""), "{svg}");
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_line_is_on_top_and_hidden_marks_show_around_it() {
+    fn the_first_line_is_on_top_and_covered_markers_are_enlarged() {
         let ours = |end| Series::ours("ours", vec![(0.0, 0.0), (100.0, end)]);
         let svg = plot(vec![ours(100.0), ours(100.0), ours(20.0)]).svg();
         let drawn: Vec<&str> = svg.lines().filter(|line| line.contains("circle")).collect();

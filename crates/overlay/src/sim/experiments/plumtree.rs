@@ -1,4 +1,5 @@
-//! Plumtree's message counts and hop counts (SRDS 2007, Section 5).
+//! Measures Plumtree's message counts and hop counts, as in Section 5 of the paper "Epidemic Broadcast Trees"
+//! (SRDS 2007).
 
 use std::time::Duration;
 
@@ -132,13 +133,13 @@ impl Experiment for Trees {
         let mut table = Table::new([
             "broadcast",
             "last hop (paper)",
-            "ours",
+            "ovid",
             "payloads (paper)",
-            "ours",
+            "ovid",
             "other messages (paper)",
-            "ours",
+            "ovid",
             "RMR (paper)",
-            "ours",
+            "ovid",
             "reliability %",
         ]);
         for (level, variant) in (0u64..).zip(VARIANTS) {
@@ -251,7 +252,7 @@ fn goals(samples: &Samples) -> Vec<Goal> {
         Goal::at_most("RMR, one sender", 0.01, "", of("rmr", Variant::OneSenderOptimised)),
         Goal::at_most("RMR, many senders, patience 2", 0.01, "", of("rmr", Variant::Patient)),
         Goal::at_most("RMR, many senders, server defaults", 0.01, "", of("rmr", Variant::Shipped)),
-        Goal::at_most("last hop beyond that of a flood, one sender", 1.0, "", above),
+        Goal::at_most("extra hops compared with a flood, one sender", 1.0, "", above),
         Goal::at_most("last hop, many senders, patience 2", 18.0, "", of("hops", Variant::Patient)),
         Goal::at_most("last hop, many senders, server defaults", 18.0, "", of("hops", Variant::Shipped)),
         Goal::at_least(
@@ -281,7 +282,7 @@ fn plots(samples: &Samples) -> Vec<Plot> {
             name: "overlay-plumtree-hops",
             title: "Last delivery hop per broadcast".to_owned(),
             x: Axis::linear("broadcasts, one per cycle"),
-            y: Axis::linear("links"),
+            y: Axis::linear("hops"),
             series: series("hops", &[0, 2, 3, 4, 5, 6]),
         },
     ]

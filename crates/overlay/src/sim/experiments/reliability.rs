@@ -70,17 +70,16 @@ impl Experiment for Reliability {
             "failed %",
             "HyParView (paper)",
             "CyclonAcked (paper)",
-            "the rules alone",
-            "ours: at that moment",
-            "seeds from .. to",
+            "reference model",
+            "ovid: after repair",
+            "range over seeds",
             "mean of the broadcasts",
             "worst broadcast",
-            "reached all %",
+            "broadcasts that reached all, %",
             "islands",
             "after rejoining",
         ]);
-        let mut ramp =
-            Table::new(["failed %", "at once", "10 ms", "20 ms", "30 ms", "50 ms", "70 ms", "90 ms"]);
+        let mut ramp = Table::new(["failed %", "0 ms", "10 ms", "20 ms", "30 ms", "50 ms", "70 ms", "90 ms"]);
         for level in samples.places("mean") {
             table.row([
                 level.to_string(),
@@ -159,12 +158,12 @@ fn rate(network: &mut Network<'_, Flood<Peer, Nothing>>) -> f64 {
 fn method(setup: &Setup) -> Vec<String> {
     vec![
         format!(
-            "A fraction of the nodes fails simultaneously. 'At that moment' is measured {} later, after \
+            "A fraction of the nodes fails simultaneously. 'After repair' is measured {} later, after \
              reactive repair, when 1 % of the nodes have shuffled. It is the reach of a flood, computed \
              from the components of the active views and averaged over all live senders. Then random live \
              nodes flood {} broadcasts in sequence, each scored by the fraction of live nodes that receive \
              it. A broadcast that reaches every node takes about a millisecond, and any other takes {}, so \
-             if there are islands, nodes shuffle in the meantime. The goals use the 'at that moment' \
+             if there are islands, nodes shuffle in the meantime. The goals use the 'after repair' \
              column.",
             duration(SETTLE),
             setup.broadcasts,
@@ -173,13 +172,13 @@ fn method(setup: &Setup) -> Vec<String> {
         format!(
             "'After rejoining' is the mean of {REJOINED_BROADCASTS} broadcasts {REJOIN_CYCLES} cycles \
              later. The second table shows single broadcasts during the repair, by time since the failure. \
-             'The rules alone' is a reference model of the paper's rules, without links, latency or \
+             The reference model has only the rules of the HyParView paper, without links, latency or \
              timeouts."
         ),
     ]
 }
 
-/// The paper rounds to two decimal places, so its 100% means at least this.
+/// The `HyParView` paper rounds to two decimal places, so its 100% means at least this.
 const ROUNDED: f64 = 99.995;
 
 fn goals(samples: &Samples) -> Vec<Goal> {
@@ -195,15 +194,15 @@ fn goals(samples: &Samples) -> Vec<Goal> {
     vec![
         Goal::at_least("every live node reached before the failure", 100.0, " %", before),
         Goal::at_least(
-            "mean reliability up to 80 % failed (100.00 when rounded)",
+            "mean reliability with up to 80 % of the nodes failed (100.00 when rounded)",
             ROUNDED,
             " %",
             least("moment", &LEVELS[..8]),
         ),
-        Goal::at_least("mean reliability at 90 % failed", 99.5, " %", samples.mean("moment", 90)),
-        Goal::at_least("mean reliability at 95 % failed", 91.0, " %", samples.mean("moment", 95)),
+        Goal::at_least("mean reliability with 90 % failed", 99.5, " %", samples.mean("moment", 90)),
+        Goal::at_least("mean reliability with 95 % failed", 91.0, " %", samples.mean("moment", 95)),
         Goal::at_least(
-            "reliability after rejoining, at every level",
+            "reliability after rejoining, at every failure percentage",
             100.0,
             " %",
             least("rejoined", &LEVELS),
@@ -220,7 +219,7 @@ fn goals(samples: &Samples) -> Vec<Goal> {
 fn plot(samples: &Samples) -> Plot {
     Plot {
         name: "overlay-reliability",
-        title: "Reliability right after a share of all nodes has failed".to_owned(),
+        title: "Reliability right after a mass failure".to_owned(),
         x: Axis::linear("failed nodes, %"),
         y: Axis::linear("mean reliability, %").holding(100.0),
         series: vec![

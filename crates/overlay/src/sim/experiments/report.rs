@@ -107,7 +107,7 @@ impl fmt::Display for Report {
         if self.goals.is_empty() {
             return Ok(());
         }
-        let mut goals = Table::new(["goal", "wanted", "measured", ""]);
+        let mut goals = Table::new(["goal", "target", "measured", ""]);
         for goal in &self.goals {
             let word = match goal.holds {
                 Some(true) => "holds",

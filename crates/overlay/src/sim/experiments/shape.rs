@@ -65,14 +65,14 @@ impl Experiment for Degree {
         ]);
         for (what, name) in [
             ("one way", "asymmetric edges"),
-            ("islands", "islands (1: connected)"),
-            ("passive least", "in-degree in passive views: least"),
+            ("islands", "connected components"),
+            ("passive least", "in-degree in passive views: minimum"),
             ("passive mean", "in-degree in passive views: mean"),
-            ("passive most", "in-degree in passive views: most"),
+            ("passive most", "in-degree in passive views: maximum"),
         ] {
             table.row([name.to_owned(), "-".to_owned(), "-".to_owned(), mean(what, 1), spread(what, 1)]);
         }
-        let mut histogram = Table::new(["in-degree", "nodes: mean"]);
+        let mut histogram = Table::new(["in-degree", "mean number of nodes"]);
         for degree in samples.places("nodes") {
             // A run with no node of this degree may have no sample, which counts as 0.
             let sum: f64 = samples.all("nodes", degree).iter().sum();
@@ -126,7 +126,7 @@ impl Experiment for Paths {
         }
         let plot = Plot {
             name: "overlay-paths",
-            title: "How far nodes are from each other".to_owned(),
+            title: "Distribution of shortest path lengths".to_owned(),
             x: Axis::linear("links on the shortest path"),
             y: Axis::linear("pairs of nodes, %"),
             series: vec![Series::ours("ovid", samples.series("pairs"))],
@@ -141,14 +141,14 @@ impl Experiment for Paths {
     }
 }
 
-/// An empty table that compares properties of the active views with the paper's results.
+/// An empty table that compares properties of the active views with the `HyParView` paper's results.
 fn table() -> Table {
     Table::new([
-        "of the active views",
+        "property of the active views",
         "HyParView (paper)",
-        "the rules alone",
-        "ours: mean",
-        "seeds from .. to",
+        "reference model",
+        "ovid: mean",
+        "range over seeds",
     ])
 }
 

@@ -76,7 +76,9 @@ impl<A: Agent> World<A> {
             text: format!("{} bytes to {to_address}", bytes.len()),
             id: Some(id),
         });
-        let Some(to) = receiver else { return self.record_drop(from, from, id, "nobody is there") };
+        let Some(to) = receiver else {
+            return self.record_drop(from, from, id, "nothing is listening at that address");
+        };
         if bytes.len() > DATAGRAM_BYTES_MAX {
             return self.record_drop(from, to, id, "too long for a datagram");
         }
@@ -117,7 +119,7 @@ impl<A: Agent> World<A> {
         let endpoint = self.outside.endpoints.get(&to);
         let ports = endpoint.map(|endpoint| endpoint.receivers(to_address)).unwrap_or_default();
         if ports.is_empty() {
-            return self.record_drop(from, to, id, "nobody is there");
+            return self.record_drop(from, to, id, "nothing is listening at that address");
         }
         self.trace_event(to, |world| What::Receive {
             from: world.name_of(from),

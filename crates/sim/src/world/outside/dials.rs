@@ -80,8 +80,8 @@ impl<A: Agent> World<A> {
             return DialOutcome::Silence;
         }
         if self.nodes.get(to.index()).is_some_and(|node| node.agent.is_none()) {
-            // With `rst`, only the process is dead and its machine refuses the connection. With `send`, the
-            // machine is dead too.
+            // Under the `rst` failure model, only the process is dead and its machine refuses the connection.
+            // Under `send`, the machine is dead too.
             return match self.settings.failure_model {
                 FailureModel::Rst => DialOutcome::Refused("connection refused"),
                 FailureModel::Send => DialOutcome::Silence,

@@ -2,7 +2,8 @@
 //! validates requests, limits their concurrency, and responds on behalf of an agent that times out.
 //!
 //! Each request has its own reliable connection. Pausing the agent delays the request. A crash closes the
-//! connection and loses any response data in flight, unless the failure model is [`FailureModel::Send`].
+//! connection and loses any response data in flight. Under [`FailureModel::Send`], that data still arrives
+//! and the client then times out.
 
 mod client;
 
@@ -209,7 +210,7 @@ impl<A: Agent> World<A> {
         match id {
             Some(id) => self.answer_client(id, outcome),
             None => self.trace_event(agent, |_| What::Note {
-                text: format!("answers request {}, for which nobody waits", to.0),
+                text: format!("answers request {}, but no client is waiting", to.0),
             }),
         }
     }
@@ -306,7 +307,7 @@ impl<A: Agent> World<A> {
         self.happened.replies.push(HttpReply { to: sent, outcome: part.outcome });
     }
 
-    /// Handles the agent's side noticing that a client has given up and closed its connection.
+    /// Called when the agent's host notices that a client has given up and closed its connection.
     pub(in crate::world) fn http_gone(&mut self, id: RequestId) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let sent = call.sent.clone();

@@ -1,4 +1,4 @@
-//! The connection tables. The behaviour is in `streams`.
+//! The tables of simulated TCP connections. This module holds only the data; the behaviour is in `streams`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -61,7 +61,8 @@ pub(super) struct End {
     /// The framing state. `None` while a decoded frame is being delivered.
     pub(super) cutter: Option<StreamCutter>,
     pub(super) lane: Lane,
-    /// Set until a connection to a shared address has selected its port.
+    /// Set until a connection to a shared address has selected its port. Several ports can share an address,
+    /// and a connection's first bytes name the port.
     pub(super) naming: Option<Naming>,
 }
 

@@ -107,9 +107,9 @@ impl<A: Agent> World<A> {
         let own = self.address(peer);
         let ip = if at.ip().is_loopback() { at.ip() } else { own };
         let opened = if at.ip() != ip && !at.ip().is_unspecified() {
-            Err(format!("{} is no address of this server, which has {own}", at.ip()))
+            Err(format!("{} is not this server's address, which is {own}", at.ip()))
         } else if peer == OUTSIDE && matches!(traffic, Traffic::Http(_)) {
-            Err("only agents serve HTTP in this world".to_owned())
+            Err("the simulated external program cannot serve HTTP; only agents can".to_owned())
         } else {
             self.endpoint(peer).open(port, SocketAddr::new(ip, at.port()), traffic)
         };
@@ -127,13 +127,13 @@ impl Endpoint {
         if let Traffic::Multicast { group, .. } = traffic
             && !group.is_multicast()
         {
-            return Err(format!("{group} is no multicast address"));
+            return Err(format!("{group} is not a multicast address"));
         }
         if at.port() == 0 {
             at.set_port(self.choose_port(traffic.kind()));
         }
         if self.ports.iter().any(|open| open.id == id) {
-            return Err("this agent has a port of that number already".to_owned());
+            return Err("this agent already has a port with that id".to_owned());
         }
         let excludes = |open: &Port| {
             open.at.port() == at.port()

@@ -90,8 +90,9 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Moves queued bytes into flight, in randomly sized chunks, until the window is full. Notifies the agent
-    /// once the queue has drained, if it needs to know.
+    /// Moves queued bytes into flight, in randomly sized chunks, until the window is full. Once the queue is
+    /// empty, sends the agent `Drained` if bytes had to queue or many bytes were sent, or `Closed` if the
+    /// agent has hung up.
     fn pump(&mut self, at: PipeEnd) {
         let Some(pipe) = self.outside.pipes.get_mut(at.pipe) else { return };
         let (from, to) = (pipe.ends[at.end].peer, pipe.ends[at.other().end].peer);

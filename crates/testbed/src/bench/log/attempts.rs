@@ -121,7 +121,8 @@ impl Attempts {
         Ok(())
     }
 
-    /// Writes and reads as much as possible. Returns whether a server that counts has acknowledged a record.
+    /// Writes and reads as much as possible. Returns whether a server whose `counts` flag is set has
+    /// acknowledged a record.
     fn exchange(&mut self) -> anyhow::Result<bool> {
         let mut found = false;
         let mut answers: Vec<Answer> = Vec::new();

@@ -1,5 +1,5 @@
-//! The running servers of one engine, which can be killed and restarted. At the end of the run they are
-//! killed and their data is removed.
+//! The running servers of one engine (an implementation of a replicated log), which can be killed and
+//! restarted. At the end of the run they are killed and their data is removed.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;

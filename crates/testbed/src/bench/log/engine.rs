@@ -1,5 +1,6 @@
-//! The engines that can be measured: ours, or another installed system. An engine knows how to start its
-//! servers, find the leader and append records.
+//! The engines that the log benchmark can measure. An *engine* is an implementation of a replicated log:
+//! ours, or another installed system. Each engine knows how to start its servers, find the leader and append
+//! records.
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
@@ -41,16 +42,16 @@ pub trait Service: Debug + Send + Sync {
 /// An engine to measure.
 #[derive(Debug, Clone)]
 pub enum Engine {
-    /// Boxes of this executable whose log is replicated.
+    /// Servers (*boxes*) run by this executable, with a replicated log.
     Ours,
     /// Like `Ours`, but the service stores each record as a row (a key-value pair of its snapshot), so that
     /// the log can be compacted.
     Rows,
-    /// One box of this executable with a local log, which bypasses consensus.
+    /// One box with a local log, which bypasses consensus.
     Local,
     /// A server that responds immediately and stores nothing, which shows the load generator's own limit.
     Echo,
-    /// Boxes of this executable with a service on a replicated log.
+    /// Boxes that run the given service on a replicated log.
     Service(Arc<dyn Service>),
     /// An installed etcd.
     Etcd(PathBuf),
@@ -84,14 +85,14 @@ impl Engine {
             format!("{}{version}", self.name())
         };
         match self {
-            Self::Ours => format!("ovid {ours}, log alone"),
+            Self::Ours => format!("ovid {ours}, log only"),
             Self::Rows => format!("ovid {ours}, with rows"),
             Self::Etcd(program) | Self::Nats(program) | Self::OnJetStream(program) => versioned(program),
             Self::Local | Self::Echo | Self::Service(_) => self.name().to_owned(),
         }
     }
 
-    /// How many servers run if `wanted` are requested.
+    /// How many servers the engine actually runs when `wanted` servers are requested.
     pub(in crate::bench) fn servers(&self, wanted: usize) -> usize {
         if matches!(self, Self::Local | Self::Echo) { 1 } else { wanted }
     }
@@ -109,10 +110,10 @@ impl Engine {
     /// Describes the engine's version and durability guarantee.
     pub(in crate::bench) fn describe(&self) -> anyhow::Result<String> {
         Ok(match self {
-            Self::Ours => "ovid, log alone: acknowledges after the fdatasync of a majority; unlike a store, \
-                its service keeps no records"
+            Self::Ours => "ovid, log only: acknowledges once a majority has called fdatasync; unlike a \
+                store, its service keeps no records"
                 .to_owned(),
-            Self::Rows => "ovid, with rows: acknowledges after the fdatasync of a majority; its service \
+            Self::Rows => "ovid, with rows: acknowledges once a majority has called fdatasync; its service \
                 keeps each record in a database, as stores do"
                 .to_owned(),
             Self::Service(service) => service.describe(),
@@ -121,14 +122,14 @@ impl Engine {
             Self::OnJetStream(program) => {
                 let nats = Self::Nats(program.clone()).describe()?;
                 format!(
-                    "on-jetstream: ovid with rows, whose log is on three more servers, which count for CPU, \
-                     memory and disk and get no faults; {nats}"
+                    "on-jetstream: ovid with rows, with its log on three nats-servers; these count towards \
+                     CPU, memory and disk use, but are never killed or frozen; {nats}"
                 )
             }
             Self::Etcd(program) => {
                 let output = output_of(program, "--version", "etcd-server")?;
                 let version = output.lines().next().unwrap_or_default();
-                format!("{version}: acknowledges after the fdatasync of a majority; gRPC")
+                format!("{version}: acknowledges once a majority has called fdatasync; clients use gRPC")
             }
             Self::Nats(program) => {
                 let version = output_of(program, "--version", "nats-server")?;
@@ -182,7 +183,7 @@ impl Engine {
         }
     }
 
-    /// Completes the setup once the servers are running. Retry on error.
+    /// Completes the setup once the servers are running. The caller should retry after an error.
     pub(in crate::bench) fn complete(&self, places: &[Place]) -> anyhow::Result<()> {
         match self {
             Self::Nats(_) => jetstream::create_stream(&places[0], places.len()),
@@ -254,13 +255,13 @@ impl SyncPolicy {
         match self {
             Self::Periodic => {
                 "SYNCS EVERY TWO MINUTES, so no acknowledged record is durable; `sync_interval: always` \
-                 needs 2.10, and 2.10.23 for its Raft log"
+                 needs version 2.10, and covers the Raft log only from 2.10.23"
             }
             Self::Messages => {
                 "sync_interval: always, but ITS RAFT LOG IS SYNCED EVERY TWO MINUTES, so an acknowledged \
-                 record may be lost; 2.10.23 and later sync it always"
+                 record may be lost; versions 2.10.23 and later sync it on every write"
             }
-            Self::Always => "sync_interval: always, acknowledges after the fsync of a majority",
+            Self::Always => "sync_interval: always, acknowledges once a majority has called fsync",
         }
     }
 }
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_program_is_named() {
+    fn the_error_names_a_missing_program() {
         let missing = Engine::Etcd(PathBuf::from("/nowhere/etcd"));
         let error = missing.describe().unwrap_err().to_string();
         assert!(error.contains("/nowhere/etcd") && error.contains("--peer-bin"), "{error}");

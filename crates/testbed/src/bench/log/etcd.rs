@@ -23,7 +23,7 @@ const STATUS_LEADER: u64 = 4;
 const STATUS_APPLIED: u64 = 7;
 
 /// The command that starts member `id`. It sets names, addresses, the log level and the timeouts that all
-/// engines share, and leaves the rest at their defaults.
+/// measured systems share, and leaves the other settings at their defaults.
 pub(super) fn command(program: &Path, places: &[Place], id: usize) -> Command {
     let place = &places[id];
     let client = format!("http://127.0.0.1:{}", place.client_port);

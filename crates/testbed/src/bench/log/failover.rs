@@ -39,7 +39,7 @@ impl Fault {
 /// The results of a series of failovers.
 #[derive(Debug, Default)]
 pub(super) struct Failovers {
-    /// From the signal to the next acknowledged record, in milliseconds.
+    /// The time from each signal to the next acknowledged record, in milliseconds.
     pub(super) milliseconds: Vec<f64>,
     /// The servers that reported being the leader, by term. Empty if the engine does not report terms.
     pub(super) leaders: BTreeMap<u64, BTreeSet<usize>>,
@@ -58,7 +58,7 @@ impl Failovers {
         let twice = self.leaders.iter().find(|(_, leaders)| leaders.len() > 1);
         match twice {
             None => Ok(()),
-            Some((term, leaders)) => anyhow::bail!("two servers led in term {term}: {leaders:?}"),
+            Some((term, leaders)) => anyhow::bail!("two servers were leaders in term {term}: {leaders:?}"),
         }
     }
 }
@@ -93,8 +93,8 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
     for id in (0..cluster.size()).filter(|&id| id != leader) {
         attempts.add(id, cluster.client(id)?, true)?;
     }
-    // The other engines do not report a record's log index, so the acknowledgements of a resumed leader could
-    // not be checked.
+    // Only our own engines report a record's log index. With the others, the acknowledgements of a resumed
+    // leader could not be checked.
     let reports_indexes = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
     if fault == Fault::Freeze && reports_indexes {
         attempts.add(leader, cluster.client(leader)?, false)?;
@@ -128,8 +128,8 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
 /// Polls all servers until `is_over`, and returns the leaders seen in each term.
 fn watch(engine: &Engine, places: &[Place], is_over: &AtomicBool) -> BTreeMap<u64, BTreeSet<usize>> {
     let mut leaders: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
-    // Other engines are not polled, because the term they report may not be the term of the leader they
-    // report.
+    // Only our own engines are polled. The others may report a term that does not belong to the leader that
+    // they report.
     let mut keep_polling = matches!(engine, Engine::Ours | Engine::Rows);
     while keep_polling {
         // Poll once more after the end, since a frozen server delays a whole round.

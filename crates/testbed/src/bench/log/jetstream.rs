@@ -54,7 +54,7 @@ pub(super) fn create_stream(place: &Place, copies: usize) -> anyhow::Result<()> 
     request(place, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &wanted).map(drop)
 }
 
-/// Asks one server for the state of all: which is the stream leader, and how many messages each has.
+/// Asks one server for the state of all servers: which is the stream leader, and how many messages each has.
 pub(super) fn states(place: &Place, count: usize) -> Option<Vec<LogState>> {
     let info = request(place, &format!("$JS.API.STREAM.INFO.{STREAM}"), &json!({})).ok()?;
     let leader = info["cluster"]["leader"].as_str().unwrap_or_default();

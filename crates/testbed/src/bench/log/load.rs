@@ -182,7 +182,7 @@ struct Lane {
     /// The maximum number of records in flight on this connection.
     in_flight: usize,
     outstanding: usize,
-    /// When each record was put into `out`, by its number.
+    /// When each record was put into `out`, indexed by record number.
     sent: Vec<Instant>,
     is_ready: bool,
 }

@@ -1,4 +1,5 @@
-//! A cluster of three installed nats-servers that stores our boxes' logs, for benchmarks and `ovid chaos`.
+//! A cluster of three installed nats-servers that stores the replicated logs of ovid's servers, for
+//! benchmarks and `ovid chaos`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -37,7 +38,7 @@ impl NatsCluster {
         let version = version_in(&String::from_utf8_lossy(&output.stdout)).unwrap_or_default().to_owned();
         base_port
             .checked_add(PORTS_ABOVE + 3 * SERVERS)
-            .context("no ports are left for nats-server: choose a lower base")?;
+            .context("no ports are left for nats-server: choose a lower base port")?;
         let place = |id: u16| Place {
             client_port: base_port + PORTS_ABOVE + id,
             peer_port: base_port + PORTS_ABOVE + SERVERS + id,
@@ -71,7 +72,7 @@ impl NatsCluster {
         Ok(())
     }
 
-    /// The value of the attribute `log` for a stream on these servers.
+    /// The value of an agent's `log` attribute that stores its log in `stream` on these servers.
     pub(crate) fn log(&self, stream: &str) -> Value {
         let urls = |scheme: &str, port: fn(&Place) -> u16| -> Vec<String> {
             self.places

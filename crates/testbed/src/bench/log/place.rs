@@ -1,4 +1,4 @@
-//! The location of one server of an engine, and the state that it reports.
+//! The ports and data folder of one server in the log benchmark, and the state that it reports.
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::PathBuf;

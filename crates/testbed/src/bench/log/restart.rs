@@ -11,9 +11,10 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 /// The results of a restart.
 #[derive(Debug)]
 pub(super) struct Restart {
-    /// From the first exec until a record is acknowledged, in seconds.
+    /// The time from starting the first server until a record is acknowledged, in seconds.
     pub(super) acknowledges_s: f64,
-    /// From the first exec until every server has applied all earlier records, in seconds.
+    /// The time from starting the first server until every server has applied all earlier records, in
+    /// seconds.
     pub(super) applied_s: f64,
     /// The highest peak memory of any server while the log was filled, in MiB.
     pub(super) filled_mib: f64,

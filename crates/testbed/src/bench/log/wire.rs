@@ -1,5 +1,5 @@
 //! The client protocol for appending records over one connection: encodes requests and parses responses. Each
-//! engine implements its own.
+//! system in the log benchmark has its own implementation.
 
 use std::io::Read;
 use std::net::TcpStream;

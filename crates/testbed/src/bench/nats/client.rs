@@ -1,4 +1,5 @@
-//! The blocking NATS client that all benchmarks use, built on the JetStream log's parser.
+//! The blocking NATS client that all benchmarks use. It reuses the NATS protocol parser of ovid's
+//! JetStream-backed log.
 //!
 //! That parser allocates for each message, which would slow down the load generators and so favour ovid. The
 //! generators therefore match their expected messages directly, and pass all other lines to

@@ -73,7 +73,7 @@ impl Listener {
         let poll = Poll::new()?;
         let mut subscriptions = Vec::new();
         for server in servers {
-            let context = || format!("cannot listen to server {server}");
+            let context = || format!("cannot subscribe to server {server}");
             let mut master = Master::connect(ports.master(server)?).with_context(context)?;
             let answer = master.ask("watch broadcasts").with_context(context)?;
             let answer = String::from_utf8_lossy(&answer);

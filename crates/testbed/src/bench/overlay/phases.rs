@@ -31,7 +31,7 @@ const SETTLE: Duration = Duration::from_secs(1);
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the broadcasts sent right after the kill may take to reach every survivor.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long `alive` may take to converge after the kill.
+/// How long the servers' responses to `alive` may take to converge after the kill.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The interval for polling a survivor that still reports dead servers as alive.
@@ -52,7 +52,8 @@ pub(super) struct Run {
 /// The results of the startup phase.
 #[derive(Debug, Serialize)]
 pub(super) struct Start {
-    /// From just before the last exec until the last server has answered `alive` with all ids.
+    /// The time from just before the last server is started until every server has answered `alive` with all
+    /// ids.
     pub(super) all_seen_ms: f64,
     /// The average number of links per server after startup.
     pub(super) neighbours_mean: f64,
@@ -80,7 +81,7 @@ pub(super) struct Single {
     pub(super) to_last_ms: Vec<f64>,
     /// The latency from each broadcast's due time to its arrival at each server, sorted.
     pub(super) to_each_ms: Vec<f64>,
-    /// The lateness of the generator itself, 99th percentile.
+    /// The 99th percentile of the delay between a broadcast's due time and when the load generator sent it.
     pub(super) late_ms: f64,
     /// The CPU time of all servers per delivery, including their reports to the listener.
     pub(super) cpu_ns_per_delivery: f64,
@@ -99,12 +100,12 @@ pub(super) struct Failure {
     pub(super) survivors: f64,
     /// The number of connected components among the survivors right after the kill.
     pub(super) islands: f64,
-    /// From the first kill until each broadcast had reached all survivors that were still connected to its
-    /// sender.
+    /// The time from the first kill until each broadcast had reached all survivors that were still connected
+    /// to its sender.
     pub(super) connected_ms: f64,
-    /// From the first kill until each broadcast had reached all survivors.
+    /// The time from the first kill until each broadcast had reached all survivors.
     pub(super) all_ms: f64,
-    /// From the first kill until all survivors report exactly the survivors alive.
+    /// The time from the first kill until every survivor reports exactly the survivors as alive.
     pub(super) alive_ms: f64,
     /// The average number of links per survivor at the end.
     pub(super) neighbours_mean: f64,
@@ -260,7 +261,7 @@ impl<'a> GridRun<'a> {
         })
     }
 
-    /// Kills a fraction of the servers, and makes every survivor broadcast immediately.
+    /// Kills a fraction of the servers, and tells every survivor to broadcast immediately.
     fn failure(&mut self, repeat: usize) -> anyhow::Result<Failure> {
         let mut victims: Vec<usize> = (0..self.n).collect();
         Shuffle::new(SEED + repeat as u64).shuffle(&mut victims);
@@ -294,7 +295,7 @@ impl<'a> GridRun<'a> {
         }
         anyhow::ensure!(
             failure.all_ms <= milliseconds(HEALING_TIMEOUT),
-            "the survivors' broadcasts right after the kill took {:.0} ms to reach them all",
+            "the broadcasts sent right after the kill took {:.0} ms to reach all survivors",
             failure.all_ms
         );
         self.check_logs()?;

@@ -101,7 +101,8 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
             return faults;
         }
         let mut free: Vec<usize> = (0..members).filter(|&member| free_from[member] <= from).collect();
-        // Keep half of the members healthy, except in a power failure.
+        // Keep half of the members healthy. The exception is a simulated power failure, which kills all of
+        // them.
         if free.len() <= members / 2 {
             continue;
         }
@@ -142,7 +143,7 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
     }
 }
 
-/// Picks usually one member, sometimes up to `some`, and rarely `most`.
+/// Picks members from `free`: usually one, sometimes up to `some` of them, and rarely `most` of them.
 fn several(rng: &mut Rng, free: &[usize], some: usize, most: usize) -> Vec<usize> {
     let count = match rng.below(20) {
         0..13 => 1,

@@ -1,4 +1,4 @@
-//! The hosts of a run and the addresses of their members.
+//! The hosts of a chaos run. Each host runs one member of the cluster under test.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};

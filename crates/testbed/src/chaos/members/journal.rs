@@ -15,8 +15,8 @@ pub struct Record {
     pub what: What,
 }
 
-/// An event in the history. Members are identified by number. Each start of a member's process begins a new
-/// life, counted by `life`.
+/// An event in the history. Members are identified by number. The field `life` is the member's incarnation:
+/// how many times its process has been started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum What {
     /// A member's process has been launched.
@@ -104,7 +104,7 @@ impl Journal {
     }
 }
 
-/// Appends a line to a member's log file that marks the start of its next life.
+/// Appends a line to a member's log file that marks the start of incarnation `life`.
 pub fn mark_start(path: &Path, life: u32) -> anyhow::Result<()> {
     let log = File::options().create(true).append(true).open(path);
     let written = log.and_then(|mut log| writeln!(log, "{START}{life}"));

@@ -1,4 +1,4 @@
-//! The options that select the engine that stores a run's logs.
+//! The `ovid chaos` options that select where the replicated logs are stored: the built-in Raft or JetStream.
 
 use std::path::PathBuf;
 

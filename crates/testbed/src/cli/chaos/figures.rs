@@ -11,7 +11,7 @@ pub fn faults(faults: &[(FaultKind, u64)]) -> String {
     faults.join(", ")
 }
 
-/// Formats the violations in `shown`, which are the first of `total`.
+/// Formats the violations in `shown`, and says how many of the `total` violations are omitted.
 pub fn violations(shown: &[String], total: u64) -> impl Iterator<Item = String> {
     let omitted = total.saturating_sub(shown.len() as u64);
     let lines = shown.iter().map(|what| format!("VIOLATION: {what}"));

@@ -16,8 +16,8 @@ use super::units::ALL;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Experiments of the scenarios overlay, gossip-daemon and dht")]
 pub struct ExperimentArgs {
-    /// Instead of the scenario, run one of its experiments with thousands of members, or `all`. The overlay's
-    /// experiments are those of its papers
+    /// Instead of the scenario, run one of its large-scale experiments, or `all` of them. The overlay's
+    /// experiments reproduce published results
     #[arg(long, value_name = "NAME")]
     pub(super) experiment: Option<String>,
     /// The number of members in a gossip cluster [default: 1000]
@@ -52,7 +52,8 @@ impl ExperimentArgs {
         self.options.only_optimise_period()
     }
 
-    /// The name of a given option that applies only to the overlay's experiments, if there is one.
+    /// The name of an option on the command line that applies only to the overlay's experiments, if there is
+    /// one.
     pub fn overlay_only_option(&self, args: &SimArgs) -> Option<&'static str> {
         let given = [
             ("--nodes", self.nodes.is_some() && args.scenario != "dht"),

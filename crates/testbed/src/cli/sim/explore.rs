@@ -18,7 +18,7 @@ use super::{SimArgs, Verdict, batch, create};
 #[command(next_help_heading = "Exhaustive exploration (scenarios bayou, commit, paxos and two-phase)")]
 pub(super) struct ExploreArgs {
     /// Explore every interleaving of events instead of random ones, and show the shortest counterexample.
-    /// Defaults to 3 servers and no faults; the faults crash and duplicate are supported.
+    /// Defaults to 3 servers and no faults; only the `crash` and `duplicate` faults are supported.
     #[arg(long, conflicts_with_all = ["runs", "steps", "jobs", "experiment"])]
     pub(super) explore: bool,
     /// The maximum number of events in an interleaving

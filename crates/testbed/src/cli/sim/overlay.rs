@@ -1,5 +1,5 @@
-//! `ovid sim overlay --experiment`: runs the papers' experiments in parallel, and writes their tables and
-//! plots.
+//! `ovid sim overlay --experiment`: runs the experiments of the `HyParView` and Plumtree papers in parallel,
+//! and writes their tables and plots.
 
 mod cost;
 
@@ -17,7 +17,7 @@ use super::SimArgs;
 use super::experiments::Suite;
 use super::units::{ALL, Done, jobs, measure_experiment, seeds};
 
-/// The name of the experiment that measures real time.
+/// The name of the experiment that measures the simulator's own run time and memory.
 const COST: &str = "cost";
 
 pub const SUITE: Suite = Suite {
@@ -57,7 +57,8 @@ fn run(name: &str, args: &SimArgs, mut out: &mut dyn Write) -> anyhow::Result<()
 fn setup(args: &SimArgs) -> anyhow::Result<Setup> {
     let given = &args.experiments;
     let mut options = given.options.options()?;
-    // The papers have no early shuffles, so experiments that are compared with them have none by default.
+    // Early shuffles (extra shuffles just after a node starts) are not in the papers, so they are off by
+    // default in experiments.
     if !given.options.has_early_shuffles() {
         options.early_shuffles = 0;
     }
@@ -110,8 +111,8 @@ fn show(name: &str, args: &SimArgs, setup: &Setup, done: &Done, out: &mut dyn Wr
 fn model(setup: &Setup) -> String {
     let Setup { options, .. } = setup;
     let failures = match setup.failure_model {
-        FailureModel::Rst => "rst (every live neighbour learns of a crash at once, as from a reset)",
-        FailureModel::Send => "send (a neighbour learns of a crash when it sends)",
+        FailureModel::Rst => "rst (every live neighbour learns of a crash immediately, as with a TCP reset)",
+        FailureModel::Send => "send (a neighbour learns of a crash when it next sends to the dead node)",
     };
     let seeds = seeds(setup.seed, setup.seeds);
     let keep_alive = match options.keep_alive {
@@ -123,8 +124,9 @@ fn model(setup: &Setup) -> String {
         count => format!("{count} early shuffles, "),
     };
     format!(
-        "{} nodes, {seeds}; failure model {failures}; unit latency {} µs; views {} / {}, ARWL {}, PRWL {}, \
-         ka {}, kp {}, a cycle of {} ms, {early}keep-alive {keep_alive}, {} addresses remembered.",
+        "{} nodes, {seeds}; failure model {failures}; link latency {} µs; active view {}, passive view {}, \
+         ARWL {}, PRWL {}, ka {}, kp {}, one shuffle cycle per {} ms, {early}keep-alive {keep_alive}, {} \
+         fallback addresses per node.",
         setup.nodes,
         setup.latency.as_micros(),
         options.active_size,

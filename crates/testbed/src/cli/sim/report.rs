@@ -82,7 +82,7 @@ impl Report<'_> {
             plan.servers,
             plan.carrier.name(),
             plan.failure_model.name(),
-            if plan.wire { ", through the codec" } else { "" },
+            if plan.wire { ", messages encoded and decoded" } else { "" },
             Fault::names(&plan.faults),
             plan.steps,
         )?;

@@ -102,7 +102,8 @@ fn default_page_plan(scenario: &dyn Scenario) -> Plan {
     let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
     let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
     let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
-    // Scenarios that default to many servers need some of them for other roles.
+    // A scenario that defaults to many servers uses some of them for other roles, so it gets five instead of
+    // three.
     let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
     Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
 }

@@ -1,5 +1,5 @@
-//! Runs the independent parts of an experiment in parallel. The result does not depend on the number of
-//! threads.
+//! Runs the independent parts (*units*) of an experiment in parallel. The result does not depend on the
+//! number of threads.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -25,8 +25,9 @@ pub struct Done {
 }
 
 impl Done {
-    /// Prints the result of the experiment `name`. With `--json`, the object `fields` holds its parameters.
-    /// Otherwise the sentence `model` describes them, and `footer` follows the report.
+    /// Prints the result of the experiment `name`. With `--json`, the result is added to the object `fields`,
+    /// which holds the experiment's parameters. Otherwise the report is printed between `model`, which
+    /// describes the parameters in words, and `footer`.
     pub fn print(
         &self,
         name: &str,

@@ -1,19 +1,20 @@
-//! The safety properties of the message logs, which hold under all faults. The checker is incremental: it
-//! receives all events in order, and examines only the new part of each log.
+//! The safety properties of the chat room's message logs, which hold under all faults. The checker is
+//! incremental: it receives all events in order, and examines only the new part of each log.
 //!
-//! **Terms.** An *instance* is one incarnation of a server. Its broadcasts are numbered in the order in which
-//! it read them. An *epoch* is the period during which a server uses one connection as its link to a peer.
-//! For that peer, the broadcasts that the server reads during this period belong to the epoch.
+//! **Terms.** A *master* is a client that sends commands to a server. An *instance* is one incarnation of a
+//! server. Its broadcasts are numbered in the order in which it read their commands. An *epoch* is the period
+//! during which a server uses one connection as its link to a peer. The broadcasts that the server makes
+//! during this period belong to the epoch.
 //!
 //! **Properties.**
-//! - *own*: once a server has handled a read, every broadcast from that read is in its log, once and in
-//!   order.
+//! - *own*: once a server has handled the commands that it read, each of their broadcasts is in its own log,
+//!   once and in order.
 //! - *grow*: a log is append-only.
 //! - *forged*: every message in a log was broadcast, and is also in its sender's log.
 //! - *once*: no log contains a message twice.
 //! - *fifo*: every log contains each instance's broadcasts in the order in which they were sent.
-//! - *gap*: the peer's log contains a gapless prefix of each epoch, so nothing is lost while the link is up.
-//!   It contains no broadcast that was sent outside an epoch, when there was no link.
+//! - *gap*: a peer's log contains a gapless prefix of each epoch's broadcasts, so nothing is lost while the
+//!   link is up. It contains no broadcast that was sent outside an epoch, when there was no link.
 //! - *answer*: a master receives its responses in the order of its commands. `get` returns the log as it was
 //!   when the server read the command, or later. `alive` returns ascending ids that include the server's own.
 //!

@@ -1,5 +1,5 @@
-//! The masters that send commands to the servers: one permanent master per running server, and guests that
-//! connect, send a command and leave.
+//! The *masters*: simulated clients that send commands to the chat room servers. Each running server has one
+//! permanent master. Additional masters, the *guests*, connect, send a command and leave.
 
 use std::collections::BTreeMap;
 

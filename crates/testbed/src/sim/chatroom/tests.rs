@@ -179,7 +179,7 @@ fn a_message_held_by_an_old_link_and_sent_on_a_new_one_is_out_of_order() {
 }
 
 #[test]
-fn a_log_that_lacks_the_last_own_message_is_detected() {
+fn a_log_that_lacks_its_servers_last_broadcast_is_detected() {
     assert_caught("own", PortKind::Masters, || {
         Box::new(|_, line, out| {
             let end = line.iter().rposition(|byte| *byte == b',').filter(|_| line.starts_with(b"messages "));

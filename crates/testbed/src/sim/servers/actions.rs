@@ -16,7 +16,7 @@ use super::ports::Accepts;
 use super::records::Direction;
 
 impl ServerWorld {
-    /// Executes the server's actions and flushes its touched connections until no work is left.
+    /// Executes the server's actions and flushes the connections that have new output, until no work is left.
     pub(super) fn settle(&mut self, id: u16) {
         loop {
             let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -52,7 +52,7 @@ impl ServerWorld {
                 }
             }
             Action::Crash | Action::Stop => self.kill(id),
-            // The simulated world has no logs in the old format.
+            // `former` names a log in the old on-disk format, and the simulated world has no such logs.
             Action::OpenStore { log, name, former: _ } => {
                 self.submit_disk_request(id, Request::Open { log, name });
             }
@@ -94,7 +94,7 @@ impl ServerWorld {
         self.input(id, |server, now| server.drained(conn, now));
     }
 
-    /// Connects an agent to an address.
+    /// Opens an agent's outgoing connection to an address.
     fn call(&mut self, id: u16, conn: ConnId, to: SocketAddr) {
         let Some(target) = self.ports.machine_at(id, to.ip()) else {
             return self.input(id, |server, now| server.failed(conn, "no route to host", now));

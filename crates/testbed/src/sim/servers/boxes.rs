@@ -1,4 +1,5 @@
-//! Creates the boxes of a configuration as the command line would.
+//! Creates the simulated boxes (servers that host agents) of a configuration, as the command line would
+//! create real ones.
 
 use std::net::SocketAddr;
 

@@ -9,8 +9,8 @@ use super::ServerWorld;
 use super::ends::{EndId, Holder, Phase};
 use super::pipe::ReadResult;
 
-/// Identifies the connection of a client that is not a server: a master, an unknown process at the link port,
-/// or an agent's client.
+/// Identifies the connection of a client that is not a server: a master (which sends commands), an unknown
+/// process that connects to the port for server links, or a client of an agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Visitor(pub(super) u64);
 

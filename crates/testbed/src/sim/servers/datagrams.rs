@@ -93,7 +93,7 @@ impl ServerWorld {
         carries: Carries,
     ) -> Result<ClientSocket, String> {
         if carries.stream().is_some() {
-            return Err("this port is for datagrams; `dial` connects a client".to_owned());
+            return Err("`open_socket` opens only datagram ports; use `dial` for a connection".to_owned());
         }
         let socket = ClientSocket(self.datagrams.sockets_used + 1);
         self.ports.open(machine, at, Accepts::of(carries), Owner::Client(socket))?;

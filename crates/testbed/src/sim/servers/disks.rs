@@ -1,8 +1,9 @@
 //! The disks of simulated machines. As on a real server, pending requests form a batch that runs in the
 //! background. The writes of a batch are durable once it completes.
 //!
-//! A crash loses the incomplete batches. With torn writes, a prefix of them may survive. Disk faults are
-//! simulated only in the agent-level world, not here.
+//! A crash loses the incomplete batches. With torn writes, a prefix of them may survive. Disk corruption and
+//! disk errors are not simulated here, only in the `World` of `ovid_sim`, which runs agents without their
+//! servers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -50,7 +50,7 @@ pub enum Seen {
     },
     /// The server read a complete line. Heartbeats are not recorded.
     Read {
-        /// The server that sent it; `None` for a master.
+        /// The server that sent it; `None` for a master (a client that sends commands).
         from: Option<u16>,
         /// The number of the connection.
         connection: u64,

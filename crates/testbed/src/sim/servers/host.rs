@@ -1,4 +1,4 @@
-//! One simulated process: a server and the state that its reactor would keep.
+//! One simulated process: a server, and the state that a real server's event loop would keep.
 
 use std::collections::{BTreeMap, BTreeSet};
 

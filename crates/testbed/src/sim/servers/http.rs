@@ -271,7 +271,7 @@ impl HttpConnection {
     /// Parses request bytes, and returns the request once it is complete. For an invalid request, the error
     /// is the response to send.
     fn read(&mut self, mut bytes: &[u8]) -> Result<Option<HttpRequest>, HttpResponse> {
-        let invalid = || HttpResponse::error(400, "this is no request");
+        let invalid = || HttpResponse::error(400, "the request is malformed");
         while !bytes.is_empty() {
             for frame in self.cutter.cut(&mut bytes).map_err(|_| invalid())? {
                 match self.head.take() {

@@ -1,5 +1,5 @@
 //! The network between the servers: connections, their delays, and faults that block data. It knows processes
-//! only by number. The host tracks whether a process is frozen or wants to read.
+//! only by number. Whether a process is frozen or wants to read is tracked in `host.rs`.
 //!
 //! It models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
 //! retransmitted. An unanswered connection attempt is retried after 1, 3, 7 ... seconds. A machine responds
@@ -109,8 +109,8 @@ impl Network {
         Visitor(name.connection)
     }
 
-    /// Handles a connection attempt at the time when it is due at the machine `target`, even if a fault
-    /// blocks it.
+    /// Handles a connection attempt that is due to arrive at the machine `target`. This is called even if a
+    /// fault blocks the attempt.
     pub(super) fn connect_attempt(&mut self, connection: u64, target: u16, listener: Listener, now: Time) {
         let (name, Some(attempt)) = (EndId { connection, side: 0 }, self.connections.get_mut(&connection))
         else {
@@ -186,7 +186,8 @@ impl Network {
         }
     }
 
-    /// Delivers the data that is due at `to`. Returns whether its holder has something to do.
+    /// Delivers the data that is due at the connection end `to`. Returns whether the end's holder (the
+    /// process that owns it) has something to do.
     pub(super) fn arrive(&mut self, to: EndId, now: Time) -> bool {
         let cut_off = self.cut_off(to);
         let Some(connection) = self.connections.get_mut(&to.connection) else { return false };
@@ -350,7 +351,7 @@ impl Network {
         self.connections.values().map(|connection| &connection.ends[1]).filter(waits).count()
     }
 
-    /// All ends of `holder`, including those that its process has not yet accepted.
+    /// All connection ends of `holder`, including those that its process has not yet accepted.
     pub(super) fn held_by(&self, holder: Holder) -> Vec<EndId> {
         let names = self.connections.iter().flat_map(|(connection, held)| {
             let sides = (0..2).filter(|side| held.ends[*side].holder == holder);

@@ -47,7 +47,7 @@ pub(super) struct Pipe {
     /// Whether the handshake is complete, so that a listener may accept the connection.
     pub(super) established: bool,
     ending: Option<Ending>,
-    /// The ending, until a read has reported it.
+    /// How the stream ended, kept until a read has reported it.
     unread_ending: Option<Ending>,
     /// The number of bytes sent but not read.
     bytes: usize,

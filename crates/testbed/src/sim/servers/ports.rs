@@ -104,7 +104,7 @@ impl Ports {
         let ip = at.ip();
         let is_own = ip.is_loopback() || ip.is_unspecified() || ip == self.ip(machine);
         if !is_own && accepts.group() != Some(ip) {
-            return Err(format!("{ip} is no address of this machine, which has {}", self.ip(machine)));
+            return Err(format!("{ip} is not this machine's address, which is {}", self.ip(machine)));
         }
         if at.port() == 0 {
             let free = (FIRST_EPHEMERAL_PORT..=u16::MAX).find(|number| {

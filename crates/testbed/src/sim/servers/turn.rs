@@ -1,6 +1,6 @@
-//! The simulated reactor's event loop: accepting, reading, writing and timers. A *turn* handles one input,
-//! all its outputs, and then any timeouts that are due. `actions` executes the servers' requests to their
-//! host.
+//! The event loop of a simulated server: accepting, reading, writing and timers. A *turn* handles one input,
+//! all its outputs, and then any timeouts that are due. The `actions` module executes the servers' requests
+//! to their host.
 
 use ovid_agent::rng::Probability;
 use ovid_agent::time::Time;
@@ -289,7 +289,7 @@ impl ServerWorld {
         }
     }
 
-    /// Flushes each touched agent connection once, with everything that this turn has queued.
+    /// Flushes each agent connection that has new output, once, with everything that this turn has queued.
     fn flush_outside(&mut self, id: u16) {
         let touched = self.hosts.get(&id).map_or(0, |host| host.server.touched_outside());
         for _ in 0..touched {

@@ -1,6 +1,6 @@
-//! Measures the time, memory and messages needed to simulate an overlay, compared with the same protocol in a
-//! bare loop. Each measurement runs in its own process, so that its memory does not count towards the next
-//! one.
+//! Measures the time, memory and messages needed to simulate an overlay. The full simulator (the *world*) is
+//! compared with a minimal model of the same protocol (the *loop*). Each measurement runs in its own process,
+//! so that its memory does not count towards the next one.
 
 use std::fs;
 use std::io::Write;
@@ -32,7 +32,7 @@ pub(in crate::cli::sim) struct Measure {
 enum Host {
     /// The simulated world, with the same agents as in real servers.
     World,
-    /// A bare loop.
+    /// The reference model: a plain loop over one message queue.
     Loop,
 }
 
@@ -60,7 +60,7 @@ impl FromStr for Measure {
     }
 }
 
-/// The overlay sizes that show how the cost scales, in steps of half a decade.
+/// The overlay sizes that show how the cost scales. Each is the previous size times the square root of 10.
 const SIZES: [u32; 5] = [1_000, 3_162, 10_000, 31_623, 100_000];
 /// The number of shuffle cycles.
 const CYCLES: u32 = 50;
@@ -132,8 +132,8 @@ fn peak_mib() -> anyhow::Result<f64> {
     Ok(float(kib) / 1_024.0)
 }
 
-/// Measures the world and the loop alternately, with every seed at the requested size and with the first seed
-/// at the other sizes.
+/// Measures the world and the loop alternately. The requested size is run with every seed, and the other
+/// sizes with only the first seed.
 #[expect(clippy::disallowed_methods, reason = "the report includes the duration of an experiment")]
 pub(super) fn measure_all(setup: &Setup) -> anyhow::Result<Done> {
     let started = Instant::now();
@@ -160,10 +160,10 @@ fn report(setup: &Setup, samples: &Samples) -> Report {
         "ratio",
         "world, MiB",
         "loop, MiB",
-        "messages a join",
-        "a node and cycle",
-        "of all a node",
-        "of all / n log2 n",
+        "messages per join",
+        "messages per node per cycle",
+        "total messages per node",
+        "total messages / (n log2 n)",
     ]);
     let places = samples.places("world seconds");
     for &nodes in &places {
@@ -183,21 +183,21 @@ fn report(setup: &Setup, samples: &Samples) -> Report {
     }
     let method = format!(
         "Nodes join one after the other, then run {CYCLES} cycles of shuffling; no broadcast. World: the \
-         agents that servers run, in the simulated world. Loop: the paper's protocol on arrays with one \
+         agents that servers run, in the simulated world. Loop: the HyParView rules on arrays with one \
          queue, without links, clocks or timeouts. Each measurement runs in its own process, world and loop \
-         alternately; medians of {} at {} nodes, single runs at other sizes. Memory: the process's peak, \
-         including the executable.",
+         alternately. Results are medians of {} runs at {} nodes, and single runs at other sizes. Memory is \
+         the process's peak, including the executable.",
         setup.seeds,
         thousands(u64::from(setup.nodes)),
     );
     let growth = Plot {
         name: "overlay-cost",
-        title: format!("What joining and {CYCLES} cycles of shuffling cost"),
+        title: format!("Time to simulate joining and {CYCLES} shuffle cycles"),
         x: Axis::logarithmic("nodes"),
         y: Axis::logarithmic("seconds"),
         series: vec![
             Series::ours("ovid: the simulated world", medians(samples, "world seconds")),
-            Series::others("a loop of the same rules", medians(samples, "loop seconds")),
+            Series::others("the reference model (loop)", medians(samples, "loop seconds")),
         ],
     };
     Report {
@@ -234,10 +234,10 @@ fn goals(setup: &Setup, samples: &Samples, places: &[u64]) -> Vec<Goal> {
     let growth = growths.reduce(f64::max);
     let name = |what: &str| format!("{what} at {} nodes", thousands(nodes));
     vec![
-        Goal::at_most(name("time of the world against the loop"), 2.0, " times", ratio(samples, nodes)),
+        Goal::at_most(name("world time / loop time"), 2.0, " times", ratio(samples, nodes)),
         Goal::at_most("memory at 10,000 nodes", 60.0, " MiB", at("world mib", 10_000)),
         Goal::at_most("time at 100,000 nodes", 40.0, " s", at("world seconds", 100_000)),
         Goal::at_most("memory at 100,000 nodes", 600.0, " MiB", at("world mib", 100_000)),
-        Goal::at_most("messages / n log n from one size to the next", 1.0, " times", growth),
+        Goal::at_most("growth of messages / (n log n) from one size to the next", 1.0, " times", growth),
     ]
 }

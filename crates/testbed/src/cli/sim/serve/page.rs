@@ -127,7 +127,7 @@ impl Interner {
     }
 }
 
-/// Notes for the user on how edits behave in this run.
+/// Notes for the user on how edits (dropping or delaying a message) behave in this run.
 fn remarks(plan: &Plan, permitted: Permitted, run: &SteppedRun) -> Vec<String> {
     let mut remarks = Vec::new();
     let Some(steps) = &run.steps else {

@@ -54,7 +54,7 @@ pub(super) fn check_size(plan: &Plan) -> anyhow::Result<()> {
     let (servers, steps) = (plan.servers, plan.steps);
     ensure!(
         servers <= SERVERS_MAX && steps <= STEPS_MAX,
-        "{servers} servers and {steps} steps are too many to step through; at most {SERVERS_MAX} servers \
+        "{servers} servers and {steps} steps are too many to step through; use at most {SERVERS_MAX} servers \
          and {STEPS_MAX} steps"
     );
     Ok(())
@@ -74,8 +74,8 @@ pub(super) fn parameters(plan: &Plan) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The edits that are allowed. You can inject only the faults that the service is meant to tolerate, or it
-/// would be blamed for something that cannot happen.
+/// The kinds of edits (dropping or delaying a message) that the user may make. Only faults that the service
+/// is meant to tolerate are allowed. Any other fault could cause a violation that is not the service's bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Permitted {
     pub(super) drops: bool,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_does_only_what_the_service_tolerates() {
+    fn edits_are_limited_to_faults_that_the_service_tolerates() {
         let commit = Permitted::of(&*scenario("commit"), Carrier::Stream);
         assert_eq!(commit, Permitted { drops: false, delays: true });
         assert!(edits(&HttpRequest::new("GET", "/commit?edits=3:drop"), commit).is_err());

@@ -1,4 +1,5 @@
-//! Tests of whole boxes that run a service which one configuration entry places on several boxes.
+//! Tests of a key-value store that a single configuration entry places on several simulated boxes (servers
+//! that host agents).
 
 use std::time::Duration;
 
@@ -101,7 +102,7 @@ fn store(fields: &str) -> String {
 }
 
 #[test]
-fn a_store_leaves_its_only_box_even_if_the_new_ones_are_reloaded_much_earlier() {
+fn a_store_moves_off_its_only_box_even_if_the_new_boxes_are_reloaded_much_earlier() {
     let mut world = world(&store(r#""replicas": 1, "boxes": ["@1"]"#));
     put_all(&mut world, 0, "store@1");
     let drained = store(r#""replicas": 2, "shards": 2, "boxes": ["@1", "@2", "@3"], "drain": ["@1"]"#);
@@ -109,7 +110,7 @@ fn a_store_leaves_its_only_box_even_if_the_new_ones_are_reloaded_much_earlier() 
         ask(&mut world, id, &format!("reload {}\n", configuration(&drained).to_line()));
         world.run_for(Duration::from_secs(15));
     }
-    assert_eq!(ask(&mut world, 0, "status\n").matches(r#""keys":0"#).count(), 2, "it has given up its data");
+    assert_eq!(ask(&mut world, 0, "status\n").matches(r#""keys":0"#).count(), 2, "box 0 has no keys left");
     reload(&mut world, 3, &store(r#""replicas": 2, "shards": 2, "boxes": [null, "@2", "@3"]"#));
     world.kill(0);
     check_all(&mut world, 2, "store@3");

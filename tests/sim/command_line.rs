@@ -52,8 +52,9 @@ fn a_trace_is_written_for_a_single_run() {
 
 #[test]
 fn invalid_arguments_are_explained() {
-    let mistakes: [(&[&str], &str); 6] = [
-        (&["fload"], "unknown scenario \"fload\"; expected one of"),
+    let mistakes: [(&[&str], &str); 7] = [
+        (&["fload"], "unknown scenario \"fload\"; did you mean flood?"),
+        (&["nothing"], "unknown scenario \"nothing\"; expected one of"),
         (&["flood", "--faults", "fire"], "unknown fault \"fire\"; expected one of loss,"),
         (
             &["flood", "--faults", "loss"],

@@ -115,8 +115,8 @@ const SEARCH: &str = "
     SELECT 'hit', conversation, number, (extract(epoch FROM time) * 1000)::bigint FROM (
         SELECT conversation, number, time
         FROM ovid_chat.messages JOIN unnest($2::bigint[], $3::bigint[]) c (id, first) ON conversation = c.id
-        WHERE log = (TABLE own) AND conversation = ANY($2) AND number >= c.first AND words \
-         $4::text::tsquery
+        WHERE log = (TABLE own) AND conversation = ANY($2) AND number >= c.first
+            AND words @@ $4::text::tsquery
         ORDER BY time DESC, conversation DESC, number DESC LIMIT $5) hits";
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ impl Chat<'_, '_> {
         let own = self.user(client);
         let name = Arc::clone(&self.turn.state.user(user)?.name);
         let is_online = own == Some(user) || (is_known && self.front.is_online(user));
-        let away = (is_known && !is_online).then(|| Arc::from("offline: messages wait"));
+        let away = (is_known && !is_online).then(|| Arc::from("offline: messages will be delivered later"));
         Some(Arc::new(Person { away, is_online, ..self.named(client, &name, None) }))
     }
 

@@ -111,6 +111,7 @@ fn overview() -> StyledStr {
 
 /// Takes a command that passes its arguments on to a Python script, and returns a version of it that lists
 /// the script's flags.
+#[expect(clippy::needless_pass_by_value, reason = "`mut_subcommand` passes the command by value")]
 fn with_script_flags(original: Command) -> Command {
     let rows = SCRIPT_FLAGS
         .lines()

@@ -85,12 +85,13 @@ pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     // After an error, still report the results measured so far.
     for figure in &figures.0 {
         report.table.push(vec![figure.name.clone(), spread(&figure.values, figure.decimals)]);
+        // Programs select samples by these names, so the names of released figures must not change.
         report.samples.push(json!({"figure": figure.name, "values": figure.values}));
     }
     if let (Some(bare), Some(chat)) = (figures.values(BARE), figures.values(SENDING)) {
         let ratio = median(chat) / median(bare);
         report.table.push(vec![
-            "median chat throughput divided by median bare log throughput".into(),
+            "a sending client to the bare log: ratio of the medians".into(),
             format!("{ratio:.2}"),
         ]);
     }
@@ -137,40 +138,29 @@ impl Run<'_> {
             let took =
                 transfer::measure(&cluster, count, self.options).map_err(|error| cluster.explain(error))?;
             figures.add(
-                format!("{count} messages between two clients: time until all are accepted (s)"),
+                format!("{count} messages from one client to another, s until all are sent"),
                 3,
                 took.sent,
             );
-            figures.add(
-                format!("{count} messages between two clients: time until all are received (s)"),
-                3,
-                took.received,
-            );
-            figures.add(
-                format!("{count} messages between two clients: time until all are marked as read (s)"),
-                3,
-                took.acknowledged,
-            );
+            figures.add(format!("{count} messages: s until all are received, too"), 3, took.received);
+            figures.add(format!("{count} messages: s until all are acknowledged, too"), 3, took.acknowledged);
         }
         if self.options.crowd > 0 {
             say("many clients, one message per second each");
             let crowd = crowd::measure(&cluster, self.options).map_err(|error| cluster.explain(error))?;
-            let name = |what: &str| {
-                format!("{} clients, each sending one message per second: {what}", self.options.crowd)
-            };
-            figures.add(name("p50 delivery latency (ms)"), 2, crowd.p50_ms);
-            figures.add(name("p99 delivery latency (ms)"), 2, crowd.p99_ms);
-            figures.add(name("throughput (messages/s)"), 0, crowd.messages_per_s);
-            figures.add(name("CPU use of the servers (% of one core)"), 0, crowd.servers_percent);
+            let name =
+                |what: &str| format!("{} clients, a message a second each: {what}", self.options.crowd);
+            figures.add(name("p50 ms from send to push"), 2, crowd.p50_ms);
+            figures.add(name("p99 ms from send to push"), 2, crowd.p99_ms);
+            figures.add(name("messages/s"), 0, crowd.messages_per_s);
+            figures.add(name("servers' processor time, % of a core"), 0, crowd.servers_percent);
         }
         if self.options.stored > 0 {
             say("storing many messages");
             stored::fill(&cluster, self.options).map_err(|error| cluster.explain(error))?;
         }
-        let what = format!(
-            "peak resident memory of any server after storing {} messages (MiB)",
-            self.options.stored
-        );
+        let what =
+            format!("most resident MiB of a server after all these, {} messages stored", self.options.stored);
         figures.add(what, 0, cluster.resident_mib_max());
         drop(cluster);
         if self.options.clusters > 0 {
@@ -211,8 +201,8 @@ impl Run<'_> {
                 self.options.cluster_messages
             )
         };
-        figures.add(name("time until all are received (s)"), 3, took.received);
-        figures.add(name("time until the sender's cluster marks all as read (s)"), 3, took.acknowledged);
+        figures.add(name("s until all are received"), 3, took.received);
+        figures.add(name("s until all are acknowledged where they were sent"), 3, took.acknowledged);
         Ok(())
     }
 
@@ -249,5 +239,5 @@ fn tag(place: usize) -> String {
 
 /// The distance between the first ports of two clusters.
 const CLUSTER_PORTS: usize = 10;
-const BARE: &str = "bare log with one client (records/s)";
-const SENDING: &str = "chat with one sending client (messages/s)";
+const BARE: &str = "one client of the bare log, records/s";
+const SENDING: &str = "one client that sends, messages/s";

@@ -86,19 +86,14 @@ fn measure(
         seen_at.saturating_duration_since(at).as_secs_f64() * 1e3
     };
     let lags = sorted(&(before + 1..).zip(acknowledged).map(lag_ms).collect::<Vec<_>>());
-    let lag = |(name, percent)| {
-        (format!("archive lag at {rate} messages/s: {name} (ms)"), percentile(&lags, percent))
-    };
-    let mut figures = Vec::from([("p50", 50.0), ("p99", 99.0), ("maximum", 100.0)].map(lag));
+    let lag = |(name, percent)| (format!("lag at {rate} messages/s: {name} ms"), percentile(&lags, percent));
+    let mut figures = Vec::from([("p50", 50.0), ("p99", 99.0), ("largest", 100.0)].map(lag));
     progress.step();
 
     progress.say("a burst".to_owned());
     let begin = Instant::now();
     let speed = |what| {
-        (
-            format!("burst of {burst} messages: messages {what} per second"),
-            f64::from(burst) / begin.elapsed().as_secs_f64(),
-        )
+        (format!("{burst} messages at once: {what}/s"), f64::from(burst) / begin.elapsed().as_secs_f64())
     };
     sender.send(burst.into(), f64::MAX)?;
     figures.push(speed("acknowledged"));
@@ -109,10 +104,8 @@ fn measure(
     progress.say("searches".to_owned());
     for (name, words) in [("the oldest", "number1x"), ("each", "writer")] {
         let times = (0..5).map(|_| sender.search_ms(words)).collect::<anyhow::Result<Vec<_>>>()?;
-        figures.push((
-            format!("time to search for a word that occurs in {name} of {} messages (ms)", sender.posted),
-            median(&times),
-        ));
+        figures
+            .push((format!("search for a word in {name} of {} messages: ms", sender.posted), median(&times)));
     }
     progress.step();
     Ok(figures)

@@ -252,7 +252,8 @@ impl Load {
             self.cpu_before = own_cpu();
         }
         let is_over = match (self.flow.until, self.counted_from) {
-            (Until::Elapsed(length), Some(from)) => now >= from + length,
+            // If the servers stall for the whole period, it lasts until the first acknowledgement.
+            (Until::Elapsed(length), Some(from)) => now >= from + length && self.outcome.acknowledged > 0,
             (Until::Records(count), _) => self.outcome.acknowledged >= count,
             (Until::Elapsed(_), None) => false,
         };

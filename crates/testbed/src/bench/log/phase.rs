@@ -40,7 +40,6 @@ pub fn measure(
     let outcome =
         load::run(clients, &flow, &mut || before = cluster.usage(), &mut || after = cluster.usage())
             .map_err(|error| cluster.explain(error))?;
-    anyhow::ensure!(outcome.acknowledged > 0, "no record was acknowledged within --seconds");
     let Outcome { acknowledged, elapsed, latencies_ms, generator_cpu } = outcome;
     Ok(Phase {
         records_per_s: as_f64(acknowledged) / elapsed.as_secs_f64(),

@@ -97,7 +97,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         let Some(index) = self.position_of(from) else { return false };
         let neighbour = &mut self.neighbours[index];
         neighbour.long_now = true;
-        neighbour.long_before + 1 >= self.options.optimisation_patience
+        neighbour.long_before.saturating_add(1) >= self.options.optimisation_patience
     }
 
     pub(super) fn graft(&mut self, now: Time, peer: I, run: Option<Run<I>>, out: &mut Out<I, P>) {

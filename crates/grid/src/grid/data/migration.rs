@@ -280,10 +280,10 @@ mod tests {
     fn only_the_box_at_a_shards_position_migrates_its_log() {
         let fields = r#""replicas": 2, "shards": 2"#;
         for (name, on, remedy) in [
-            ("store", 2, "get: give 127.0.0.1:2 place 1"),
-            ("store-1", 2, "get: give 127.0.0.1:2 place 1"),
+            ("store", 2, "inherit: put 127.0.0.1:2 at position 1"),
+            ("store-1", 2, "inherit: put 127.0.0.1:2 at position 1"),
             ("store-2", 2, "inherit: move them away"),
-            ("store-2.s2", 1, "get: give 127.0.0.1:1 place 2"),
+            ("store-2.s2", 1, "inherit: put 127.0.0.1:1 at position 2"),
         ] {
             let folder = tempfile::tempdir().expect("a folder");
             write_local(&folder.path().join(format!("{name}.local")), 3);
@@ -305,7 +305,7 @@ mod tests {
         let (folder, local) = (scratch.path(), scratch.path().join("store.local"));
         write_local(&local, 3);
         let refused = |fields, on| start(folder, fields, on).expect_err("refused");
-        assert!(refused(SHARDS, "127.0.0.1:2").contains("give 127.0.0.1:2 place 1"));
+        assert!(refused(SHARDS, "127.0.0.1:2").contains("put 127.0.0.1:2 at position 1"));
         write_local(&folder.join("store-1.store"), 0);
         assert!(refused(REPLICAS, "127.0.0.1:1").contains("store-1.store exists"));
         let running = LogStore::open(&local).expect("it is still there");

@@ -28,7 +28,8 @@ use ovid_server::cli::server::{self, Lab};
 
 use crate::registry::Registry;
 
-/// The exit status for invalid arguments and for a port that is in use.
+/// The exit status when a command cannot run, for example because of invalid arguments or a port that is in
+/// use.
 pub const EXIT_USAGE: u8 = 2;
 /// The exit status when the program that reads standard output has closed the pipe. It is the same as if
 /// SIGPIPE had killed the process. It is not 0, because the command did not finish.

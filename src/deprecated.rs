@@ -22,7 +22,7 @@ pub fn count(so_far: &mut u64) -> bool {
     ovid_agent::log_throttle::should_log(so_far)
 }
 
-/// A type alias cannot construct a tuple struct.
+/// The constructor under its old name. It is needed because a type alias cannot construct a tuple struct.
 #[deprecated = "use `ListenerId`"]
 #[expect(non_snake_case, reason = "it stands for a constructor")]
 pub const fn EntranceId(number: usize) -> ListenerId {

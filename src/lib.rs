@@ -1,7 +1,7 @@
 //! A toolkit for teaching, testing and running distributed systems.
 //!
 //! Write a service as an [`agent`], test it in a deterministic simulation ([`sim`]), and run it with the
-//! commands of [`cli`]. [`member`] joins a program to an overlay network. [`agents`] has wrappers that shard
+//! commands of [`cli`]. [`member`] lets a program join an overlay network. [`agents`] has wrappers that shard
 //! a service or run it on an overlay. The modules shown here are the supported interface. The underlying
 //! `ovid-*` crates are internal and have no stability guarantees.
 //!

@@ -10,7 +10,7 @@ use std::ops::Deref;
 use ovid_agent::{Agent, Configure, Division, ErasedAgent, Mistake, Setup};
 use ovid_server::config::{Configuration, Finding, Format};
 
-/// The inputs needed to create a box.
+/// The inputs needed to create a box (a server process that hosts agents).
 pub type BoxSetup = ovid_server::server::BoxSetup<Registry>;
 
 /// Maps the type names used in configurations to agent types.

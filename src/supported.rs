@@ -4,7 +4,7 @@ pub mod agent {
     //! The contract between an agent and its host.
     //!
     //! An **agent** is a state machine. It changes only when [`Agent::handle`] receives an [`Input`], and it
-    //! puts its outputs into an [`Outbox`]. A **host** runs agents: it is a server of a grid, or the
+    //! puts its outputs into an [`Outbox`]. A **host** runs agents: it is either a real server or the
     //! simulator. The same agent runs in both.
     //!
     //! **The rules.**
@@ -15,7 +15,7 @@ pub mod agent {
     //! 3. An agent has at most one deadline at a time. An early or repeated [`Input::Timeout`] has to be
     //!    harmless.
     //! 4. [`Input::LinkUp`] and [`Input::LinkDown`] report changes that have already happened. A sent message
-    //!    is queued, not delivered: it is lost if its link goes down first.
+    //!    is only queued: it is lost if its link goes down before it is delivered.
     //! 5. Between a link's `LinkUp` and its next `LinkDown`, messages arrive in the order in which they were
     //!    sent, each at most once. A host may deliberately break this rule (a lossy transport), and then its
     //!    documentation says so.
@@ -84,8 +84,8 @@ pub mod rng {
 
 #[cfg(feature = "full")]
 pub mod sim {
-    //! Deterministic simulation: virtual time, network, disks, faults and checkers. Everything is drawn from
-    //! one seed; there is no thread, clock or socket.
+    //! Deterministic simulation: virtual time, network, disks, faults and checkers. All random choices derive
+    //! from one seed; there is no thread, clock or socket.
     //!
     //! There are two hosts. [`World`] runs bare agents, thousands of them if need be;
     //! [`servers::ServerWorld`] runs whole servers over simulated byte streams. A [`Scenario`] is a service
@@ -136,10 +136,11 @@ pub mod sim {
 }
 
 pub mod member {
-    //! Membership as a library: a program joins an overlay of thousands, with links to a few neighbours.
+    //! Membership as a library: a program joins an overlay network of up to thousands of members, and has
+    //! links to only a few of them, its neighbours.
     //!
     //! A member has a changing set of neighbours, through which it can reach all other members. There is no
-    //! server and no list of all members.
+    //! central server and no list of all members.
     //!
     //! ```no_run
     //! use ovid::member::{MemberEvent, MemberSettings, RunningMember};

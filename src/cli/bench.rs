@@ -58,7 +58,7 @@ enum Bench {
 }
 
 pub(super) fn run(args: BenchArgs) -> anyhow::Result<ExitCode> {
-    // A baseline server has no child processes to stop.
+    // Stop child processes when a signal arrives. A baseline server has none, so it needs no handler.
     if !matches!(args.bench, Bench::Node(_)) {
         groups::end_on_signals()?;
     }

@@ -2,8 +2,8 @@
 //! Python scripts behind `ovid grade` and `ovid master`, and tips for users who type a command that does not
 //! exist.
 //!
-//! They are added only after parsing has failed or help was requested, so a normal start does not pay for
-//! them.
+//! These parts are added only after parsing has failed or help was requested, so a normal start does not pay
+//! for them.
 
 use std::fmt::Write as _;
 
@@ -93,7 +93,7 @@ pub(super) fn explain(mut error: Error) -> Error {
 /// The template of `ovid --help`.
 fn overview() -> StyledStr {
     let mut root = Cli::command();
-    // Building adds the command `help`.
+    // `build` adds clap's own command `help`, which the page must list.
     root.build();
     let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
     let mut page =

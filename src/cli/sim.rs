@@ -32,8 +32,8 @@ pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Resul
     sim::run(&args.args, known, &SUITES)
 }
 
-/// Keeps `-h` short: only `--help` shows the options of experiments and overlays, which have their own
-/// headings.
+/// Keeps `-h` short by hiding the options of experiments and overlays, which are recognised by having their
+/// own help heading. `--help` still shows them.
 fn hide_tuning(arg: Arg) -> Arg {
     let is_mode = ["explore", "depth", "serve"].contains(&arg.get_id().as_str());
     let is_tuning = arg.get_help_heading().is_some() && !is_mode;

@@ -43,7 +43,7 @@ impl Adapter for ListAppend {
         Box::new(Recorder::new(Transactions::new(kind, model, limits)))
     }
 
-    /// The command is the request itself, which its `msg_id` makes unique.
+    /// The command is the request itself, as JSON. Its `msg_id` makes each command unique.
     fn command(request: &Body) -> Option<String> {
         Some(Value::from(request.clone()).to_string())
     }
@@ -108,8 +108,8 @@ impl Lists {
 
     fn restore(&mut self, rows: &[Row], first: bool) {
         if first {
-            // Forget pending proposals: the snapshot may include them, and they would then never be delivered
-            // as committed.
+            // Forget pending proposals: the snapshot may include them, in which case they will never be
+            // delivered as committed.
             *self = Self { bypasses_log: self.bypasses_log, ..Self::default() };
         }
         for row in rows {

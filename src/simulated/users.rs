@@ -39,7 +39,7 @@ struct PendingRequest {
 const RATE: f64 = 100.0;
 /// The recovery time between the end of the faults and the final reads.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
-/// Longer than any run, because the load phase ends when the simulation runs out of steps.
+/// A time limit that is never reached. The load phase ends instead when the simulation runs out of steps.
 const TIME_LIMIT: Duration = Duration::from_secs(1_000_000);
 /// A salt for the clients' seed, chosen to be far from typical seeds.
 const CLIENT_SEED_SALT: u64 = 0x6D61_656C_7374_726D;
@@ -53,7 +53,7 @@ impl<A: Adapter> Users<A> {
             rate: RATE,
             time_limit: TIME_LIMIT,
             quiet: RECOVERY_TIME,
-            // The simulated world has its own network and its own faults.
+            // Disable the `Run`'s network conditions and faults, because the simulated world has its own.
             conditions: Conditions::default(),
             faults: [].into(),
             nemesis_interval: TIME_LIMIT,

@@ -59,7 +59,7 @@ pub struct Options {
     pub crowd: usize,
     /// How long the `crowd` clients keep sending, in seconds.
     pub crowd_seconds: f64,
-    /// How many messages are stored before memory is measured; 0 skips this.
+    /// How many messages are stored before memory is measured; 0 skips this phase.
     pub stored: u64,
     /// The duration of the comparison between the chat and the bare log, in seconds; 0 skips this phase.
     pub seconds: f64,

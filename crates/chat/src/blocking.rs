@@ -4,7 +4,7 @@
 //! and writes when the `Client` asks it to, and returns the `Client`'s events. [`Line`] is a plain connection
 //! that only handles framing, for load generators that implement the protocol themselves.
 //!
-//! This module may use sockets and a clock, but must not depend on its callers.
+//! This module may use sockets and a clock, but must not depend on the modules that use it.
 
 #![expect(clippy::disallowed_methods, reason = "a client of real servers needs the real time")]
 
@@ -26,7 +26,7 @@ pub use crate::service::client::{
     Answer, Client, ClientEvent, ClientOptions, ClientOutput, MessageLocation, Recipient,
 };
 
-/// A client for one user of the chat, connected to a server or looking for one.
+/// A client for one user of the chat. It looks for a server whenever it loses its connection.
 #[derive(Debug)]
 pub struct BlockingClient {
     client: Client,
@@ -40,8 +40,8 @@ pub struct BlockingClient {
 }
 
 impl BlockingClient {
-    /// Creates a client that starts connecting once events are requested. `rng` must be seeded differently
-    /// each time, because the id of this client instance is drawn from it.
+    /// Creates a client that starts connecting once events are requested. `rng` must have a different seed
+    /// for each client, because the id of the client instance is drawn from it.
     pub fn new(options: ClientOptions, rng: Rng) -> Self {
         let dial = options.dial;
         let mut client = Client::new(options, rng);
@@ -70,7 +70,8 @@ impl BlockingClient {
         self.carry_out();
     }
 
-    /// Sends a message now or once connected. Returns the ticket by which later events refer to it.
+    /// Sends a message, or queues it until the client is connected. Returns a ticket, the number by which
+    /// later events refer to the message.
     pub fn send(&mut self, to: Recipient, text: impl Into<String>) -> u64 {
         let now = self.now();
         let ticket = self.client.send(now, to, text);
@@ -78,7 +79,8 @@ impl BlockingClient {
         ticket
     }
 
-    /// Marks everything up to `location` as read, for a client that does not do so automatically.
+    /// Marks everything up to `location` as read. Only needed if the client does not acknowledge messages
+    /// automatically.
     pub fn acknowledge(&mut self, location: &MessageLocation) {
         let now = self.now();
         self.client.acknowledge(now, location);

@@ -50,7 +50,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     run_on(&mut Engine::default(), options, progress)
 }
 
-/// Like [`run`], but both clusters keep their logs on `engine`.
+/// Like [`run`], but both clusters keep their replicated logs on `engine`.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     run_with_faults(engine, None, options, progress)
 }

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 
-/// The default name of the nodes file.
+/// The default name of the nodes file, which lists the servers of a cluster.
 const NODES_FILE: &str = "nodes.conf";
 
 #[derive(Debug, Subcommand)]

@@ -1,15 +1,16 @@
 //! The chat service. Registered users send messages to each other and to groups; servers keep the messages
 //! until they are read.
 //!
-//! **Problem.** An acknowledged message must reach every session of each recipient, in the order in which it
-//! was sent. This must hold whichever servers the clients use and whichever servers crash, as long as a
-//! majority is alive. A client that retries after a lost response must not create a duplicate message.
+//! **Problem.** A message that a server has acknowledged must reach every session of each recipient, in the
+//! order in which it was sent. This must hold whichever servers the clients use and whichever servers crash,
+//! as long as a majority is alive. A client that retries after a lost response must not create a duplicate
+//! message.
 //!
 //! **State.** The replicated state ([`State`]) is a deterministic function of the committed log records. It
 //! holds the users, the *conversations* (two users, or a group) with their messages, each user's *read mark*
-//! in each conversation, and the next message number of each client instance. Messages are stored on disk as
-//! *rows*, the key-value pairs of the incremental snapshot; only the tail of each active conversation stays
-//! in memory. Client connections are local to each server.
+//! (the last message read) in each conversation, and the next message number of each client instance.
+//! Messages are stored on disk as *rows*, the key-value pairs of the incremental snapshot; only the tail of
+//! each active conversation stays in memory. Client connections are local to each server.
 //!
 //! **Messages.** Clients speak [`proto`](crate::proto) on a separate port. Servers tell each other their
 //! client addresses and which users are online.
@@ -20,9 +21,9 @@
 //!   least once, starting after the last one that the client has. The client drops duplicates.
 //! - A client instance's messages are accepted exactly once, in the order of their numbers.
 //! - Read marks never decrease, and advance only when a client acknowledges. (The legacy 2017 client never
-//!   acknowledges, so messages pushed before its next request count as read.)
-//! - The log holds only hashes of passwords. Passwords, tokens and secrets never appear in log output, traces
-//!   or errors.
+//!   acknowledges, so each of its requests marks the messages pushed before it as read.)
+//! - Passwords enter the replicated log only as hashes. Passwords, tokens and secrets never appear in log
+//!   output, traces or errors.
 //! - All state that clients and other servers can create is bounded. Beyond a limit, the response is "busy".
 //!
 //! **Source.** The service replaces a distributed chat written by a class in 2017 ("the class"), and keeps
@@ -86,7 +87,7 @@ pub const IRC_SERVED: &str = ", clients of IRC to ";
 pub const PAGE_SERVED: &str = ", browsers to ";
 
 /// The agent `messenger`: one chat server. It needs a log that can store rows (an incremental snapshot). If
-/// the log is replicated, every chat server is a member of it.
+/// the log is replicated, every chat server must be a member of the log's replica group.
 #[derive(Debug)]
 pub struct Messenger {
     settings: Arc<Settings>,
@@ -158,7 +159,8 @@ impl Agent for Messenger {
             return;
         }
         match input {
-            // Do not flush here: outputs are batched until all available records have been applied.
+            // Do not flush the client connections here: output is batched until all available records have
+            // been applied.
             Input::Committed { record, .. } => self.on_committed(now, record, out),
             input => {
                 self.handle_input(now, input, out);

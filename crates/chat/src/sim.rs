@@ -5,9 +5,9 @@
 //! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
 //! never acknowledges messages.
 //!
-//! The seed selects one or two clusters. With two, users log in to both and move between them, and the
-//! clusters are sometimes partitioned. At the end one cluster may be permanently unreachable, with all users
-//! in the other.
+//! The seed decides whether there are one or two clusters. With two, users log in to both and move between
+//! them, and the clusters are sometimes partitioned. At the end one cluster may be permanently unreachable,
+//! with all users in the other.
 //!
 //! The checkers see only what users observe on their connections and in responses.
 
@@ -95,7 +95,7 @@ struct Chat {
     partition: Option<([PartitionId; 2], Time)>,
     /// The fault severity, or `None` to choose it at random.
     severity: Option<Severity>,
-    /// The servers' wall clocks ("calendars").
+    /// The servers' wall clocks.
     calendars: Vec<Calendar>,
     calendar_rng: Rng,
 }
@@ -113,7 +113,7 @@ struct Setting {
     clusters: usize,
     /// The percentage of steps in which a user moves to another cluster.
     moves: u32,
-    /// The percentage of steps that begin a partition between the clusters, if there is none.
+    /// The percentage of steps that begin a partition between the clusters, unless one is already in effect.
     parts: u32,
     /// The cluster that is unreachable at the end.
     lost: Option<usize>,
@@ -149,7 +149,7 @@ const GROUP: &str = "g0";
 const DELETED_USER: &str = "u4";
 /// The devices of users who may be guests: one with a native client, and one with a class client.
 const GUESTS: [u32; 2] = [2, 3];
-/// The session for commands to users.
+/// The session on which the scenario sends commands to the simulated users.
 const COMMANDER: Session = Session(1);
 /// The largest clock drift, in parts per million.
 const DRIFT_PPM_MAX: u64 = 24_000;
@@ -345,7 +345,7 @@ impl Chat {
         rng.pick(&self.users).map_or_else(String::new, |user| user.name.clone())
     }
 
-    /// Picks a random conversation name for a user.
+    /// Picks the name of a random conversation whose history the user may request.
     fn conversation(&self, user: &UserIdentity, rng: &mut Rng) -> String {
         let with = self.receiver(user, rng);
         let tag = TAGS[rng.index(TAGS.len())];
@@ -544,15 +544,15 @@ impl Service for Chat {
     }
 
     fn patience(&self) -> Duration {
-        // Servers take up to 15 s to retry an unreachable cluster, and users may then still visit both
-        // clusters.
+        // The time allowed is long, because servers take up to 15 s to retry an unreachable cluster, and
+        // users may then still visit both clusters.
         Duration::from_secs(if self.setting.clusters > 1 { 100 } else { 60 })
     }
 
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.on_the_way_bytes_max = self.setting.on_the_way_bytes_max;
-        // The tail of the delay distribution must stay within the election timeouts.
+        // Shorten the tail of the delay distribution, so that it stays within the election timeouts.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 4;
         }

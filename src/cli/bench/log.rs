@@ -124,7 +124,8 @@ impl LogArgs {
         let peers = self.peer.iter().map(|&peer| Ok((peer, peer.engine(self.program(peer)?))));
         let peers = peers.collect::<anyhow::Result<Vec<(Peer, Engine)>>>()?;
         let Some(names) = &self.systems else {
-            // etcd and NATS store their records, so the baseline for the comparison must do so too.
+            // etcd and NATS store their records, so the baseline must do so too. `Engine::Rows` does, and
+            // comes first because the first engine is the baseline.
             return Ok([Engine::Rows, Engine::Ours]
                 .into_iter()
                 .chain(peers.into_iter().map(|(_, engine)| engine))
@@ -151,7 +152,7 @@ impl LogArgs {
         names.iter().map(engine).collect()
     }
 
-    /// The program of a peer: from `--peer-bin`, or the default.
+    /// The executable of a system that is compared with ovid: from `--peer-bin`, or the default.
     fn program(&self, peer: Peer) -> anyhow::Result<PathBuf> {
         let (name, program) = peer.names();
         for given in &self.peer_bin {

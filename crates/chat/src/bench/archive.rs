@@ -111,7 +111,7 @@ fn measure(
     Ok(figures)
 }
 
-/// The client that sends to all recipients, round-robin.
+/// The client that sends to all recipients in round-robin order.
 struct Sender {
     pool: ClientPool,
     posted: u64,
@@ -205,7 +205,7 @@ impl Observer {
     }
 }
 
-/// The last archived message in each conversation of the sender.
+/// Selects the number of the last archived message in each of the sender's conversations.
 const ENDS: &str = "
     SELECT (SELECT coalesce(max(number), 0) FROM ovid_chat.messages WHERE log = m.log AND conversation = m.conversation)
     FROM ovid_chat.logs l JOIN ovid_chat.users u ON u.log = l.id

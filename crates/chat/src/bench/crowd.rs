@@ -1,4 +1,5 @@
-//! Measures many clients that each send one message per second to the next client.
+//! Measures latency and server load while many clients each send one message per second. The clients form a
+//! ring, and each one sends to its successor.
 
 use std::time::{Duration, Instant};
 

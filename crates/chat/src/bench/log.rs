@@ -1,5 +1,6 @@
-//! The chat as a target of the log benchmark: each server process runs one `messenger` agent, which is a chat
-//! server. Appending a record means sending a message to a user who never reads it.
+//! Lets the replicated log's benchmark measure the chat. Each server process runs one `messenger` agent,
+//! which is a chat server. Where the benchmark would append a record to a log, it sends a message to a user
+//! who never reads it.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -100,7 +101,7 @@ fn control_port(place: &Place) -> u16 {
     place.client_port + CONTROL_OFFSET
 }
 
-/// A client that sends messages to [`SINK`], as a separate user for each connection.
+/// A client that sends messages to [`SINK`]. Each connection logs in as a different user.
 pub(crate) struct MessengerWire {
     user: String,
     cutter: LengthCutter,
@@ -142,7 +143,7 @@ impl Wire for MessengerWire {
     }
 }
 
-/// Registers a user, unless it exists.
+/// Registers a user, unless that user already exists.
 pub(crate) fn register(line: &mut Line, user: &str) -> anyhow::Result<()> {
     let answer = line.ask(&user_route(user, PASSWORD, proto::user::Action::Register), RESPONSE_TIMEOUT)?;
     match answer.payload {
@@ -169,7 +170,7 @@ pub(crate) fn log_in(line: &mut Line, user: &str) -> anyhow::Result<Route> {
     Ok(answer)
 }
 
-/// Appends a message with the given message number to `out`.
+/// Appends a frame to `out` that sends `text` as the client's message number `number`.
 pub(crate) fn post(out: &mut Vec<u8>, number: u64, from: &str, to: &str, text: &str) {
     let message = proto::Message {
         sender_id: from.to_owned(),

@@ -17,7 +17,7 @@ use crate::proto::{self, Position, Route, route};
 pub(super) struct PooledClient {
     /// The name of its user.
     pub(super) user: String,
-    /// The bytes to be written.
+    /// The bytes that have yet to be written to the socket.
     pub(super) out: Vec<u8>,
     stream: mio::net::TcpStream,
     cutter: LengthCutter,
@@ -97,7 +97,7 @@ impl ClientPool {
         Ok(())
     }
 
-    /// Repeats a request until a response satisfies the condition. Ignores all other frames meanwhile.
+    /// Repeats a request until `satisfies` accepts a response. Ignores all other frames meanwhile.
     pub(super) fn ask_until(
         &mut self,
         place: usize,
@@ -169,7 +169,7 @@ fn waits(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
-/// The messages in a push frame; empty for any other frame.
+/// The messages that the server pushed in this frame; empty if the frame is not a push.
 pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     match &route.payload {
         Some(route::Payload::MessagesResponse(response)) => &response.messages,

@@ -62,7 +62,7 @@ impl Line {
 
     /// The next frame without its length prefix, or `None` if it is not complete within `timeout`.
     pub fn receive_frame(&mut self, timeout: Duration) -> anyhow::Result<Option<Vec<u8>>> {
-        // A zero timeout would mean no timeout.
+        // Wait at least 1 ms, because the socket does not accept a timeout of zero.
         self.stream.socket().set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
         loop {
             let wanted = match self.partial.first_chunk() {
@@ -94,8 +94,8 @@ impl Line {
     }
 }
 
-/// Rejects an oversized length prefix, after which the connection is unusable. This happens when a client
-/// without TLS reads the first bytes from a TLS server.
+/// Rejects an oversized length prefix, after which the connection is unusable. A client without TLS sees such
+/// a prefix when it reads the first bytes from a TLS server.
 fn check_length(front: [u8; LENGTH_BYTES]) -> Result<(), FrameTooLong> {
     LengthFrames::split(&front, FRAME_BYTES_MAX).map(|_| ())
 }
@@ -111,7 +111,7 @@ pub fn user_route(name: &str, password: &str, action: user::Action) -> Route {
     Route { path: Path::User.into(), payload: Some(Payload::User(user)), ..Route::default() }
 }
 
-/// The id used for the request being awaited.
+/// The id of every request that `Line::ask` sends.
 const REQUEST_ID: i64 = -1;
 const LENGTH_BYTES: usize = 4;
 /// The longest frame that is accepted.

@@ -34,7 +34,7 @@ pub struct Clusters {
 }
 
 impl Clusters {
-    /// Writes a nodes file for each cluster. Does not start the servers.
+    /// Writes a nodes file (the list of servers) for each cluster. Does not start the servers.
     pub fn new(options: &Options) -> anyhow::Result<Self> {
         Self::with_shards(options, None)
     }

@@ -9,8 +9,8 @@
 //! **Properties.** A message's *place* is its conversation and its sequence number there.
 //! - An accepted message reaches all its recipients. Once a client has received a message of a conversation,
 //!   it receives all later ones.
-//! - A message has one place in its own cluster, plus one for each user who fetches it into the other
-//!   cluster. A client receives each place once, in ascending order.
+//! - There are two clusters. A message has one place in the cluster where it was sent, plus one for each user
+//!   who fetches it into the other cluster. A client receives each place once, in ascending order.
 //! - A client's messages arrive in the order in which it sent them.
 //! - A message arrives unchanged, under its sender's name, and only at its recipients.
 //! - A rejected message never arrives. A message is rejected if and only if it should be.
@@ -144,7 +144,7 @@ impl History {
         self.instances[instance].has_ended = true;
         self.counts.crashes += 1;
         let user = self.instances[instance].user;
-        // Messages from the user's other clients may be interleaved.
+        // Check the instance, because the user's messages may come from several clients.
         for sent in self.sent[user].iter_mut().rev().take(OPEN_MAX) {
             if sent.instance == instance && sent.outcome == Outcome::Open {
                 sent.outcome = Outcome::Unknown;
@@ -174,7 +174,7 @@ impl History {
         (id, text)
     }
 
-    /// Records that a server accepted a message. The server may not have reported the place.
+    /// Records that a server accepted a message. `place` is `None` if the server did not report it.
     pub fn accepted(&mut self, at: Duration, id: MessageId, place: Option<Place>) {
         let SentMessage { cluster, .. } = *self.message(id);
         if let Some(last) = self.accepted_at[cluster].replace(at) {
@@ -226,7 +226,8 @@ impl History {
         self.instances[instance].disconnected_at = Some(at);
     }
 
-    /// Records that a user logged out or moved to the other cluster. This does not count as reconnect time.
+    /// Records that a user logged out or moved to the other cluster. The absence that follows is left out of
+    /// the reconnect times.
     pub fn left(&mut self, at: Duration, instance: InstanceId, moves: bool) {
         let left = &mut self.instances[instance];
         (left.disconnected_at, left.left_at) = (None, at);

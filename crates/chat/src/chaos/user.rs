@@ -1,4 +1,5 @@
-//! The simulated users. Each has a thread and one client per cluster.
+//! The simulated users of a fault injection run. Each user has a thread, and one client for each cluster in
+//! which the user is registered.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -208,7 +209,8 @@ impl User {
         }
     }
 
-    /// Logs the user out and back in: on another server, in another cluster, or with a new client instance.
+    /// Ends the user's current visit. The user comes back on any server, in another cluster, or with a new
+    /// client instance. Occasionally the user stays logged in and registers a guest instead.
     fn leave(&mut self) {
         let shared = Arc::clone(&self.shared);
         let what = self.rng.below(10);
@@ -241,7 +243,8 @@ impl User {
             self.at = (self.at + 1) % self.clients.len();
         }
         let connection = &mut self.clients[self.at];
-        // Log in with the password on any server, or with the token on the previous one.
+        // Either log in to any server with the password, or return to the previous server with the session
+        // token.
         let servers = if self.rng.below(2) == 0 {
             shared.servers(connection.cluster, &mut self.rng)
         } else {
@@ -295,7 +298,7 @@ impl User {
         let users = (0..plan.users.len()).filter(|user| *user != self.number).map(To::User);
         let (all, bytes): (Vec<To>, usize) = match self.rng.below(100) {
             0..55 => (users.filter(belongs).collect(), bytes),
-            // Some users are in no group.
+            // Send to one of the user's groups, or to another user if there is no such group.
             55..95 => {
                 let own: Vec<To> = groups.filter(belongs).collect();
                 (if own.is_empty() { users.filter(belongs).collect() } else { own }, bytes)

@@ -138,7 +138,7 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     run_until_signal(clients, &servers)
 }
 
-/// Starts the servers, each with its log in `folder`.
+/// Starts the servers. Each one writes its log output to a file in `folder`.
 fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>> {
     let program = std::env::current_exe().context("cannot find the ovid executable")?;
     let mut servers = Vec::new();
@@ -164,7 +164,7 @@ fn start(args: &DemoArgs, folder: &Path) -> anyhow::Result<Vec<(String, Group)>>
     Ok(servers)
 }
 
-/// The nodes file of a cluster.
+/// The contents of a cluster's nodes file, which lists its servers.
 fn nodes(base_port: u16, cluster: &Cluster, other: &Cluster) -> Value {
     let node = |number: u16| {
         json!({
@@ -220,8 +220,8 @@ fn log_in(
     bail!("no server accepts the log-in of {name} in {}", cluster.tag)
 }
 
-/// Sends a message and waits until it is accepted. Ignores other events: this user has received no messages
-/// yet.
+/// Sends a message and waits until it is accepted. Other events can be ignored, because no incoming message
+/// is expected at this point.
 fn write(
     client: &mut BlockingClient,
     who: &str,

@@ -1,8 +1,8 @@
 //! `ovid chat status`, `add`, `replace` and `remove`: show and change the members of a running chat.
 //!
-//! Every command reads the nodes file and queries the servers through their control ports. Control ports
-//! listen on loopback, so a command reaches only the servers on its own machine, and learns about the remote
-//! servers from the local ones.
+//! Every command reads the nodes file, which lists the servers, and queries them through their control ports.
+//! Control ports listen on loopback, so a command reaches only the servers on its own machine, and learns
+//! about the remote servers from the local ones.
 
 #![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
 
@@ -155,7 +155,8 @@ impl Cluster {
         let nodes = read_as(file, read_nodes_file)?;
         let mut configuration = configured(file, &nodes, ServeOptions::default(), registry)?;
         let asked: BTreeMap<_, _> = control::status_of_all(&configuration).into_iter().collect();
-        // A reload must not change the options with which a server was started.
+        // `Cluster::reload` may later send this configuration to the servers. Build it with the options that
+        // they were started with, so that the reload does not change those options.
         let options = options_of(asked.values().flatten());
         if options != ServeOptions::default() {
             configuration = configured(file, &nodes, options, registry)?;
@@ -272,7 +273,8 @@ impl Cluster {
             let (agent, on) = self.running().next().context("no server can be reached")?;
             let answer = self.request_without_timeout(&agent, on, &line)?;
             let word = answer.split_whitespace().nth(1).unwrap_or_default();
-            // The leader may not know a new server yet, and the log may have no leader for a moment.
+            // Retry these errors: the leader may not know a new server yet, and there may briefly be no
+            // leader.
             let is_transient = ["unknown", "busy", "no-leader"].contains(&word);
             match answer.strip_prefix("error ") {
                 None => return Ok(()),
@@ -360,7 +362,7 @@ impl Cluster {
     }
 }
 
-/// The configuration of a nodes file, with a control port for every server.
+/// Builds the configuration that a nodes file describes, with a control port for every server.
 fn configured(
     file: &Path,
     nodes: &NodesFile,

@@ -117,7 +117,7 @@ fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<(
     let hosts: anyhow::Result<BTreeSet<IpAddr>> =
         nodes.nodes.iter().map(|node| address_of(&node.host)).collect();
     let places = resolve_all(&hosts?);
-    // A host that does not resolve yet must not prevent this server from starting.
+    // Ignore hosts that do not resolve yet, because they must not prevent this server from starting.
     let elsewhere = nodes.nodes.iter().find(|node| {
         let at = address_of(&node.host).ok().and_then(|host| places.get(&host));
         at.and_then(|at| at.first()).is_some_and(|ip| !ip.is_loopback())

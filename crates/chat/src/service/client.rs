@@ -13,10 +13,11 @@
 //! fails over to the next one immediately if there is still no response. Once all servers have failed, it
 //! backs off exponentially between rounds.
 //!
-//! **How to drive it.** The client performs no I/O. Its host reports each event (`opened`, `frames`,
-//! `closed`, `unreachable`, `timeout`, or a call from the application) and then carries out the outputs
-//! ([`Client::take_outputs`]). A connection is identified by its dial number. At most one connection is in
-//! use at a time, and events from the others are ignored.
+//! **How to drive it.** The client performs no I/O. Its *host* (the code that owns the socket) reports each
+//! event (`opened`, `frames`, `closed`, `unreachable`, `timeout`, or a call from the application) and then
+//! carries out the outputs ([`Client::take_outputs`]). A connection is identified by its *dial* number, which
+//! counts connection attempts. At most one connection is in use at a time, and events from the others are
+//! ignored.
 //!
 //! **Invariants.**
 //! - Each sent message is reported exactly once, as accepted or refused, unless it is still in flight when
@@ -165,9 +166,10 @@ pub enum Answer {
     },
     /// A part of a conversation's history.
     History {
-        /// The messages, oldest first. They do not count as received.
+        /// The messages, oldest first. Fetching them does not advance the client's progress in the
+        /// conversation.
         messages: Vec<Message>,
-        /// Set if the range has older messages, which precede this sequence number.
+        /// Set if there are older messages. To fetch them, request the history before this sequence number.
         before: Option<Sequence>,
     },
     /// Users, and whether each is online.
@@ -218,8 +220,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a disconnected client; call [`Client::connect`] next. `rng` must be seeded differently each
-    /// time, because it distinguishes this client instance from earlier ones.
+    /// Creates a disconnected client; call [`Client::connect`] next. `rng` must have a different seed for
+    /// each client, because the id of the client instance is drawn from it.
     pub fn new(options: ClientOptions, mut rng: Rng) -> Self {
         let instance = new_instance(&mut rng);
         let (servers, must_register) = (options.servers.clone(), options.register);
@@ -252,8 +254,8 @@ impl Client {
         self.now = now;
         let payload = payload.into();
         if payload.len() > PAYLOAD_BYTES_LIMIT {
-            // Reject it locally, since every server would. A server might close the connection instead of
-            // responding, which would cause endless retransmission.
+            // Reject the message locally, since every server would reject it too. A server might do so by
+            // closing the connection, which would cause endless retransmission.
             let (ticket, code) = (self.send_queue.ticket(), ErrorCode::TooLong);
             let why = format!("a message is limited to {PAYLOAD_BYTES_LIMIT} bytes");
             self.emit(ClientEvent::Refused { ticket, code, why });
@@ -280,7 +282,7 @@ impl Client {
         self.requests += 1;
         let request = self.requests;
         if matches!(self.link, Link::LoggedIn { .. }) {
-            // Positive ids belong to messages.
+            // Use a negative id, because positive ids belong to messages.
             route.id = -i64::try_from(request).unwrap_or(i64::MAX);
             self.pending_requests.insert(route.id, request);
             self.put(&route);

@@ -11,23 +11,25 @@
 //! connections and subscriptions of other clusters (`publisher.rs`, `feed.rs`).
 //!
 //! **Messages.** Clusters connect to the client port. The connecting side sends a `NetworkDiscoveryPacket`
-//! with the secret and its tag. The other side replies with its own packet and a `Welcome` that lists its
-//! servers, or stays silent if it rejects the peer.
+//! with the secret and its tag (the name of its cluster). The other side replies with its own packet and a
+//! `Welcome` that lists its servers, or stays silent if it rejects the peer.
 //! - `MessagesRequest` subscribes to a user. For each conversation with fetched but unread messages, it gives
 //!   the last message that has `arrived` and the last that was read (`acknowledged`). Messages are returned
 //!   in `MessagesResponse`s that carry the subscription's id: first the unread ones, then new ones.
 //! - A `MessagesResponse` without messages is a receipt. It reports which messages have `arrived` at the
 //!   subscriber, and which the user has read there (`acknowledged`).
 //! - A `MessagesRequest` with a history limit of 0 ends the subscription.
-//! - An empty Route is a ping, and is answered with an empty Route.
-//! - A Route with an `Account` asks whether the other cluster is a user's home, and whether a password is
-//!   correct (`accounts.rs`).
+//! - An empty `Route` (the envelope of every request and response) is a ping, and is answered with an empty
+//!   `Route`.
+//! - A `Route` with an `Account` asks whether the other cluster holds a user's account, and whether a
+//!   password is correct (`accounts.rs`).
 //!
 //! **Invariants.**
 //! - Fetched messages are reported as arrived once they are committed here, and as acknowledged once the user
-//!   has read them here. Only the latter advances the read mark in the source cluster. A user who moves to a
-//!   third cluster before reading therefore still gets the messages, and they survive the loss of the cluster
-//!   that fetched them. A client that gets a message from two clusters deduplicates it by its origin.
+//!   has read them here. Only the acknowledgement advances the read mark in the source cluster. A user who
+//!   moves to a third cluster before reading therefore still gets the messages, and they survive the loss of
+//!   the cluster that fetched them. A client that gets a message from two clusters deduplicates it by its
+//!   origin.
 //! - Imports are idempotent: the state skips messages at or before the last one imported from the same
 //!   conversation, whichever server fetched them.
 //! - For each user and source cluster, one batch is proposed at a time and retried until it is committed. So
@@ -37,8 +39,8 @@
 //! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
 //! - Each subscription has a limit on messages in flight.
 //!
-//! **Difference** from the 2017 chat, on which this one is modelled: it deleted a message as soon as it was
-//! pulled, whether or not it arrived.
+//! **Difference** from the 2017 chat, on which this one is modelled: the 2017 chat deleted a message as soon
+//! as it was pulled, whether or not it arrived.
 
 mod accounts;
 mod feed;
@@ -112,7 +114,8 @@ impl Clusters {
         self.publisher.set_own_address(own);
     }
 
-    /// Records whether this server leads the log. Only the leader answers discovery requests.
+    /// Sets whether this server is the leader of the replicated log. Only the leader answers discovery
+    /// requests.
     pub fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
         self.leads = leads;
         self.discovery.leads(now, leads, out);
@@ -208,7 +211,7 @@ impl Clusters {
         tag.is_some_and(|tag| self.publisher.adopt_class(conn, tag))
     }
 
-    /// Handles a Route that arrived before its connection was taken over.
+    /// Handles a `Route` that arrived before its connection was taken over.
     pub fn on_route<M>(&mut self, conn: Conn, route: &Route, state: &State, out: &mut Outbox<M>) {
         self.publisher.on_route(conn, route, state, out);
     }
@@ -285,7 +288,7 @@ impl Clusters {
         self.subscriber.on_proposal_result(now, token, result, out);
     }
 
-    /// Takes the read marks to advance for messages that users have read in another cluster.
+    /// Takes the read marks that must advance here because users have read the messages in another cluster.
     pub fn take_marks(&mut self) -> Vec<(UserId, Place)> {
         self.publisher.take_marks()
     }
@@ -314,7 +317,8 @@ impl Clusters {
                 self.known.add_server(now, &tag, server);
             }
         }
-        // These servers came from the leader, so there is no need to announce them again.
+        // Clear the change flag: these servers came from the leader, so there is no need to announce them
+        // again.
         self.known.take_changed();
         self.subscriber.reach_all(now, &self.known, out);
     }

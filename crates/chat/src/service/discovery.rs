@@ -5,17 +5,18 @@
 //!
 //! **Messages.** A datagram holds one `Route` with a `NetworkDiscoveryPacket`.
 //! - A client is assigned a server round-robin or, on request, the server with the fewest sessions.
-//! - A server of another cluster gets this server's client address, and its own address is remembered under
-//!   its cluster's tag.
+//! - A server of another cluster gets this server's client address, and the requester's address is remembered
+//!   under its cluster's tag (name).
 //! - The response goes to the datagram's source, and also to port 8888 of the address in the packet, where
-//!   the class's programs listen. If both are the same, it is sent once.
+//!   the class's programs listen. If the two addresses are the same, the response is sent only once.
 //! - The discovery ports of other clusters are polled periodically with the same requests.
 //!
 //! **Invariants.**
 //! - A sender without the secret gets no response and changes nothing. The secret is compared in constant
 //!   time.
 //! - One datagram triggers at most two small responses, and each source is rate limited.
-//! - Only the log's leader has the port open. A new leader retries while the old one still holds it.
+//! - Only the leader of the replicated log has the discovery port open. A new leader retries while the old
+//!   one still holds it.
 //!
 //! **Source.** The discovery protocol of the class's own chat.
 
@@ -239,7 +240,7 @@ impl Discovery {
             return self.cluster_event(mode, &packet, from).filter(|_| is_cluster);
         }
         if is_cluster && packet.group_tag.as_deref() == Some(&self.settings.group_tag) {
-            // A request from this cluster.
+            // Ignore a request from a server of this same cluster.
             return None;
         }
         if !self.rate_limit.admits(now, from.ip().to_canonical()) {
@@ -333,7 +334,7 @@ fn send<M>(to: SocketAddr, bytes: Bytes, out: &mut Outbox<M>) {
     out.outside(NetworkRequest::Datagram { port: DISCOVERY_PORT, to, bytes });
 }
 
-/// The id by which the host refers to the discovery port.
+/// The id of the discovery port in network requests and events.
 pub const DISCOVERY_PORT: PortId = PortId(2);
 /// The port on which the class's programs expect responses.
 pub const CLASS_PORT: u16 = 8888;

@@ -1,7 +1,8 @@
 //! File imports: the protocol between `ovid chat import` and the servers.
 //!
 //! The command splits an export into [`Part`]s and sends them to one server's control port. Each part becomes
-//! one log record. The client port has no such request, so users cannot impersonate each other.
+//! one log record. Imports are not accepted on the client port, because users could use them to impersonate
+//! each other.
 //!
 //! In a sharded chat a front (a client-facing agent) receives the parts and sends them all to the first
 //! shard.
@@ -112,7 +113,8 @@ pub(crate) struct Destination {
     pub cluster: [u8; 16],
     /// Whether the log is local to this server.
     pub is_alone: bool,
-    /// The servers that have confirmed that they can apply parts. Earlier versions would skip them.
+    /// The servers that have confirmed that they can apply parts. Servers of earlier versions would skip such
+    /// records.
     pub capable: Vec<String>,
     pub users_left: usize,
     pub conversations_max: usize,

@@ -8,8 +8,9 @@
 //!
 //! **How it works.** A client's `Route` is answered immediately, when its proposal is committed, or after
 //! other work such as hashing a password or scanning rows. For each session, a conversation is either *live*
-//! or *behind*. In a live conversation, each message is pushed as it is applied. Otherwise messages are read
-//! from memory and disk, as fast as the client consumes them, until the session has caught up.
+//! or *behind*. In a live conversation, each message is pushed as it is applied. In a conversation that is
+//! behind, messages are read from memory and disk, as fast as the client consumes them, until the session has
+//! caught up.
 //!
 //! **Invariants.**
 //! - Each request gets exactly one response in bounded time. If the log does not respond within
@@ -121,7 +122,8 @@ pub(super) struct Front {
     flush_at: Option<Time>,
     /// Queued presence changes, as (id, name, online): a user's first session began or their last one ended.
     presence_changes: Vec<(UserId, Arc<str>, bool)>,
-    /// Handshakes from other clusters' servers, waiting for `Clusters` to take over the connections.
+    /// Handshakes from other clusters' servers. They wait for `Clusters`, the part of the server that talks
+    /// to other clusters, to take over the connections.
     cluster_handshakes: Vec<(Conn, i64, NetworkDiscoveryPacket)>,
     /// Requests for a user's messages on connections without a log-in, as sent by class servers.
     pulls: Vec<(Conn, Route)>,
@@ -238,8 +240,8 @@ impl Front {
         self.listen_retry_at = Some(now + LISTEN_RETRY_DELAY);
     }
 
-    /// Called when this server gains or loses leadership. A new leader proposes the cluster key and its
-    /// limits if needed.
+    /// Called when this server gains or loses leadership. A new leader proposes the cluster key if the state
+    /// has none, and its configured limits if they differ from the state's.
     pub(super) fn leads(&mut self, turn: &mut Turn<'_>, leads: bool) {
         self.leads = leads;
         self.settings_retry_at = None;
@@ -308,7 +310,8 @@ impl Front {
         }
     }
 
-    /// Schedules a flush for the next timeout, so that the outputs of several records can share one frame.
+    /// Schedules a flush through an immediate timeout instead of flushing now, so that the outputs of several
+    /// records can share one frame.
     pub(super) fn flush_soon(&mut self, now: Time) {
         if !self.touched.is_empty() {
             self.flush_at.get_or_insert(now);
@@ -518,8 +521,8 @@ impl Front {
                     self.counts.posted += 1;
                     let place = super::Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
-                    // A class client fails if a `recv` ends in the middle of a frame, so send it as few
-                    // frames as possible.
+                    // Skip this response for a class client that displays only messages. Such a client fails
+                    // if a `recv` ends in the middle of a frame, so it is sent as few frames as possible.
                     if let Some(client) = self.answering(turn.now, conn)
                         && client.shows_messages_only.is_none()
                     {

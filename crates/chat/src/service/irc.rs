@@ -64,7 +64,7 @@ pub(super) struct Interfaces {
     not_listening: u64,
 }
 
-/// The chat as the backend of the IRC and web interfaces, for the duration of one input.
+/// Presents the chat as a backend to the IRC and web interfaces. It exists only while one input is handled.
 struct Chat<'a, 't> {
     turn: &'a mut Turn<'t>,
     front: &'a mut Front,
@@ -214,7 +214,8 @@ impl Interfaces {
         }
     }
 
-    /// Reports a drained buffer to the front for each client that keeps up, so that the front sends more.
+    /// Tells `Front` that a client's send buffer has drained, for each client that keeps up, so that `Front`
+    /// sends it more.
     fn fetch_more(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
         let Self { irc, sessions, filled, .. } = self;
         let is_free = |conn: &Conn| {
@@ -267,7 +268,8 @@ fn rules(group_tag: &str) -> Rules {
         channel_bytes_max: names::NICK_BYTES_MAX,
         without: &[
             Cap::EventPlayback,
-            // The chat sends presence itself, and only to users who may see it.
+            // This capability is disabled because the chat sends presence itself, and only to users who may
+            // see it.
             Cap::ExtendedMonitor,
             Cap::InviteNotify,
             Cap::MessageRedaction,
@@ -276,7 +278,8 @@ fn rules(group_tag: &str) -> Rules {
         ],
         any_length: true,
         confirms: true,
-        // A web page needs a user's password, like any other client.
+        // Requests from any web page are allowed, because a page needs a user's password like any other
+        // client.
         any_page: true,
         changes_account: false,
     }

@@ -11,7 +11,7 @@ use sha2::Sha256;
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
 
-/// The identity of a cluster. A re-created cluster gets a new identity, even with the same tag.
+/// The identity of a cluster. A re-created cluster gets a new identity, even if it has the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterIdentity(pub [u8; 16]);
 

@@ -45,7 +45,8 @@ pub enum MessengerMessage {
         /// Each cluster's tag and its servers' client addresses.
         heard: Vec<(String, Vec<SocketAddr>)>,
     },
-    /// A message of a sharded chat. These carry every record, so they use a binary encoding instead of JSON.
+    /// A message of a sharded chat. These messages carry every log record, so for speed they use a binary
+    /// encoding instead of JSON.
     #[serde(skip)]
     Shard(ShardMessage),
 }

@@ -9,7 +9,7 @@ use super::{
     ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
 };
 
-/// A log record: a command, and the identity of the proposal that waits for its result.
+/// A log record: a command, and an identifier by which the server that proposed it recognises it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// A random incarnation number that identifies the run of the proposing server.
@@ -128,7 +128,7 @@ pub struct Origin {
 /// A message that was imported from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
-    /// The message's place in the source cluster. The message is skipped unless it follows the last one
+    /// The message's place in the source cluster. The message is skipped unless it is later than the last one
     /// imported from that conversation.
     pub place: Place,
     /// The sender's name in the source cluster.

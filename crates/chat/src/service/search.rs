@@ -1,9 +1,10 @@
 //! A search over one user's messages.
 //!
 //! A search reads ranges of messages backwards, always choosing the range that may hold the newest message.
-//! Initially each conversation is one range. The archive's index then replaces the indexed part of each range
-//! with its hits. Every result is therefore read from the state with the user's permissions, and messages
-//! that are not archived yet are found too.
+//! Initially each conversation is one range. If the chat has an archive, its full-text index is queried, and
+//! the indexed part of each range is replaced by one single-message range per hit. Every result is therefore
+//! read from the chat's state with the user's permissions, and messages that are not archived yet are found
+//! too.
 
 use std::collections::BTreeMap;
 
@@ -130,7 +131,7 @@ const WORDS_MAX: usize = 10;
 const TEXT_BYTES_MAX: usize = 1024;
 const FOUND_DEFAULT: u32 = 50;
 const FOUND_MAX: u32 = 100;
-/// The size limit of the results. It exceeds the longest possible message.
+/// The size limit of the results. It is large enough for the longest possible message.
 const FOUND_BYTES_MAX: usize = 768 * 1024;
 /// The maximum number of messages that one search reads.
 const READ_MAX: usize = 20_000;

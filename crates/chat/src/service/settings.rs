@@ -29,7 +29,7 @@ pub(super) struct Settings {
     pub password: PasswordCost,
     /// The key that the cluster gets if it has none yet.
     pub key: ClusterKey,
-    /// The limits of the replicated state. The leader's limits apply to all servers.
+    /// The limits on the replicated state. The leader's limits apply to all servers.
     pub limits: Limits,
     /// The maximum number of client connections to this server.
     pub connections_max: usize,
@@ -118,7 +118,7 @@ pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
     if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
 }
 
-/// The limits of the replicated state.
+/// Reads the limits on the replicated state from the attribute `limits`.
 pub(super) fn limits(setup: &mut Setup<'_>) -> Result<Limits, Mistake> {
     setup.attr_or("limits", LimitsAttr::default())?.checked()
 }

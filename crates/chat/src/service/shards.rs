@@ -10,19 +10,20 @@
 //! ordinary [`Messenger`](super::Messenger) running on a *view*: the merged state of all shards, without the
 //! messages.
 //!
-//! **Messages.** Fronts send requests and members reply ([`wire`]); shards never talk to each other. A front
-//! proposes records, fetches applied records, and reads messages. Any front that sees a copy lagging behind
-//! the directory updates it.
+//! **Messages.** The `ShardFront`s (*fronts*) send requests and members reply ([`wire`]); shards never talk
+//! to each other. A front proposes records, fetches applied records, and reads messages. Any front that sees
+//! a copy lagging behind the directory updates it.
 //!
 //! **Invariants.**
-//! - A group change is acknowledged only once the copy has it.
-//! - A client instance's numbers are consumed in order, each in one shard. Before a front sends a message to
-//!   a different shard than the previous one, it waits for the outcome of all earlier messages ([`router`]).
+//! - A change to a group is acknowledged only once the group's copy has it.
+//! - A client instance's message numbers are consumed in order, each in one shard. Before a front sends a
+//!   message to a different shard than the previous one, it waits for the outcome of all earlier messages
+//!   ([`router`]).
 //! - A retransmitted message goes to the same shard. If the recipient's name has a new owner, the front waits
 //!   until the old conversation is closed in its shard, and so learns whether the message was accepted there.
 //! - A log-in waits until the view has everything that any shard had committed before it.
 //! - The directory's leader chooses one front to write the archive. The database fences off any other writer.
-//! - The number of shards grows only after all new shards have responded.
+//! - The number of shards grows only after all new shards have responded to a front.
 
 mod feed;
 mod front;

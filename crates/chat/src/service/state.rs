@@ -5,19 +5,19 @@
 //! exceed memory.
 //!
 //! **Storage.** The state is persisted as *rows*, the key-value pairs of an incremental snapshot. Everything
-//! except the messages is also kept in memory. Messages are stored in pages, once each: group members have
-//! read marks instead of copies. Only the last page of each active conversation stays in memory. An in-memory
-//! index holds the number and time of each page's first message (16 bytes per page), so a place or a time can
-//! be located without searching the disk.
+//! except the messages is also kept in memory. Messages are stored in pages. Each message is stored only
+//! once, because group members have read marks instead of copies. Only the last page of each active
+//! conversation stays in memory. An in-memory index holds the number and time of each page's first message
+//! (16 bytes per page), so a place or a time can be located without searching the disk.
 //!
 //! **Invariants.**
 //! - The same records produce the same outcomes and eventually the same rows, regardless of when snapshots
 //!   are taken or restored. Every order that matters is therefore stored in the rows: which page is closed
 //!   next, which client instance is forgotten next, and which row is removed next.
 //! - Ids are never reused. A user who registers a freed name inherits nothing from its previous owner.
-//! - A conversation's messages are numbered without gaps, and read marks never decrease. Times decrease only
-//!   after a message accepted with a clock far in the future, so that the wrong time does not affect later
-//!   messages.
+//! - A conversation's messages are numbered without gaps, and read marks never decrease. Times do not
+//!   decrease either, except after a message that was stamped by a clock far in the future. This keeps that
+//!   wrong time from affecting later messages.
 //! - A message imported from another cluster counts as read there only once it is read here.
 //! - A group member sees only the messages sent after joining. A conversation exists as long as it has a
 //!   member, so a user keeps their messages when the sender unregisters.
@@ -161,7 +161,7 @@ pub enum Kind {
     },
 }
 
-/// A registered user, or a guest.
+/// A registered user, or a guest (a user whose account is in another cluster).
 #[derive(Clone, PartialEq, Eq)]
 pub struct User {
     pub name: Arc<str>,

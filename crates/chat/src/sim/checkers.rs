@@ -36,7 +36,7 @@ pub(super) trait Rule {
     }
 }
 
-/// Checks a rule against the journal.
+/// Checks a rule against the journal, the ordered list of all users' observations.
 pub(super) struct RuleChecker<L> {
     rule: L,
     journal: Journal,

@@ -23,7 +23,7 @@ pub(super) struct Room {
 pub(super) type Place = (Room, u64);
 
 /// Identifies a client by its device and a per-device counter. A device gets a new client when it crashes or
-/// moves to another cluster, which does not know the old client.
+/// moves to another cluster, because that cluster does not know the old client.
 pub(super) type ClientId = (Peer, u64);
 
 /// The number of the current client of each device.
@@ -34,7 +34,7 @@ pub(super) type CurrentClients = Rc<RefCell<BTreeMap<Peer, u64>>>;
 pub(super) enum Observation {
     /// A user has handed a message to their client for sending.
     Wrote {
-        /// The unique text with which the message begins.
+        /// The message's unique identifier, with which its payload begins.
         text: String,
         by: Writer,
         /// The name of a user or a group.
@@ -65,7 +65,7 @@ pub(super) enum Observation {
     Moved { user: String, from: ClientId, to: ClientId },
     /// A user begins to create a group in a cluster.
     GroupBegun { cluster: usize, group: String },
-    /// A group in a cluster has all its members.
+    /// All members have been added to a group in a cluster.
     GroupComplete {
         cluster: usize,
         group: String,
@@ -91,7 +91,8 @@ pub(super) enum Observation {
     Calendars { unix_ms: u64 },
     /// All faults have ended, and only the final messages follow. One cluster may be permanently unreachable.
     Closing { lost: Option<usize> },
-    /// A class client was told to run the redelivery check, which logs in twice.
+    /// A class client was told to run the redelivery check: it logs in twice, to verify that messages that
+    /// count as read are not delivered again.
     VisitRequested { client: ClientId },
     /// A server has forgotten a client.
     Forgotten { client: ClientId },

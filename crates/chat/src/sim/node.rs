@@ -69,7 +69,7 @@ impl Agent for Node {
 }
 
 impl Node {
-    /// A server that is not a member of a log.
+    /// A server that does not take part in a replicated log.
     pub(super) fn without_log(agent: impl Agent<Msg = MessengerMessage> + 'static) -> Self {
         Self::Server(Box::new(WithoutLog(agent)))
     }

@@ -2,8 +2,8 @@
 //!
 //! The first three agents are fronts (the servers that clients connect to), followed by the users and then
 //! three members per shard. The chat starts with one to three shards, and grows to three during the run as
-//! its servers load the new configuration one by one. With one shard it starts as an unsharded chat, whose
-//! servers serve the clients themselves.
+//! its servers load the new configuration one by one. If it starts with one shard, it is at first an
+//! unsharded chat, whose servers serve the clients themselves.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -82,7 +82,8 @@ impl ShardedChat {
         };
         let servers = plan.servers.saturating_sub(SHARDS * SERVERS);
         let mut chat = Chat::new(&Plan { servers, ..plan.clone() }, setting, |messenger| messenger);
-        // Disable server moves, because fronts have no disks to move.
+        // Disable the fault that moves servers and their disks to other addresses, because fronts have no
+        // disks.
         chat.moves = AddressSwaps::of(&Plan { faults: BTreeSet::new(), ..plan.clone() }, SERVERS);
         let mut rng = Rng::new(plan.seed ^ GROWTH);
         Self {

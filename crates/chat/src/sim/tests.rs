@@ -1,4 +1,5 @@
-//! Runs the correct chat, and servers with one injected bug each to prove that the checkers can fail.
+//! Runs the simulation with correct chat servers, and also with servers that each have one injected bug, to
+//! prove that the checkers can fail.
 
 mod bugs;
 mod irc;
@@ -43,7 +44,8 @@ fn caught(
         let plan = Plan { faults: faults.iter().copied().collect(), ..plan(seed) };
         // Snapshot often and keep the log short.
         let mut setting = Setting { clusters, lost, open_bytes_max: 300, ..Setting::of(&plan) };
-        // A cluster is lost only if no user was deleted.
+        // The scenario makes a cluster permanently unreachable only if no user was deleted, so disable
+        // deletions when `lost` is set.
         (setting.deletes, setting.leaves_groups) = (lost.is_none(), true);
         (setting.moves, setting.parts) = if clusters > 1 { (5, 5) } else { (0, 0) };
         (setting.options.compact_bytes, setting.options.part_bytes_max) = (500, 300);
@@ -105,7 +107,8 @@ fn a_server_that_omits_message_numbers_from_snapshots_is_caught() {
 #[test]
 fn a_server_that_omits_messages_from_snapshots_is_caught() {
     let checker = caught!(FailsTo::KeepMessages, CRASHES);
-    // A message may get the position of a forgotten one, and then counts as read.
+    // A new message may get the position of a lost one, and then wrongly counts as read, so `marks` can fail
+    // too.
     assert!(["delivered", "history", "marks"].contains(&checker), "{checker}");
 }
 

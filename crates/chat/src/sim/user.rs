@@ -3,8 +3,10 @@
 //!
 //! There are two kinds of clients. A *native* client is ovid's
 //! [`client::Client`](crate::service::client::Client). A *class* client imitates the legacy client that a
-//! university class wrote in 2017, which neither numbers nor acknowledges messages. It abandons messages that
-//! get no response, and the messages that it has received count as read with its next request.
+//! university class wrote in 2017, which neither numbers nor acknowledges messages. Because its messages have
+//! no numbers, it cannot retransmit them safely, and abandons those that get no response. Because it never
+//! acknowledges, the server treats each of its requests as an acknowledgement of all messages sent to it so
+//! far.
 
 mod class;
 mod native;
@@ -40,7 +42,7 @@ pub(super) struct Identity {
     pub(super) kind: Kind,
     /// The addresses of the servers in each cluster.
     pub(super) servers: Vec<Vec<SocketAddr>>,
-    /// For a guest, the only cluster in which the user registers.
+    /// If set, the user registers only in this cluster, and logs in to the other one as a guest.
     pub(super) home: Option<usize>,
     /// A group that the user creates in each cluster, and the members to add.
     pub(super) makes: Option<(String, Vec<String>)>,
@@ -72,8 +74,9 @@ impl User {
     /// - `back <name>` reads the history of a conversation.
     /// - `delete` deletes the user and registers a new one with the same name.
     /// - `settle` stays in the current cluster from now on.
-    /// - `round` visits both clusters after a long delay.
-    /// - `visit` runs a class client's redelivery check.
+    /// - `round` waits for a long time, moves to the other cluster, and later moves back.
+    /// - `visit` makes a class client log in twice, to check that messages which count as read are not
+    ///   delivered again.
     fn obey(&mut self, now: Time, mut commands: Commands<'_>, out: &mut Outbox<NoMessage>) {
         let Some(line) = commands.take() else { return };
         let line = String::from_utf8_lossy(line).into_owned();
@@ -194,7 +197,8 @@ impl Observer {
         (room, position.sequence)
     }
 
-    /// Creates a message; returns its unique text and its payload.
+    /// Creates a message. Returns its unique identifier (called `text` here) and its payload, which begins
+    /// with that identifier.
     fn new_message(&mut self, to: &str, bytes: usize) -> (String, String) {
         self.written += 1;
         let (number, client, user) = (self.written, self.client, self.who.name.clone());
@@ -252,7 +256,7 @@ fn new_client(current_clients: &CurrentClients, device: Peer) -> ClientId {
     (device, *client)
 }
 
-/// The unique text of a message.
+/// The unique identifier with which a message's payload begins.
 fn text_of(message: &Message) -> String {
     message.payload.split(' ').next().unwrap_or_default().to_owned()
 }

@@ -17,7 +17,7 @@ pub struct Counts {
     pub accepted: u64,
     /// Messages that were refused.
     pub refused: u64,
-    /// Messages whose client crashed before it received a response.
+    /// Messages whose sending client crashed before it received a response.
     pub unknown: u64,
     /// Messages that clients received.
     pub received: u64,
@@ -128,8 +128,9 @@ impl History {
         })
     }
 
-    /// Describes two kinds of problem at one client: messages that it lacks although it received an earlier
-    /// one of the same conversation, and received messages that are not marked as read.
+    /// Describes two kinds of problem at one client: messages that the client lacks although it received an
+    /// earlier message of the same conversation, and messages that it received but that are not marked as
+    /// read.
     fn missing_at<'a>(&'a self, instance: &'a ClientInstance) -> impl Iterator<Item = String> + 'a {
         let user = &self.plan.users[instance.user].name;
         instance.received.iter().flat_map(move |(&id, received)| {

@@ -11,7 +11,8 @@ use crate::service::{ConversationId, Place, Sequence};
 const AT: Duration = Duration::from_secs(1);
 const EAST: usize = 0;
 const WEST: usize = 1;
-/// ANN, BEN and EVE are registered only in the east cluster, TRAVELLER in both.
+/// `ANN`, `BEN` and `EVE` are registered only in the east cluster. `TRAVELLER` is registered in both
+/// clusters.
 const ANN: usize = 0;
 const BEN: usize = 2;
 const EVE: usize = 6;
@@ -54,7 +55,7 @@ impl Fixture {
         (id, message)
     }
 
-    /// A user sends a message, which is accepted at a place in conversation 1.
+    /// Records that `user` sent a message and that it was accepted at position `sequence` of conversation 1.
     fn accepted_message(&mut self, user: usize, to: To, sequence: u64) -> (MessageId, Message) {
         let (id, message) = self.sends(user, to);
         self.history.accepted(AT, id, Some(place(1, sequence)));

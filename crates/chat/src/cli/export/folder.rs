@@ -16,14 +16,14 @@ use crate::service::{Messages, ReadRequest, ReadResult, Record, State};
 pub(super) struct StoppedChat {
     pub(super) state: State,
     store: StoppedStore,
-    /// All shards except the first, by zero-based index.
+    /// The other shards of a sharded chat, by zero-based index. This value itself holds shard 0.
     pub(super) shards: BTreeMap<usize, Self>,
     /// Warnings about data that may be missing from the export.
     pub(super) notes: Vec<String>,
 }
 
 impl StoppedChat {
-    /// Loads the state of one log. Messages stay on disk.
+    /// Loads the chat's state from the replicated log in the folder `log`. Messages stay on disk.
     pub(super) fn open_log(log: &Path) -> anyhow::Result<Self> {
         let mut chat =
             Self { state: State::new(), store: open_store(log)?, shards: BTreeMap::new(), notes: Vec::new() };
@@ -74,7 +74,7 @@ impl StoppedChat {
         Ok(())
     }
 
-    /// Applies the records after the snapshot that are known to be committed.
+    /// Applies the log records that follow the snapshot, as far as they are known to be committed.
     fn apply_later_records(&mut self, log: &Path) -> anyhow::Result<()> {
         let (applied, last) = (self.store.applied().clone(), self.store.last());
         let mut entries: Vec<Entry> = Vec::new();
@@ -110,7 +110,7 @@ impl StoppedChat {
             later.committed
         };
         for record in records {
-            // Servers skip a record that they cannot decode, too.
+            // Skip a record that cannot be decoded, as a running server does.
             if let Ok(Record { at_ms, command, .. }) = Record::decode(&record) {
                 self.state.apply(at_ms, command);
             }

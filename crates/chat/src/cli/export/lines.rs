@@ -87,7 +87,8 @@ pub(in crate::cli) struct MemberLine {
     /// The number of the last message that the member has read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read: Option<u64>,
-    /// The number of the first message that the member may see, if there are earlier ones.
+    /// The number of the first message that the member may see. Absent if the member may see all exported
+    /// messages.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first: Option<u64>,
 }

@@ -60,7 +60,8 @@ impl Output {
         Ok(())
     }
 
-    /// Writes the last line, then syncs and renames a file. Returns the line counts.
+    /// Writes the last line. If the output is a file, then syncs it and gives it its final name. Returns the
+    /// line counts.
     pub(super) fn finish(mut self) -> anyhow::Result<End> {
         let counts = self.counts;
         self.line(&Line::End(counts))?;
@@ -119,7 +120,7 @@ fn open_file(path: &Path, force: bool) -> anyhow::Result<(Box<dyn Write>, Target
     let mut name = path.file_name().with_context(opening)?.to_owned();
     name.push(format!(".{}.unfinished", std::process::id()));
     let unfinished = path.with_file_name(name);
-    // Messages are private.
+    // Only the owner may read the file, because messages are private.
     let file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished);
     Ok((Box::new(file.with_context(opening)?), Target::File { unfinished, path, force }))
 }

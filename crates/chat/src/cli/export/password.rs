@@ -6,13 +6,13 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use anyhow::{Context, bail};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
-/// Reads the password from the same environment variable as `ovid-chat`, or else from the terminal without
-/// echo.
+/// Reads the password from `OVID_CHAT_PASSWORD`, as the `ovid-chat` client does. If that variable is not set,
+/// reads it from the terminal without echo.
 pub(super) fn ask(user: &str) -> anyhow::Result<String> {
     if let Some(password) = std::env::var_os(VARIABLE) {
         return password.into_string().ok().with_context(|| format!("{VARIABLE} is not UTF-8"));
     }
-    // Standard input and output may be files or pipes.
+    // Open the terminal directly, because standard input and output may be files or pipes.
     let terminal = File::options().read(true).write(true).open("/dev/tty");
     let Ok(mut terminal) = terminal else {
         bail!("set {VARIABLE}, since there is no terminal to ask for the password")

@@ -31,7 +31,7 @@ pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Res
     finish(out, args, &notes)
 }
 
-/// The line of a conversation of `user`.
+/// Builds the export line that describes one of `user`'s conversations.
 fn conversation_line(user: &str, entry: &conversations::Entry) -> ConversationLine {
     let is_group = entry.r#type() == message::Type::Group;
     let others = entry.members.iter().filter(|member| *member != user).cloned();

@@ -86,7 +86,8 @@ impl Session {
             sequence: entry.last,
         };
         self.have = conversations.iter().map(last).collect();
-        // Reconnect, or the server would keep pushing unread messages on this connection.
+        // Drop the connection, or the server would keep pushing unread messages on it. The next request logs
+        // in again and sends `have`.
         self.line = None;
         Ok(Profile { email, conversations })
     }
@@ -145,7 +146,7 @@ impl Session {
         };
         let history =
             History { before: Some(before), limit: u32::try_from(count).ok(), ..History::default() };
-        // Older servers know conversations only by name.
+        // Try the conversation's number first and then its name, because older servers know only names.
         for id in [format!("#{}", of.conversation), name.clone()] {
             let answer = self.ask(&Route {
                 path: Path::MessagesRequest.into(),

@@ -8,7 +8,8 @@ use anyhow::{Context, bail, ensure};
 use super::folder::{StoppedChat, find_logs, open_store};
 
 impl StoppedChat {
-    /// Loads the chat's state. Messages stay on disk. Together the folders must contain a log of every shard.
+    /// Loads the chat's state. Messages stay on disk. Together the folders must contain a replica of every
+    /// shard's log.
     pub(super) fn open(folders: &[PathBuf]) -> anyhow::Result<Self> {
         let mut logs = Vec::new();
         for folder in folders {

@@ -75,8 +75,9 @@ impl Missing {
     }
 }
 
-/// Checks that a new conversation fits the limits, counting its members' existing data. Imported messages are
-/// appended, so exceeding the limit would evict the newer messages that are already there.
+/// Checks that a new conversation stays within the chat's limits, including the data that its members already
+/// have. Imported messages are appended to a conversation, so exceeding `history_max` would evict the
+/// existing messages, even though they are more recent.
 fn check_room(
     conversation: &Conversation,
     merged: &mut BTreeMap<SourceKey, Merged<'_>>,

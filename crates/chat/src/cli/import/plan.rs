@@ -1,7 +1,7 @@
 //! Validates an export and maps its users and conversations to those of the destination chat.
 //!
-//! In a single-user import the file is untrusted, because the user may have written it. No other user then
-//! becomes a member or an author, and no group name is claimed.
+//! In a single-user import the file is untrusted, because the user may have written it. Such an import
+//! therefore never makes another user a member or an author, and never claims a group name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -40,7 +40,7 @@ pub(super) struct Plan {
     /// The identity of the chat that was exported.
     pub(super) source: String,
     pub(super) users: Vec<User>,
-    /// By their ids in the file.
+    /// The conversations, by their ids in the file.
     pub(super) conversations: BTreeMap<u64, Conversation>,
     pub(super) notes: BTreeSet<&'static str>,
     choices: Choices,
@@ -57,14 +57,14 @@ pub(super) struct User {
     pub(super) line: u64,
     /// The name in the file.
     pub(super) name: String,
-    /// The hash is empty until a password has been assigned.
+    /// The account to create. Its password hash is empty until a password has been assigned.
     pub(super) account: Account,
     conversations: usize,
 }
 
 pub(super) struct Conversation {
     pub(super) line: u64,
-    /// The name of a group in the file.
+    /// The name in the file, if the conversation is a group.
     pub(super) name: Option<String>,
     pub(super) header: Header,
     /// The first message that each member in `header` may see.
@@ -189,7 +189,8 @@ impl Plan {
             self.notes.insert("guests from other clusters get accounts and passwords of their own");
         }
         let is_short = email.as_ref().is_none_or(|email| email.len() <= EMAIL_BYTES_MAX);
-        // A single-user export has an id only if an operator created it, so the key ignores the id.
+        // The key ignores the user's id in a single-user import, because only exports made by an operator
+        // contain that id, and the key must be the same either way.
         let key = self.key(&json!(["user", name, id.filter(|_| self.choices.user.is_none())]));
         let hash = (!self.choices.merge.contains(&name)).then(String::new);
         let account = Account { key, name: self.new_name(&name), email, hash };
@@ -229,7 +230,8 @@ impl Plan {
         }
         let form = self.form(&line, to)?;
         let membership = self.key(&members.iter().map(|(key, _)| json!(key.0)).collect()).0;
-        // Only used if the conversation has no messages.
+        // This value is only used if the conversation has no messages. Otherwise the first message overwrites
+        // it.
         let start = line.members.iter().filter_map(|member| member.read).max().unwrap_or(0).min(NUMBER_MAX);
         let conversation = Conversation {
             line: number,
@@ -301,7 +303,8 @@ impl Plan {
             self.notes
                 .insert("gaps between the numbers of messages are closed, so later ones get lower numbers");
         }
-        // The chat trims history in whole pages, so an export may slightly exceed the limit.
+        // Allow some slack: the chat deletes old messages only in whole storage pages, so an export may
+        // slightly exceed the limit.
         ensure!(
             conversation.messages != to.history_max.saturating_add(HISTORY_SLACK),
             "the chat keeps {} messages of a conversation: raise its limit history_max",

@@ -91,8 +91,9 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         if self.part.0.is_empty() { Ok(()) } else { (self.deliver)(take(&mut self.part)) }
     }
 
-    /// Starts a new record when members join. Servers push a record's messages to everyone who is a member
-    /// after the record is applied, so earlier messages must be in an earlier record.
+    /// Ends the current part if more members have joined. Each part becomes one record, and servers push a
+    /// record's messages to everyone who is a member after the record is applied. Messages from before the
+    /// join must therefore be in an earlier record.
     fn join(&mut self, open: &mut Open<'_>, joined: usize) -> anyhow::Result<()> {
         if joined > open.joined && !open.texts.is_empty() {
             self.push(open.take_step())?;

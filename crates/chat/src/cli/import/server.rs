@@ -61,7 +61,8 @@ impl Server {
             Some(entry.part().filter(|_| entry.kind == CHAT_FRONT)?.service)
         };
         match self.agents.front().and_then(front_of) {
-            // Every version that supports shards also supports imports.
+            // No need to wait for confirmation: every server version that supports shards also supports
+            // imports.
             Some(service) => self.agents.retain(|agent| front_of(agent).as_ref() == Some(&service)),
             None => self.await_capable()?,
         }
@@ -106,7 +107,7 @@ impl Server {
         Ok(findings)
     }
 
-    /// Returns when the part is committed and applied.
+    /// Submits a part of the import, and waits until it is committed and applied.
     pub(super) fn apply(&mut self, part: &Part) -> anyhow::Result<()> {
         self.ask(&format!("import apply {}", part.to_word())).map(drop)
     }
@@ -145,7 +146,7 @@ impl Server {
 
 fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, ControlError> {
     let mut control = Control::connect(configuration, configuration.agents[agent].on)?;
-    // Fails if a different box is listening on this port.
+    // Fails if a different server is listening on this port.
     control.status()?;
     control.ask(&format!("attach {agent}"))?;
     Ok(control)

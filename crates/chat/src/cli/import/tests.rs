@@ -102,7 +102,8 @@ fn longer(lengths: &[usize]) -> String {
         .replace("\"messages\":8", &format!("\"messages\":{}", 8 + lengths.len()))
 }
 
-/// The rows after these import attempts, each followed by a restart. Omits the row that counts records.
+/// Runs these import attempts, each followed by a restart, and returns the resulting rows (the key-value
+/// pairs of the state's snapshot). Omits the row that counts the applied records.
 fn rows_after<'p>(attempts: impl Iterator<Item = &'p [Part]>) -> BTreeMap<Bytes, Row> {
     let (mut state, mut rows) = (State::new(), BTreeMap::new());
     for parts in attempts {

@@ -1,5 +1,5 @@
-//! The rows of one transaction. Each table's rows are sent as one JSON array, so that a single statement
-//! writes them all.
+//! The rows that one transaction writes to the chat's archive in Postgres. Each table's rows are sent as one
+//! JSON array, so that a single statement writes them all.
 
 use std::borrow::Cow;
 
@@ -25,7 +25,7 @@ pub(super) struct Batch {
     /// The conversations that are compared with the database. The batch contains their full member lists, and
     /// asks the database for their last archived message.
     pub compared: Vec<i64>,
-    /// The range of archived ids to request.
+    /// The cursors of the pass over all ids, which say which archived ids the transaction selects next.
     pub sweep: Sweep,
     rows: usize,
 }
@@ -136,7 +136,7 @@ impl JsonRows {
     }
 }
 
-/// Clamps a time to the end of the year 9999, in case it came from a wrong clock.
+/// Caps a time at the end of the year 9999, in case it came from a wrong clock.
 pub(super) fn archived_ms(time_ms: u64) -> u64 {
     time_ms.min(253_402_300_799_000)
 }

@@ -16,7 +16,7 @@ pub(super) struct MessageCache {
 }
 
 impl MessageCache {
-    /// Caches a message if there is room. Otherwise the copier reads the conversation from its shard.
+    /// Caches a message if there is room. If there is none, the writer will read the message from its shard.
     pub(super) fn add(&mut self, id: ConversationId, message: &Stored) {
         let bytes = size_of::<Stored>() + message.timestamp.len() + message.payload.len();
         if self.bytes + bytes > BYTES_MAX {

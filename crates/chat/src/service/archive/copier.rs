@@ -1,9 +1,10 @@
-//! Selects the rows for each archive transaction. A queue holds the ids of changed users and conversations;
-//! their current values are read from the state when they are dequeued.
+//! Selects the rows for each transaction of the archive, the chat's copy in Postgres. A queue holds the ids
+//! of changed users and conversations; their current values are read from the chat's state when they are
+//! dequeued.
 //!
 //! The first time a conversation is dequeued, it is written with all its members, and the database returns
-//! its last archived message. Later turns append the messages after that one. If they do not all fit, the
-//! conversation goes to the back of the queue.
+//! its last archived message. Each later time, the messages after the last archived one are appended. If they
+//! do not all fit, the conversation goes to the back of the queue.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
@@ -55,11 +56,11 @@ struct Change {
     members: BTreeSet<UserId>,
 }
 
-/// The last message of a conversation in the database, once the current transaction has committed.
+/// The message that will be a conversation's last one in the database after the current transaction commits.
 #[derive(Clone, Copy, Debug)]
 struct End {
     sequence: Sequence,
-    /// The message's time in the database, until it has been checked against the chat's copy.
+    /// The message's time in the database. `None` once it has been checked against the chat's copy.
     unchecked_ms: Option<u64>,
 }
 
@@ -174,7 +175,8 @@ impl Copier {
         }
         unfinished.extend(reply.not_yet_deleted.iter().map(|id| (ConversationId(id.cast_unsigned()), 0)));
         for (id, time_ms) in unfinished {
-            // The remaining messages are no older than the last one copied.
+            // Estimate how long the remaining messages have waited: they are no older than the last one
+            // copied.
             let waited = since.get(&id).map_or(Duration::ZERO, |since| now.since(*since));
             let age = Duration::from_millis(unix_ms.saturating_sub(time_ms));
             self.enqueue(Item::Conversation(id), now - waited.min(age));
@@ -253,7 +255,7 @@ impl Copier {
     }
 }
 
-/// The approximate limit on the bytes of messages copied from one conversation per turn.
+/// The approximate limit on the bytes of messages copied from one conversation each time it is dequeued.
 pub(super) const TURN_BYTES_MAX: usize = 256 * 1024;
 /// If the queue grows longer than this, the writer discards it and starts over.
 const QUEUE_MAX: usize = 200_000;

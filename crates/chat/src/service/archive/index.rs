@@ -74,7 +74,8 @@ pub(in crate::service) fn searched_text(message: &Stored) -> String {
 }
 
 /// Splits a text into terms. A term is a run of letters and digits, truncated if long, or a single character
-/// for which [`stands_alone`] holds. Stored rows depend on this rule.
+/// for which [`stands_alone`] holds. The database stores these terms, so changing the rule would invalidate
+/// the existing index.
 pub(super) fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric() && !stands_alone(letter));
@@ -104,8 +105,8 @@ const HITS_MAX: u16 = 1000;
 const TERM_LETTERS_MAX: usize = 40;
 const QUERY_TERMS_MAX: usize = 32;
 
-/// A single statement, so that the hits and each conversation's last indexed message come from the same
-/// snapshot.
+/// The search query. It is a single statement, so that the hits and each conversation's last indexed message
+/// come from the same database snapshot.
 const SEARCH: &str = "
     WITH own AS (SELECT id FROM ovid_chat.logs WHERE cluster = $1 AND retired_at IS NULL)
     SELECT 'end', c.id, (

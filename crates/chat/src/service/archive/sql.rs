@@ -14,7 +14,7 @@ use super::sweep::PART_IDS;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Lease {
     pub log: i64,
-    /// How many records the last writer had applied.
+    /// How many records of the replicated log the last writer had applied.
     pub records: u64,
     token: String,
     /// The tables' Postgres file node numbers. A change reveals a `TRUNCATE`, which may leave the chat's row
@@ -31,7 +31,7 @@ pub(super) struct Reply {
     pub ends: Vec<(Place, u64)>,
     /// Deleted conversations that still have archived messages.
     pub not_yet_deleted: Vec<i64>,
-    /// The ids that the sweep requested.
+    /// The next page of archived ids, as requested by the sweep (the writer's pass over all ids).
     pub users: Vec<i64>,
     pub conversations: Vec<i64>,
 }
@@ -65,12 +65,12 @@ pub(super) fn place_and_time(columns: &[SqlValue]) -> Option<(Place, u64)> {
     Some((Place { conversation, sequence }, time_ms.cast_unsigned()))
 }
 
-/// The key of a log's row, as a statement parameter.
+/// The key of the chat's row in the table `logs`, as a statement parameter.
 pub(super) fn log_key(cluster: ClusterIdentity) -> SqlValue {
     Text(HEXLOWER.encode(&cluster.0))
 }
 
-/// Statements that create the schema and the log's row if necessary, and return the lease.
+/// Statements that create the schema and the chat's row in `logs` if necessary, and return the lease.
 pub(super) fn open(settings: &ArchiveSettings, cluster: ClusterIdentity) -> Vec<SqlStatement> {
     vec![
         SqlStatement::new(YIELD, []),
@@ -86,7 +86,7 @@ pub(super) fn retire(lease: &Lease) -> Vec<SqlStatement> {
     statements
 }
 
-/// Statements that write a batch. `records` is the number of records that the state has applied.
+/// Returns the statements that write a batch. `records` is the number of records that the state has applied.
 pub(super) fn write(lease: &Lease, records: u64, batch: Batch) -> Vec<SqlStatement> {
     let mut statements = fence(lease, records);
     // Omit a statement if any of its parameters is `None`.
@@ -113,7 +113,7 @@ pub(super) fn write(lease: &Lease, records: u64, batch: Batch) -> Vec<SqlStateme
     statements
 }
 
-/// Statements that fail unless the database still matches `lease`, and return the next lease.
+/// Returns statements that fail unless the database still matches `lease`. Their result is the next lease.
 fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
     let renewal = [Number(lease.log), Text(lease.token.clone()), Number(records.cast_signed())];
     vec![
@@ -125,8 +125,8 @@ fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
     ]
 }
 
-/// Postgres detects deadlocks after one second. The writer times out sooner, so that an operator's statement
-/// wins.
+/// Makes the writer yield in a deadlock with an operator's statement. The writer times out before the one
+/// second after which Postgres detects the deadlock and may abort either side.
 const YIELD: &str = "SET LOCAL lock_timeout = '500ms'";
 
 /// Blocks `TRUNCATE`, but not other writers.

@@ -20,9 +20,9 @@ pub struct MessageLocation {
     pub origin: Option<(Bytes, Place)>,
 }
 
-/// The client's progress in each conversation of each cluster. A cluster delivers a conversation's messages
-/// in order, including those fetched from other clusters, so the last sequence number covers all earlier
-/// ones.
+/// The client's progress in each conversation of each cluster. One sequence number per conversation is
+/// enough, because a cluster delivers a conversation's messages in order, even those that it fetched from
+/// other clusters.
 #[derive(Debug, Default)]
 pub(super) struct Places {
     /// The current cluster, once it is known.
@@ -83,7 +83,7 @@ impl Places {
         progress.into_iter().flatten().map(received)
     }
 
-    /// Records a message. Returns its position if it is new, and `None` if it was received before, here or in
+    /// Records a message. Returns its location if it is new, and `None` if it was received before, here or in
     /// another cluster.
     pub(super) fn receive(&mut self, message: &Message) -> Option<MessageLocation> {
         let place = Place::from(message.position?);
@@ -192,8 +192,8 @@ impl Places {
     }
 }
 
-/// Drops one duplicate that is covered by a later duplicate in the same conversation. The last duplicate of
-/// each conversation is kept, so all of them are eventually marked as read.
+/// Drops one duplicate that has a later duplicate in the same conversation. Nothing is lost, because marking
+/// the later one as read also marks everything before it.
 fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
     let conversation_of = |duplicate: &Duplicate| (duplicate.cluster.clone(), duplicate.place.conversation);
     let mut last = BTreeSet::new();
@@ -336,8 +336,8 @@ mod tests {
         assert_eq!(places.receive(&native(1, 1)), None);
     }
 
-    /// A client moves back and forth between two clusters. Messages are sent in the west, and the east
-    /// fetches them.
+    /// A client moves back and forth between two clusters, east and west. Messages are sent in the west, and
+    /// the east fetches them.
     #[test]
     fn each_message_is_new_once_and_is_acknowledged_wherever_it_was_delivered() {
         for seed in 0..200 {
@@ -365,7 +365,8 @@ mod tests {
                         waiting.extend(places.receive(&native(7, west_sent)));
                     }
                     1..4 => {
-                        // The east has fetched an unread message from the west, not always the next one.
+                        // The east fetches the west's next unread message, skipping any that were read in the
+                        // west.
                         let there = east.last().copied().unwrap_or_default().max(west_read) + 1;
                         east.push(there);
                         waiting.extend(places.receive(&fetched(east.len() as u64, WEST, (7, there))));

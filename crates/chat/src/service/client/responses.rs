@@ -24,7 +24,7 @@ impl Client {
             }
             match Route::decode(frame) {
                 Ok(route) => self.route(route),
-                // The peer is not a chat server.
+                // An undecodable frame means that the peer is not a chat server.
                 Err(_) => self.fail_over(),
             }
         }

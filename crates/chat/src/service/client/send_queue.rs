@@ -36,7 +36,7 @@ struct Outgoing {
     payload: String,
     /// Whether a server may have received it.
     was_sent: bool,
-    /// Whether the message has a final response, but an earlier message does not.
+    /// Whether the message has a final response. It stays queued until all earlier messages have one too.
     is_settled: bool,
 }
 
@@ -152,8 +152,8 @@ impl SendQueue {
         AnswerOutcome::Ticket(ticket)
     }
 
-    /// Restarts the numbering at 1 for a new client instance. Returns the tickets of messages whose outcome
-    /// is unknown.
+    /// Restarts the numbering at 1 for a new client instance. Drops the messages that were already sent, and
+    /// returns the tickets of those whose outcome is unknown.
     pub(super) fn renumber(&mut self) -> Vec<u64> {
         let lost = self.waiting.iter().filter(|one| one.was_sent && !one.is_settled).map(|one| one.ticket);
         let lost = lost.collect();

@@ -418,8 +418,8 @@ fn a_recreated_cluster_is_distinguished_from_its_predecessor() {
     let again = in_cluster(&mut harness, b"two");
     assert_eq!((&again.client, again.have.len()), (&first.client, 1));
     assert_eq!(again.cluster.as_deref(), Some(&b"one"[..]), "its progress is in that cluster");
-    // The client has not yet reported its progress in this cluster, so messages that arrive now will be
-    // resent.
+    // The log-in reported the client's progress in the old cluster only. The client therefore ignores this
+    // message, which a real server would resend after the next log-in.
     harness.receive(&push(2, "for another instance"));
     // The client logs in again on the same connection.
     let anew = in_cluster(&mut harness, b"two");

@@ -13,7 +13,7 @@ pub struct AccountQuery {
     pub user: String,
     /// The tag of the only cluster to ask; `None` for all.
     pub only: Option<String>,
-    /// The hash of the password that the user supplied.
+    /// The hash of the password that the user supplied, if the query is a password check.
     pub proof: Option<String>,
     /// Whether to wait even for clusters that were recently unreachable.
     pub waits: bool,
@@ -22,8 +22,8 @@ pub struct AccountQuery {
 /// The combined response of other clusters to an [`AccountQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AccountAnswer {
-    /// The user's home account, and the algorithm, parameters and salt with which its password is hashed
-    /// there.
+    /// The user's home account was found. The string holds the algorithm, parameters and salt with which the
+    /// home cluster hashes the user's password.
     Home(Home, String),
     PasswordChecked(bool),
     /// None of the clusters that responded knows the user.

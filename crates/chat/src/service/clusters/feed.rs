@@ -1,5 +1,4 @@
-//! The sending side of a subscription: streams one user's messages to one other cluster.
-//!
+//! A *feed* is the sending side of a subscription: it streams one user's messages to one other cluster.
 //! A message's *place* is its conversation and its sequence number there.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -117,7 +116,8 @@ impl Feed {
             if room == 0 || room_bytes == 0 {
                 break;
             }
-            // The user may have read further in this cluster.
+            // Start no earlier than the user's read mark, which may have advanced if the user reads in this
+            // cluster.
             let Some(mark) = state.mark(self.user, conversation) else {
                 self.behind.remove(&conversation);
                 continue;
@@ -172,7 +172,7 @@ impl Feed {
             None => wanted.upto.min(found.last()),
         };
         cursor.sent = cursor.sent.max(upto);
-        // More messages may have been posted during the range scan.
+        // Compare with the current last message, because more may have been posted during the range scan.
         if cursor.sent >= found.last() {
             self.behind.remove(&conversation);
         }
@@ -220,7 +220,7 @@ fn message_of(
     })
 }
 
-/// The limits on the messages in one Route, by count and by bytes.
+/// The limits on the messages in one frame, by count and by bytes.
 const READ_MAX: usize = 256;
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// The approximate size of a message without its payload.

@@ -49,7 +49,7 @@ impl KnownClusters {
         }
     }
 
-    /// Records that a server of the cluster `tag` is alive. Returns `true` if the server is new.
+    /// Marks a server of the cluster named `tag` as alive. Returns `true` if the server is new.
     pub(super) fn add_server(&mut self, now: Time, tag: &str, server: SocketAddr) -> bool {
         let full = self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(tag);
         if tag == self.own_tag || check_tag(tag).is_err() || full {

@@ -31,7 +31,8 @@ pub(super) struct Publisher {
     sessions: BTreeMap<Conn, Session>,
     /// The connections with a subscription to each user.
     subscribed: BTreeMap<UserId, BTreeSet<Conn>>,
-    /// Outstanding range scans by token, with the feeds that requested them.
+    /// Outstanding range scans by token, each with the connection and user of the subscription that requested
+    /// it.
     scans: BTreeMap<u64, (Conn, UserId)>,
     last_token: u64,
     /// Account queries that are waiting for a barrier, each with its connection and request id.
@@ -136,7 +137,8 @@ impl Publisher {
         self.sessions.contains_key(&conn)
     }
 
-    /// Handles a closed connection. After a clean close, everything that the peer pulled counts as received.
+    /// Handles a closed connection. If a class server closes it cleanly, the messages that it pulled are
+    /// marked as read.
     pub(super) fn closed(&mut self, conn: Conn, why: Why) {
         if why == Why::Closed {
             self.mark_pulled_as_read(conn);
@@ -171,7 +173,7 @@ impl Publisher {
         }
     }
 
-    /// Handles a Route from another cluster.
+    /// Handles a `Route` from another cluster.
     pub(super) fn on_route<M>(&mut self, conn: Conn, request: &Route, state: &State, out: &mut Outbox<M>) {
         let is_closing = self.sessions.get(&conn).is_none_or(|session| session.is_closing);
         if !is_closing && self.route(conn, request, state, out).is_none() {
@@ -191,8 +193,8 @@ impl Publisher {
         out.outside(NetworkRequest::HangUp { conn });
     }
 
-    /// Handles a class server's pull for a user's unread messages. The server gets a response even if there
-    /// are none.
+    /// Handles a class server's request to pull a user's unread messages. The class server gets a response
+    /// even if there are none.
     fn pull<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
         let before = self.marks.len();
         self.mark_pulled_as_read(conn);
@@ -224,7 +226,7 @@ impl Publisher {
         }
     }
 
-    /// Handles one Route. Returns `None` if it is invalid.
+    /// Handles one `Route`. Returns `None` if it is invalid.
     fn route<M>(&mut self, conn: Conn, request: &Route, state: &State, out: &mut Outbox<M>) -> Option<()> {
         let is_pulling = self.sessions.get(&conn).is_some_and(|session| session.pulled.is_some());
         match &request.payload {
@@ -316,8 +318,8 @@ impl Publisher {
         }
     }
 
-    /// Ends the subscriptions to a deleted user. A cluster that resubscribes gets the name's new owner, if
-    /// there is one.
+    /// Ends the subscriptions to a deleted user. A cluster that subscribes to the same name again is served
+    /// the messages of the name's new owner, if there is one.
     pub(super) fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         for conn in self.subscribed.remove(&user).unwrap_or_default() {
             let session = self.sessions.get_mut(&conn);
@@ -418,7 +420,7 @@ impl Publisher {
     fn finish_pull<M>(&mut self, conn: Conn, user: UserId, state: &State, out: &mut Outbox<M>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
         let Some(class_pull) = &mut session.pulled else { return };
-        // A range scan may still be outstanding.
+        // The pull is not complete while a range scan is outstanding.
         if session.feeds.get(&user).is_none_or(Feed::is_scanning) {
             return;
         }
@@ -488,7 +490,8 @@ fn pulled(id: i64, user: &str, messages: Vec<Message>) -> Route {
     Route { header: None, ..route(id, Path::MessagesResponse, payload) }
 }
 
-/// The response to an account query. Guests are treated as unknown.
+/// The response to an account query. Guests (users whose account is in another cluster) are treated as
+/// unknown.
 fn account(query: Account, state: &State) -> Account {
     let found = state.find_user(&query.user).filter(|user| state.home(*user).is_none());
     let Some((id, user)) = found.and_then(|id| Some((id, state.user(id)?))) else {

@@ -25,7 +25,8 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchState {
     Nothing,
-    /// A batch is proposed: its token, and the number of messages that it takes from the front of the queue.
+    /// A batch has been proposed to the replicated log. Holds its token, and the number of messages that it
+    /// takes from the front of the queue.
     Proposed(u64, usize),
     /// The batch was not committed, or its outcome is unknown. It will be proposed again at this time.
     Retry(Time),
@@ -48,8 +49,8 @@ impl Pull {
         Self { id, queue: VecDeque::new(), queue_bytes: 0, batch: BatchState::Nothing }
     }
 
-    /// Queues messages. `progress` looks up how far a conversation has been imported. Messages that are
-    /// already imported are skipped, and the function returns the import progress of their conversations.
+    /// Queues the messages that are not imported yet. `progress` looks up how far a conversation has been
+    /// imported. Returns the import progress of each conversation in which a message was skipped.
     pub(super) fn take(
         &mut self,
         messages: Vec<Message>,
@@ -236,7 +237,7 @@ mod tests {
         assert_eq!(next(&mut pull, Time::ZERO, 3), nothing, "not yet");
         // Messages that arrived in the meantime may join the retried batch.
         assert_eq!(next(&mut pull, later, 4), [1, 2, 3]);
-        // The inbox has become full in the meantime.
+        // The user's inbox has become full in the meantime, so only a part of the batch is imported.
         assert!(!pull.committed(&[imported_upto(7, 2)]));
         assert_eq!(next(&mut pull, later, 5), [3]);
         assert!(pull.committed(&[imported_upto(7, 3)]));

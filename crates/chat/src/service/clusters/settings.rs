@@ -126,7 +126,7 @@ fn secret(setup: &mut Setup<'_>, name: &str) -> Result<Option<SharedSecret>, Mis
     Ok(secret.map(SharedSecret::new))
 }
 
-/// Checks the tag of a cluster.
+/// Validates the tag (the name) of a cluster.
 pub(in crate::service) fn check_tag(tag: &str) -> Result<(), String> {
     let plain = !tag.chars().any(char::is_control);
     if (1..=TAG_BYTES_MAX).contains(&tag.len()) && plain {

@@ -34,8 +34,8 @@ pub(super) struct Subscriber {
     /// The users who are online here or recently were, with the names by which other clusters know them.
     users: BTreeMap<UserId, Arc<str>>,
     names: BTreeMap<Arc<str>, UserId>,
-    /// When the subscriptions of each offline user expire. The grace period lets their last read marks commit
-    /// and be reported.
+    /// The time at which each offline user's subscriptions expire. Until then, the user's last read marks can
+    /// still be committed and reported to the other clusters.
     going_offline: BTreeMap<UserId, Time>,
     clusters: BTreeMap<String, Cluster>,
     conns: BTreeMap<Conn, String>,
@@ -71,7 +71,7 @@ struct Cluster {
 enum Link {
     /// No connection is needed.
     Idle,
-    /// The cluster is dialled at this time.
+    /// The last attempt failed. The cluster will be dialled again at the given time.
     Backoff(Time),
     Dialling {
         token: u64,
@@ -280,7 +280,8 @@ impl Subscriber {
         self.propose(now, &tag);
     }
 
-    /// Closes a connection or abandons a dial, and schedules the next address after a backoff.
+    /// Closes a connection or abandons a dial, and schedules a dial to the cluster's next address after a
+    /// backoff.
     fn fail<M>(&mut self, now: Time, tag: &str, out: &mut Outbox<M>) {
         let Some(cluster) = self.clusters.get_mut(tag) else { return };
         let conn = match &cluster.link {
@@ -314,7 +315,7 @@ impl Subscriber {
         self.tick(now);
     }
 
-    /// Closes all connections, since the state is being replaced.
+    /// Closes all connections, because the chat's replicated state is being replaced.
     pub(super) fn reset<M>(&mut self, out: &mut Outbox<M>) {
         for (conn, _) in std::mem::take(&mut self.conns) {
             self.closing.insert(conn);
@@ -448,6 +449,6 @@ const OFFLINE_GRACE: Duration = Duration::from_secs(2);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// After this timeout a proposal's outcome counts as unknown. If the log responds at all, it does so much
-/// sooner.
+/// After this timeout a proposal's outcome counts as unknown. If the replicated log responds at all, it does
+/// so much sooner.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(6);

@@ -12,7 +12,8 @@ use self::net::Net;
 const EAST: usize = 0;
 const WEST: usize = 1;
 
-/// Two clusters that both have the users ann and bob. Returns each user's id in each cluster.
+/// Creates two clusters, east and west, that both have the users ann and bob. Returns each user's id in each
+/// cluster.
 fn pair(seed: u64) -> (Net, [UserId; 2], [UserId; 2]) {
     let mut net = Net::new(seed, &[("east", 3), ("west", 2)]);
     let ann = [net.register(EAST, "ann"), net.register(WEST, "ann")];
@@ -387,7 +388,8 @@ fn fetching_waits_while_the_inbox_is_full() {
         net.post(WEST, bob[1], Target::User(ann[1]), &format!("{number}"));
     }
     run(&mut net, 300);
-    // If there is room for one message, the whole batch is imported.
+    // A batch is imported whole as long as the inbox has room for one message, so the limit of 10 may be
+    // exceeded.
     let taken = texts(&net, EAST, ann[0]).len();
     assert!((10..=12).contains(&taken), "{taken}");
     for number in 12..25 {

@@ -1,4 +1,4 @@
-//! Builds and parses the Routes used between clusters and for discovery.
+//! Builds and parses the `Route`s used between clusters and for discovery.
 //!
 //! A `Route` is the protobuf envelope for every request and response of the chat's protocol.
 

@@ -1,4 +1,5 @@
-//! The commands `import status`, `import check PART` and `import apply PART` of the control port.
+//! The commands `import status`, `import check PART` and `import apply PART` of the control port. A *part* is
+//! a piece of an export file that fits into one log record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,8 +32,8 @@ impl Operator {
             id: setup.id().to_owned(),
             settings,
             is_alone: setup.log() == LogKeeper::Disk,
-            // Inverted, because `Front` draws its own identifying number from the same seed, and the two must
-            // differ.
+            // The bits are inverted because `Front` draws its own identifying number from the same seed, and
+            // the two numbers must differ.
             life: !setup.rng().number(),
             proposed: 0,
             waiting: BTreeMap::new(),
@@ -105,8 +106,8 @@ impl Operator {
         out.reply(request, answer);
     }
 
-    /// Handles `import status`. Also asks the other servers whether they support imports; a later response
-    /// will list those that do.
+    /// Handles `import status`. Also asks the other servers whether they support imports, so that the
+    /// response to a later `import status` can list those that do.
     fn status(&self, turn: &mut Turn<'_>, links: &BTreeSet<Peer>) -> String {
         for peer in links.iter().filter(|peer| !self.capable.contains_key(peer)) {
             turn.out.send(*peer, MessengerMessage::CanImport { id: self.id.clone(), answer: false });

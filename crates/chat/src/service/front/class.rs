@@ -111,7 +111,7 @@ impl Front {
         self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
     }
 
-    /// Resumes the held requests after a passwordless registration has failed.
+    /// Resumes the requests that were queued behind a passwordless registration, after it has failed.
     pub(super) fn abandon_step(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.step = None;

@@ -26,7 +26,7 @@ pub(super) struct Client {
     pub(super) held: HeldRequests,
     /// The current step, if it is waiting for a timer, the log or a computation.
     pub(super) step: Option<StepKey>,
-    /// When the current request was first retried.
+    /// The time of the current request's first retry.
     pub(super) retrying_since: Option<Time>,
     /// The number of requests that have no response yet.
     pub(super) unanswered: usize,
@@ -38,7 +38,8 @@ pub(super) struct Client {
     pub(super) is_touched: bool,
     /// How the client's program numbers the fields of a `Route`.
     pub(super) numbering: Numbering,
-    /// The user's name, set only for a class client that has no passwords and displays only messages.
+    /// The user's name, set only for a class client that logs in without a password and displays only
+    /// messages.
     pub(super) shows_messages_only: Option<String>,
     /// Whether this is an internal client, acting for an IRC or HTTP user.
     pub(super) is_internal: bool,
@@ -332,14 +333,15 @@ impl Session {
 /// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// Pushing pauses while this many bytes are pending. Must be at least [`ovid_agent::DRAINED_BYTES`], because
-/// the host reports that a buffer has drained only if it held at least that much.
+/// the network layer reports that a send buffer has drained only if it held at least that much.
 const CONGESTED_BYTES: usize = 256 * 1024;
 /// The limits on the bytes of held requests, after and before log-in.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const HELD_BYTES_ANONYMOUS_MAX: usize = 64 * 1024;
 /// Requests are rejected while this many bytes are pending.
 const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
-/// A frame of messages is closed once it reaches this size, so it may be slightly larger.
+/// No more messages are added to a frame once it reaches this size. The last message may take it past this
+/// size.
 const BATCH_BYTES: usize = 32 * 1024;
 /// The frame size for clients that assume that one `recv` returns a whole frame.
 const BATCH_BYTES_QUIRKS: usize = 1024;

@@ -89,7 +89,8 @@ impl Front {
         self.clients.get(&conn).map(|client| client.peer)
     }
 
-    /// Hands another cluster's connection over to `Clusters`. Returns its held requests.
+    /// Hands another cluster's connection over to `Clusters`, the part of the server that talks to other
+    /// clusters. Returns the requests that are queued on the connection.
     pub(in crate::service) fn hand_over(&mut self, conn: Conn) -> Vec<Route> {
         let Some(client) = self.clients.get_mut(&conn) else { return Vec::new() };
         client.identity = Identity::OtherCluster;
@@ -163,7 +164,7 @@ impl Front {
         self.clients.get(&conn)?.session()
     }
 
-    /// A new token for a step, a range scan or a computation.
+    /// A new token, which identifies an asynchronous operation such as a range scan or a password check.
     pub(super) fn token(&mut self) -> u64 {
         self.tokens += 1;
         self.tokens

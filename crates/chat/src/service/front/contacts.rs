@@ -48,8 +48,8 @@ impl Front {
         self.flush_soon(now);
     }
 
-    /// Sends the two users of a new direct conversation each other's presence. They were not acquaintances
-    /// before, so they have received no presence changes.
+    /// Tells each of the two users of a new direct conversation whether the other is online. They may not
+    /// have been acquaintances before, in which case they have not been sent each other's presence.
     pub(super) fn introduce(&mut self, turn: &Turn<'_>, id: ConversationId) {
         let Some(Kind::Direct(one, other)) = turn.state.conversation(id).map(Conversation::kind) else {
             return;
@@ -91,8 +91,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// Announces that a member left a group or was deleted. A deleted user's acquaintances are told
-    /// separately that the user is offline.
+    /// Announces that a member has left a group, possibly because their account was deleted. A deleted user's
+    /// acquaintances are told separately that the user is offline.
     pub(super) fn left(&mut self, turn: &Turn<'_>, group: ConversationId, user: UserId) {
         let Some((name, left)) = names(turn.state, group, user) else { return };
         let mut notified = self.connected_members(turn.state, group);
@@ -223,5 +223,5 @@ fn names(state: &State, group: ConversationId, user: UserId) -> Option<(Arc<str>
     Some((Arc::clone(name), Arc::clone(&state.user(user)?.name)))
 }
 
-/// The maximum number of member names in one list. Further groups are listed without their members.
+/// Once a conversation list has this many member names, further groups are listed without their members.
 const NAMES_MAX: usize = 20_000;

@@ -56,7 +56,7 @@ impl Front {
         }
     }
 
-    /// Pushes a new message to the sessions for which its conversation is live.
+    /// Pushes a new message to the sessions that have no backlog in its conversation.
     fn deliver(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, id: ConversationId, message: &Stored) {
         let Some(conversation) = turn.state.conversation(id) else { return };
         let Self { clients, sessions, touched, counts, .. } = self;
@@ -71,7 +71,8 @@ impl Front {
                 if Some(*conn) == from || (is_own && !session.echo) || session.behind.contains_key(&id) {
                     continue;
                 }
-                // A shard may accept messages before it knows of a new member.
+                // Skip messages from before the member joined. In a sharded chat, a shard may accept such
+                // messages before it learns of the new member.
                 if turn.state.is_view() && conversation.since(member) >= Some(message.sequence) {
                     continue;
                 }

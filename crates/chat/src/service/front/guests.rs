@@ -6,8 +6,8 @@
 //! queried for it. The user's home cluster responds with its password hashing parameters. This server hashes
 //! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
 //! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
-//! those, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home cluster is
-//! unreachable, the last password that it confirmed is accepted.
+//! password log-ins, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home
+//! cluster is unreachable, the last password that it confirmed is accepted.
 //!
 //! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. They
 //! receive that message in their home cluster.
@@ -56,7 +56,8 @@ impl Front {
         let waits = matches!(kind, StepKind::GuestLogIn(_));
         let token = self.begin_step(now, conn, kind);
         self.account_queries.push(AccountQuery { token, user, only, proof, waits });
-        // Queries are forwarded after the next input, so trigger one immediately.
+        // Queries are forwarded only after the agent has handled an input, so request an immediate timeout to
+        // cause one.
         self.flush_at.get_or_insert(now);
     }
 
@@ -104,7 +105,7 @@ impl Front {
                 let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
                 self.propose(turn, Command::Vouch { name, home, hash: Some(hash) }, waiter);
             }
-            // The home cluster may have hashed a different Unicode form of the password.
+            // Try again, because the home cluster may have hashed a different Unicode form of the password.
             (GuestStage::Proving(home, hashing, _), AccountAnswer::PasswordChecked(false)) => {
                 self.hash_for_home(turn, conn, (credentials, user), home, hashing);
             }

@@ -87,8 +87,8 @@ impl Front {
     fn resend_unread(&mut self, turn: &mut Turn<'_>, conn: Conn, unread: &[(ConversationId, Sequence)]) {
         let Some(session) = self.clients.get_mut(&conn).and_then(super::Client::session_mut) else { return };
         for (conversation, first) in unread {
-            // The session's backlog may start earlier, with messages that the user has read on another
-            // client.
+            // Never move the start of the backlog forward. It may be earlier already, if this session still
+            // lacks messages that the user has read on another client.
             let upto = Sequence(first.0 - 1);
             session
                 .behind

@@ -18,7 +18,7 @@ use crate::service::{ReadRequest, UserId};
 #[derive(Debug)]
 pub(in crate::service) enum InternalOutput {
     Frames(Conn, Vec<u8>),
-    /// The front has closed the client's connection.
+    /// The server has closed the client's connection.
     Closed(Conn),
 }
 
@@ -35,7 +35,7 @@ impl Front {
         Ok(())
     }
 
-    /// A new client instance, for a client that numbers its messages.
+    /// A random id for a new client instance. Servers use it to deduplicate the client's numbered messages.
     pub(in crate::service) fn client_instance(&mut self) -> Bytes {
         let numbers = [self.rng.number(), self.rng.number()];
         numbers.map(u64::to_be_bytes).concat().into()

@@ -3,9 +3,9 @@
 //! A *step* is an asynchronous operation, such as a password check, that blocks a client's later requests.
 //!
 //! A log-in first waits on a log barrier until this server has applied everything committed so far, so that a
-//! user who has just registered on another server is known. A host thread then checks the password. The check
-//! takes as long for an unknown name as for a known one. Wrong passwords throttle further attempts, both by
-//! name and by address.
+//! user who has just registered on another server is known. A worker thread then checks the password. The
+//! check takes as long for an unknown name as for a known one. Wrong passwords throttle further attempts,
+//! both by name and by address.
 
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ impl Front {
     ) {
         let Some(peer) = self.end_session(turn, conn) else { return };
         let password = user.password.unwrap_or_default();
-        // No user can have this name or password, so reject it without spending memory on throttling.
+        // No user can have this name or password, so reject the log-in without spending memory on throttling.
         if !is_name(&user.uname) || password.len() > PASSWORD_BYTES_MAX {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
@@ -81,7 +81,8 @@ impl Front {
         login: Option<Login>,
     ) {
         if turn.state.find_user(&user.uname).is_some_and(|user| turn.state.home(user).is_some()) {
-            // A guest logs in with the password of their home cluster.
+            // The name belongs to a guest, whose account is in another cluster, so treat this as a log-in
+            // with that account's password.
             return self.log_in(turn, conn, id, user, login);
         }
         let User { uname: name, email, password, .. } = user;
@@ -354,8 +355,8 @@ fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The client's progress in this cluster's conversations. Progress from another cluster, or from an earlier
-/// one with the same tag, is ignored, because its ids refer to different conversations.
+/// The client's progress in this cluster's conversations. Progress from another cluster, including an earlier
+/// cluster with the same name, is ignored, because its ids refer to different conversations.
 fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
     let own = state.key().map(ClusterKey::identity);
     let is_own = |cluster: &Bytes| own.is_some_and(|own| own.0[..] == cluster[..]);

@@ -3,8 +3,8 @@
 //! The same password can arrive as different bytes: a Mac may send `é` as a letter plus an accent, where
 //! others send one character. Passwords are therefore prepared with the `OpaqueString` profile of RFC 8265
 //! (section 4.2.2): every space becomes an ASCII space, and the text is normalised to NFC. Of the characters
-//! that the profile forbids, only control characters are rejected. Enforcing the rest would reject emoji
-//! sequences, and characters newer than the server.
+//! that the profile forbids, only control characters are rejected. Enforcing the whole list would reject
+//! emoji sequences, and characters that are newer than the server's Unicode tables.
 //!
 //! Names need no normalisation, because they are case-sensitive ASCII.
 

@@ -30,7 +30,7 @@ struct Server {
 pub(super) type Affected = BTreeSet<UserId>;
 
 impl OtherServers {
-    /// Sends this server's announcement on a new link.
+    /// Sends this server's announcement (its client address, session count and online users) on a new link.
     pub(super) fn link_up(&mut self, peer: Peer, here: MessengerMessage, out: &mut Outbox<MessengerMessage>) {
         self.links.insert(peer);
         out.send(peer, here);

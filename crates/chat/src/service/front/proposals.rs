@@ -33,7 +33,7 @@ pub(in crate::service) enum Waiter {
     Client(Conn, PendingRequest),
     /// A batch of read marks, which is proposed again if the proposal fails.
     Marks(Vec<(UserId, Place)>),
-    /// `Clusters`, with its token for the proposal.
+    /// `Clusters` (the part of the server that talks to other clusters), with its token for the proposal.
     Clusters(u64),
     /// The leader's settings. If the proposal fails and the replicated state still has other settings, they
     /// are proposed again.
@@ -59,7 +59,7 @@ pub(in crate::service) enum OnCommit {
     MessageRefused,
     /// Respond to a password change with a new token.
     PasswordChanged,
-    /// Retry the request, now that the remote user it names has become a guest.
+    /// Retry the request, now that the user of another cluster whom it names has a local guest account.
     Retry(Box<crate::proto::Route>),
     /// Log the newly registered client in.
     LogIn(Box<crate::proto::Login>),

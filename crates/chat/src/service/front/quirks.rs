@@ -18,7 +18,7 @@
 /// Frames of this size or more are not padded by [`pad`].
 pub(super) const FRAME_BYTES_MAX: usize = 0x80_0000 - PAD_BYTES_MAX;
 
-/// Pads the encoded `Route` that begins at `start` until legacy clients skip its length prefix. A frame of
+/// Pads the encoded `Route` that begins at `start` to a length whose prefix legacy clients skip. A frame of
 /// [`FRAME_BYTES_MAX`] or more is left unchanged.
 pub(super) fn pad(bytes: &mut Vec<u8>, start: usize) {
     let length = bytes.len() - start;

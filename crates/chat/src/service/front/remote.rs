@@ -79,8 +79,9 @@ impl Front {
     pub(in crate::service) fn decided(&mut self, turn: &mut Turn<'_>, number: u64, outcome: &Outcome) {
         let conn = self.proposer(number);
         self.applied(turn, (self.life(), number), outcome);
-        // Disconnect an internal client. The web page would otherwise restart numbering at 1 with the same
-        // client instance, which some shards still know.
+        // If the client instance has been forgotten, disconnect an internal client (one that acts for an IRC
+        // or web user). Otherwise the web page would restart its message numbers at 1 with the same instance,
+        // which some shards still know.
         if *outcome == Outcome::Refused(Refused::Forgotten)
             && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_internal))
         {

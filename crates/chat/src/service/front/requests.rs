@@ -63,7 +63,8 @@ impl Front {
     /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
     /// is retried after a barrier.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
-        // The chat may have been sharded after this client connected.
+        // Disconnect the client if the chat was sharded after it connected, because this server does not run
+        // the shards.
         if turn.state.shards().is_some() && !turn.state.is_view() {
             return self.hang_up(turn, conn);
         }
@@ -120,8 +121,8 @@ impl Front {
             return self.log_in_without_password(turn, conn, id, user, is_up_to_date);
         }
         match user.action() {
-            // Registration waits for the cluster key, because every user must learn the cluster's identity
-            // from it.
+            // Registration waits until the cluster key is committed, because every client must be told the
+            // cluster's identity, which is derived from that key.
             user::Action::Register if turn.state.key().is_none() && is_short(&user) => {
                 let payload = Some(route::Payload::User(user));
                 let path = route::Path::User.into();
@@ -151,7 +152,8 @@ impl Front {
         }
     }
 
-    /// Queues the handshake of another cluster's server for `Clusters` to accept or reject.
+    /// Queues the handshake of another cluster's server for `Clusters` (the part of the server that talks to
+    /// other clusters) to accept or reject.
     fn cluster_handshake(
         &mut self,
         turn: &mut Turn<'_>,
@@ -183,7 +185,8 @@ impl Front {
         let Some(session) = self.session(conn) else { return };
         let (from, instance, id) = (session.user, session.instance, route.id);
         let invalid = match (message.action(), message.number, instance) {
-            // This is a class client's read receipt. The request itself has already advanced the read mark.
+            // This is a class client's read receipt. Nothing is left to do, because any request from such a
+            // client advances its read mark.
             (message::Action::Update, ..) => return self.answer(turn.now, conn, &wire::done(id)),
             (message::Action::Delete, ..) => Some("single messages cannot be deleted"),
             (_, Some(0), _) => Some("messages are numbered from 1"),
@@ -300,9 +303,10 @@ impl Front {
         }
     }
 
-    /// Records how far a client has read. This is given by the positions that it acknowledges. For a client
-    /// that never acknowledges, all messages sent to it before this request count as read. If an
-    /// acknowledgement does not advance the read mark, the current mark is sent to this session only.
+    /// Advances the user's read marks to the positions that the client acknowledges. For a client that never
+    /// acknowledges, all messages sent to it before this request count as read. If an acknowledgement does
+    /// not advance the read mark, the current mark is sent back to this session, and no other session is
+    /// notified.
     fn record_read_marks(&mut self, turn: &mut Turn<'_>, conn: Conn, acknowledged: &[Position]) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let (is_overloaded, mut is_notified) = (client.is_overloaded(), false);
@@ -348,7 +352,7 @@ impl Front {
     }
 }
 
-/// Whether a Route needs a response. Bare acknowledgements and responses do not.
+/// Whether a `Route` needs a response. Bare acknowledgements and responses do not.
 fn needs_response(route: &Route) -> bool {
     match &route.payload {
         Some(route::Payload::MessagesResponse(_) | route::Payload::Response(_)) => false,
@@ -364,7 +368,7 @@ fn is_ping(route: &Route) -> bool {
         && !has_extension_request(route)
 }
 
-/// Whether a Route carries a request in an extension field outside its payload.
+/// Whether a `Route` carries a request in an extension field outside its payload.
 fn has_extension_request(route: &Route) -> bool {
     route.who.is_some()
         || route.conversations_request.is_some()

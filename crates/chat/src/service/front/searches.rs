@@ -1,5 +1,5 @@
-//! Runs search requests. A [`Search`] waits for the archive's index, for the disk, or for its next time
-//! slice.
+//! Runs search requests. Between its steps, a [`Search`] waits for the full-text index in the Postgres
+//! archive, for a disk read, or for its next time slice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -74,7 +74,8 @@ impl Front {
         let archive = self.settings.archive.as_ref();
         let query = archive
             .and_then(|archive| Candidates::request(archive, turn.state, &search.words, search.firsts()));
-        // Start the search in a later turn, so that many requests in one frame all count against the limit.
+        // Start the search only after the current input has been handled. Searches that arrive together are
+        // then all running at once, and so all count against the limit.
         let (token, mut resume_at) = (INDEX_TOKENS.start + self.token(), turn.now);
         if let Some(query) = query {
             self.searches.asked += 1;

@@ -34,9 +34,9 @@ pub(super) enum StepKind {
     Register(Registration),
     /// Hashing a user's new password.
     ChangePassword(PasswordUpdate),
-    /// The log-in of a user whose home may be another cluster.
+    /// The log-in of a user whose account may be in another cluster, the user's *home*.
     GuestLogIn(Box<GuestLogIn>),
-    /// Looking up an unknown user, named in a request, in other clusters.
+    /// Asking other clusters about an unknown user whom a request names.
     FindRecipient(Box<Route>, String),
     /// Waiting for a barrier before retrying a request that names an unknown user or group.
     RetryRequest(Box<Route>),
@@ -238,8 +238,8 @@ impl Front {
         Some(step)
     }
 
-    /// Drops the step of a closed connection. A computation cannot be cancelled, so it stays counted until it
-    /// finishes.
+    /// Drops the step of a closed connection. A computation cannot be cancelled, so it still counts in
+    /// `Front::computing` until it finishes.
     pub(super) fn forget_step(&mut self, key: StepKey) {
         match key {
             StepKey::Proposal => {}

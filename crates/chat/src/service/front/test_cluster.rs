@@ -1,5 +1,6 @@
-//! A small simulated cluster for tests. It stands in for the chat servers' hosts, their log and their
-//! clients. All client traffic is encoded as real frames.
+//! A small simulated cluster for tests. It simulates everything around the chat servers: their hosts (the
+//! runtimes that perform their I/O), their replicated log and their clients. All client traffic is encoded as
+//! real frames.
 
 mod routes;
 
@@ -111,7 +112,8 @@ impl TestCluster {
         }
     }
 
-    /// Crashes a server and restarts it from its rows and the later records.
+    /// Crashes a server and restarts it from its rows (the key-value pairs of its snapshot) and the later
+    /// records.
     pub(super) fn restart(&mut self, server: usize, attrs: &str) {
         self.write_rows(server);
         self.restart_from_rows(server, attrs);
@@ -196,7 +198,7 @@ impl TestCluster {
         }
     }
 
-    /// Runs until nothing more happens without time passing.
+    /// Runs all pending events, without advancing the clock.
     pub(super) fn settle(&mut self) {
         loop {
             let mut quiet = true;
@@ -475,7 +477,7 @@ impl Server {
                     self.pending.push_back(Pending::Closed(conn));
                 }
             }
-            // There are no other clusters.
+            // Ignored. In particular, dials lead nowhere, because there are no other clusters.
             NetworkRequest::Frames { .. }
             | NetworkRequest::Listen { .. }
             | NetworkRequest::Serve { .. }

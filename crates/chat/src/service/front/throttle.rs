@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
-/// Recent wrong passwords for each key: a name or an address.
+/// Counts recent wrong passwords by key. A key is a user name or an IP address.
 #[derive(Debug)]
 pub(super) struct Throttle<K> {
     free: u32,

@@ -36,7 +36,7 @@ pub(super) fn is_valid(
     let Some((claims, signed)) = token.split_at_checked(CLAIMS_BYTES) else { return false };
     let Some((owner, until)) = claims.split_first_chunk() else { return false };
     let until_ms = until.try_into().map(u64::from_be_bytes);
-    // Compared in constant time.
+    // `verify_slice` compares the signature in constant time.
     signature(key, claims, password_hash).verify_slice(signed).is_ok()
         && u64::from_be_bytes(*owner) == user.0
         && until_ms.is_ok_and(|until_ms| now_ms < until_ms)

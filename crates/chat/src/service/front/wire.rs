@@ -13,8 +13,8 @@ use crate::proto::{
     ErrorCode, HistoryEnd, Message, MessagesResponse, Posted, Response, Route, messages_request, route,
 };
 
-/// Appends a frame. With `quirks`, the frame is padded so that a class client can parse it. A response is
-/// instead padded so that such a client skips it.
+/// Appends a frame. With `quirks`, the frame is padded for class clients: a `Response` is padded so that they
+/// skip it, and any other frame so that they can parse it.
 pub(super) fn put_route(route: &Route, quirks: bool, bytes: &mut Vec<u8>) {
     let start = begin(bytes);
     route.encode(bytes).expect("writing to a vector cannot fail");
@@ -58,7 +58,8 @@ pub(super) fn unknown(id: i64, why: impl Into<String>) -> Route {
     }
 }
 
-/// Appends a message from the server itself, for a class client, which displays only messages.
+/// Appends a chat message whose sender is the server itself. This is how an error reaches a class client that
+/// displays only messages.
 pub(super) fn put_note(to: &str, text: &str, quirks: bool, bytes: &mut Vec<u8>) {
     let message = Message {
         // No user can have this name.
@@ -97,7 +98,8 @@ pub(super) fn put_posted(id: i64, place: Place, time_ms: u64, quirks: bool, byte
     end(start, quirks && !is_hidden, bytes);
 }
 
-/// Appends a message as a field of the `MessagesResponse` that [`put_messages`] completes.
+/// Appends one message, encoded as a field of a `MessagesResponse`. [`put_messages`] wraps these fields in a
+/// frame.
 ///
 /// `to` is the recipient's name: the group, or the user who did not send the message.
 pub(super) fn put_message(
@@ -281,7 +283,8 @@ mod tests {
         }
     }
 
-    /// The origin of a message that was fetched from another cluster, and how clients see it.
+    /// Returns the origin of a message that was fetched from another cluster, both as it is stored and as
+    /// clients see it.
     fn origin(place: Place, identity: Option<[u8; 16]>) -> (RemotePlace, Option<Origin>) {
         let seen =
             identity.map(|identity| Origin { cluster: identity.to_vec().into(), position: place.into() });

@@ -1,7 +1,8 @@
 //! Maps chat names to IRC nicknames and channel names.
 //!
-//! IRC names are case-insensitive, and nicknames cannot contain dots. Such characters are escaped with
-//! symbols that never occur in chat names, so every name has a unique IRC form:
+//! IRC names are case-insensitive, and nicknames cannot contain dots. Capital letters, dots and leading
+//! digits are therefore escaped with symbols that never occur in chat names, so every name has a unique IRC
+//! form:
 //!
 //! | chat name | nickname | channel |
 //! |---|---|---|
@@ -107,7 +108,7 @@ impl Names {
         let find = |nick: &str| state.find_user(&self.name_of(nick));
         let found = find(nick).or_else(|| find(&nick.to_ascii_lowercase()))?;
         let (_, Some(tag)) = self.split(nick) else { return Some(found) };
-        // A nickname with a cluster tag matches only a guest from that cluster.
+        // A nickname with a cluster tag matches only a guest, a local user whose account is in that cluster.
         let home = &state.home(found)?.cluster.tag;
         short_tag(home).eq_ignore_ascii_case(&short_tag(tag)).then_some(found)
     }

@@ -22,8 +22,8 @@ use crate::proto::{
 const REGISTER: &str = "register:";
 const NO_ACCOUNT: &str =
     "Log in by SASL or with a server password. For a new user, put register: before the password";
-/// The error for a nickname such as `ann[west]`, if the name without the cluster tag belongs to a different,
-/// local user.
+/// The error for a nickname such as `ann[west]` if the name `ann` belongs to a different user in this
+/// cluster.
 const OTHER_USER: &str = "This name belongs to another user here";
 
 impl Chat<'_, '_> {
@@ -46,7 +46,7 @@ impl Chat<'_, '_> {
             Request::Enter(entry) => return self.enter(client, &entry, events),
             Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
             Request::Join { channel, .. } => return self.join(client, channel, events),
-            // Only IRC clients can hide a group. A web client leaves it.
+            // An IRC client's `PART` only hides a group, but a web client's really leaves it.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
                 let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();
@@ -109,14 +109,15 @@ impl Chat<'_, '_> {
         id
     }
 
-    /// Marks the messages up to these places as read.
+    /// Marks the messages up to these positions as read.
     pub(super) fn acknowledge(&mut self, client: Conn, places: Vec<Position>) {
         let acknowledged = places.into_iter().map(Into::into).collect();
         self.send(client, Route { path: route::Path::Header.into(), acknowledged, ..Route::default() });
     }
 
     pub(super) fn ask(&mut self, client: Conn, route: Route, pending: Pending) -> Progress {
-        // Setting `pending` afterwards is safe: even an immediate response is handled only after this call.
+        // It is safe to set `pending` after sending, because even an immediate response is handled only after
+        // this function returns.
         let id = self.send(client, route);
         if let Some(session) = self.sessions.get_mut(&client) {
             session.pending = Some((id, pending));
@@ -124,7 +125,8 @@ impl Chat<'_, '_> {
         Progress::Later
     }
 
-    /// Resolves a typed account name, which may be in nickname form, to the user's name.
+    /// Resolves an account name that the user typed, which may be an escaped IRC nickname, to the user's name
+    /// in the chat.
     fn account(&self, client: Conn, typed: &str) -> String {
         if self.turn.state.find_user(typed).is_some() {
             return typed.to_owned();
@@ -167,7 +169,7 @@ impl Chat<'_, '_> {
         last.collect()
     }
 
-    /// Completes IRC registration. If the client did not use SASL, logs in with the server password that it
+    /// Completes IRC registration. If the client did not use SASL, logs in with the password (`PASS`) that it
     /// sent.
     fn enter(&mut self, client: Conn, entry: &Entry, events: &mut Events) -> Progress {
         if self.user(client).is_some() {
@@ -269,7 +271,8 @@ impl Chat<'_, '_> {
             };
             (name.to_string(), self.channel_name(client, id).unwrap_or_default())
         } else {
-            // The user may exist in another cluster, even if unknown here.
+            // Send the message even if the recipient is unknown here, because they may exist in another
+            // cluster.
             let user = names.find_user(state, to).and_then(|user| state.user(user));
             let name = user.map_or_else(|| names.new_name(to), |user| user.name.to_string());
             if user.is_none() && state.find_user(&name).is_some() {

@@ -21,7 +21,7 @@ use crate::proto::{
 const GROUPS_MAX: usize = 500;
 
 impl Chat<'_, '_> {
-    /// Handles a Route from the chat. Returns `true` if it completes the client's pending request.
+    /// Handles a `Route` from the chat. Returns `true` if it completes the client's pending request.
     pub(super) fn on_route(&mut self, client: Conn, route: Route, events: &mut Events) -> bool {
         let Some(session) = self.sessions.get_mut(&client) else { return false };
         match session.pending.take() {
@@ -116,7 +116,7 @@ impl Chat<'_, '_> {
         events.reply(Event::LoggedIn { account: name, source });
     }
 
-    /// Sends the IRC welcome to a logged-in client, and delivers the Routes that were held back until then.
+    /// Sends the IRC welcome to a logged-in client, and delivers the `Route`s that were held back until then.
     pub(super) fn greet(&mut self, client: Conn, events: &mut Events) {
         let Some(own) = self.user(client).and_then(|user| self.person(client, user)) else {
             return events.reply(Event::Rejected("The user was deleted".to_owned()));
@@ -161,8 +161,9 @@ impl Chat<'_, '_> {
         if let (Some(place), Some(session)) = (place, self.sessions.get_mut(&client)) {
             session.posted(place);
             let has_all = session.has_all_upto(place);
-            // The client's previous acknowledgement may still have been in flight when the message was
-            // accepted. In that case the message was not marked as read.
+            // The chat marks a user's own message as read only if they have read everything before it. If the
+            // client's previous acknowledgement was still in flight, that did not happen, so acknowledge the
+            // message now.
             let mark = self.user(client).and_then(|user| self.turn.state.mark(user, place.conversation));
             if has_all && mark < Some(place.sequence) {
                 self.acknowledge(client, vec![place]);
@@ -321,7 +322,8 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         Pending::Enter | Pending::EnterNew { .. } => events.reply(Event::Rejected(why)),
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
-                // For numeric 437, the web page says that the message can be sent again.
+                // Web clients get the numeric reply 437, on which the web page says that the message can be
+                // sent again.
                 ErrorCode::Unknown | ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
                 ErrorCode::NotFound if !is_channel => 401,
                 ErrorCode::TooLong => 417,

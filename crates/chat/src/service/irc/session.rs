@@ -18,7 +18,7 @@ pub(super) struct Session {
     pub(super) user: Option<(UserId, Arc<str>)>,
     /// Whether the client has been sent the IRC welcome. Until then it gets no messages.
     pub(super) is_greeted: bool,
-    /// Routes that arrived before the welcome was sent.
+    /// The `Route`s that arrived before the welcome was sent.
     pub(super) held: Vec<Route>,
     /// The pending request and its id.
     pub(super) pending: Option<(i64, Pending)>,
@@ -158,7 +158,7 @@ impl Session {
         self.user = Some((user, name));
     }
 
-    /// Records that the user joined a group and cannot see the messages up to `since`.
+    /// Notes that the user has joined a group, and is to be sent only the messages after `since`.
     pub(super) fn joined(&mut self, conversation: ConversationId, since: Sequence) {
         self.sent.entry(conversation).or_insert(since);
     }
@@ -184,8 +184,8 @@ impl Session {
         !is_own
     }
 
-    /// Records that the client confirmed a message. Returns the place up to which it has all messages,
-    /// including its own messages that follow.
+    /// Notes that the client has confirmed a message. Returns the place up to which the client has all
+    /// messages. That place is later than `place` if only the client's own messages follow it.
     pub(super) fn confirmed(&mut self, place: Place) -> Place {
         let (last, confirmed) = self.others.entry(place.conversation).or_default();
         *confirmed = place.sequence.max(*confirmed);
@@ -199,8 +199,9 @@ impl Session {
         is_confirmed && self.sent.get(&conversation) == Some(&sequence)
     }
 
-    /// Extracts the pushed messages that precede the client's own accepted message in its conversation. The
-    /// front sends responses before pushes, so the echo would otherwise overtake them.
+    /// Removes from `routes` the pushed messages that precede the client's own accepted message in its
+    /// conversation, and returns them so that they can be delivered first. The server sends responses before
+    /// pushes, so the echo of the client's message would otherwise overtake them.
     pub(super) fn take_earlier(&self, routes: &mut [Route]) -> Option<Route> {
         let Some((id, Pending::Say { .. })) = &self.pending else { return None };
         let own = routes.iter().find(|route| route.id == *id)?.posted.as_ref()?.position?;
@@ -221,7 +222,8 @@ impl Session {
 
     /// Records that the client's own message was accepted.
     pub(super) fn posted(&mut self, Place { conversation, sequence }: Place) {
-        // The response may overtake older messages from others, so a new conversation starts at 0.
+        // Start an unknown conversation at 0 rather than at this message, because the response may have
+        // overtaken older messages from others.
         let sent = self.sent.entry(conversation).or_default();
         if sequence.0 == sent.0 + 1 {
             *sent = sequence;
@@ -232,7 +234,7 @@ impl Session {
 }
 
 /// How many of the client's own messages are remembered while older ones from others are in flight. Beyond
-/// this limit, some are echoed back.
+/// this limit, the client may be sent some of its own messages again.
 const OWN_MAX: usize = 10_000;
 
 #[cfg(test)]

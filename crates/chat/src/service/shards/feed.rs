@@ -1,5 +1,5 @@
-//! The connection from a front (a client-facing agent) to one shard. It tracks which member of the shard is
-//! in use, and holds the records that were received but not yet applied.
+//! The connection from a front (a client-facing agent) to one shard. It tracks which member (replica) of the
+//! shard is in use, and holds the records that were received but not yet applied.
 //!
 //! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
@@ -123,7 +123,8 @@ impl Feed {
     }
 
     /// Selects the member to use, and returns whether it changed. A working member is replaced by a preferred
-    /// one only while no proposal is in flight (`is_idle`), because a later proposal could overtake it.
+    /// one only while no proposal is in flight (`is_idle`), because a later proposal through the new member
+    /// could overtake the one in flight.
     pub(super) fn choose(&mut self, now: Time, is_idle: bool) -> bool {
         let latest = self.members.values().map(|(_, at)| *at).max().unwrap_or(now);
         self.members.retain(|_, (_, at)| latest <= *at + LAG_MAX);
@@ -148,7 +149,8 @@ impl Feed {
             sent_at.take_if(|at| *at + LAG_MAX < now);
             is_wanted(*token)
         });
-        // A member that has restarted no longer has the rest of this summary.
+        // Start over if the download has stalled: the member may have restarted, and then no longer has this
+        // summary.
         if matches!(&self.stage, Stage::Loading(bytes, at) if !bytes.is_empty() && *at + SUMMARY_TIMEOUT < now)
         {
             self.reload(now);
@@ -265,5 +267,5 @@ const LAG_MAX: Duration = Duration::from_millis(1200);
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUNDS_MAX: usize = 16;
 const COPIES_IN_FLIGHT_MAX: usize = 128;
-/// Each reply can be 1 MiB, and all of them must fit into a link's queue.
+/// The limit is low because each reply can be 1 MiB, and all replies must fit into a link's queue.
 const READS_IN_FLIGHT_MAX: usize = 8;

@@ -35,7 +35,8 @@ pub struct ShardFront {
     life: u64,
     /// One feed for each shard known from the configuration or the directory.
     feeds: Vec<Feed>,
-    /// The configured number of shards. `divided` is the highest number that the directory has reported.
+    /// The configured number of shards. `divided` is the highest number of shards that the directory has
+    /// reported.
     configured: usize,
     divided: usize,
     /// Whether the view includes all shards, so that clients can be served.
@@ -334,8 +335,9 @@ impl ShardFront {
             | (_, Some(Command::Shard(ShardCommand::Copy { version, .. }))) => {
                 !view.lacks_directory(*version)
             }
-            // During loading, a summary may be waiting for later directory records, so `After` is ignored. No
-            // client is connected then.
+            // An `After` record waits until the view has reached a position in another shard. It is ignored
+            // during loading, because that shard's summary may itself be waiting for later directory records.
+            // This is safe, because no client is connected then.
             (_, Some(Command::Shard(ShardCommand::After { shard, position }))) if self.is_loaded => {
                 self.feeds.get(*shard).is_none_or(|other| other.position >= *position)
             }
@@ -373,7 +375,7 @@ impl ShardFront {
         }
         self.chat.operator.settle((life, number), Ok(&outcome), &mut self.outputs);
         let is_answered = life == self.life && self.router.applied(&self.chat.state, number, &outcome);
-        // No proposal has the number 0.
+        // If the client must not be answered yet, pass the number 0, which matches no proposal.
         let proposal = (life, if is_answered { number } else { 0 });
         self.in_turn(now, out, |front, turn| drop(front.applied(turn, proposal, &outcome)));
     }
@@ -408,7 +410,7 @@ impl ShardFront {
         self.feeds.iter_mut().for_each(|feed| feed.send_reads(now, out));
     }
 
-    /// Calls the inner server's `Front`, then carries out its outputs.
+    /// Calls the client-facing part (`Front`) of the inner `Messenger`, then carries out its outputs.
     fn in_turn(
         &mut self,
         now: Time,
@@ -423,8 +425,8 @@ impl ShardFront {
         self.carry_out(now, out);
     }
 
-    /// Carries out the inner server's outputs. This must happen before the view changes, because they contain
-    /// ids looked up in it.
+    /// Carries out the inner `Messenger`'s outputs. This must happen before the view changes, because they
+    /// contain ids looked up in it.
     fn carry_out(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         let Messenger { front, state: view, archive, .. } = &mut self.chat;
         for output in self.outputs.drain() {
@@ -432,7 +434,8 @@ impl ShardFront {
                 Output::Propose { record: bytes } => {
                     let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
                     if matches!(record.command, Command::Shard(ShardCommand::Import(_))) {
-                        // The import command resends a part that gets no response.
+                        // No tracking is needed, because `ovid chat import` resends a part that gets no
+                        // response.
                         self.feeds[0].propose(&record, out);
                         continue;
                     }
@@ -468,5 +471,5 @@ const UNSUPPORTED: [(&str, &str); 6] = [
 ];
 const TICK: Duration = Duration::from_millis(500);
 const TICK_LOADING: Duration = Duration::from_millis(100);
-/// Links to the members on one box come up together, so a short delay combines them into one tick.
+/// Links to the members in one server process come up together, so a short delay combines them into one tick.
 const TICK_AFTER_LINK: Duration = Duration::from_millis(10);

@@ -249,7 +249,8 @@ impl Member {
                 (front.fetch, front.summary) = (Some(after), None);
                 self.flush_at = Some(now);
             }
-            // A view cannot follow records from before the chat was sharded.
+            // Send no summary until the chat is sharded, because a view cannot apply the records from before
+            // that.
             Request::Summary { .. } if self.shard == 0 && self.state.shards().is_none() => {}
             Request::Summary { attempt, offset } => {
                 let summary = match front.summary.take() {
@@ -304,8 +305,8 @@ impl Member {
         self.ask_barrier(out);
     }
 
-    /// The front that should write the archive, which is the nearest live one. `None` unless this member
-    /// leads the directory.
+    /// The front that should write the archive, which is the nearest live one, that is, the one that gives
+    /// this member the best rank. `None` unless this member leads the directory.
     fn archiver(&self, now: Time) -> Option<Peer> {
         let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_LEASE);
         let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();
@@ -349,8 +350,9 @@ pub(super) const ARCHIVER_LEASE: Duration = Duration::from_secs(3);
 const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The approximate memory overhead of a buffered record.
 const RECORD_OVERHEAD_BYTES: usize = 96;
-/// A reply is closed once it reaches this size, so its last record may exceed it.
+/// No more records are added to a reply once it reaches this size. The last record may take it past this
+/// size.
 const REPLY_BYTES: usize = 1024 * 1024;
 const SCANS_MAX: usize = 4096;
-/// A group's member list must fit into one record.
+/// The highest allowed value of `members_max`, because a chat group's member list must fit into one record.
 const MEMBERS_LIMIT: usize = 50_000;

@@ -42,8 +42,8 @@ struct Lane {
     /// The number of proposals in flight. `last` describes the most recent one.
     in_flight: usize,
     last: Option<(Track, Option<Numbered>)>,
-    /// A client instance that has sent its first message but is not known to any shard yet. It is new, rather
-    /// than forgotten.
+    /// A client instance that has sent its first message but is not known to any shard yet. This marks it as
+    /// new, rather than forgotten.
     new_instance: Option<(UserId, ClientInstance)>,
 }
 
@@ -155,8 +155,8 @@ impl Router {
         self.sent.values().all(|sent| sent.shard != shard)
     }
 
-    /// Shortens the deadlines of the proposals sent to a member that is no longer in use. Proposals that
-    /// reached the log will be applied soon, and the others are lost.
+    /// Shortens the deadlines of the proposals sent to a member that is no longer in use. Waiting longer is
+    /// pointless: proposals that reached the log will be applied soon, and the others are lost.
     pub(super) fn member_lost(&mut self, now: Time, shard: usize) {
         for sent in self.sent.values_mut().filter(|sent| sent.shard == shard) {
             sent.until = sent.until.min(now + MEMBER_LOST_TIMEOUT);
@@ -176,7 +176,8 @@ impl Router {
             {
                 self.bytes -= bytes;
                 lane.bytes -= bytes;
-                // An earlier transmission of a numbered message may have been accepted.
+                // This proposal was never sent. Its outcome is still unknown if it is a numbered message,
+                // because an earlier transmission may have been accepted.
                 let why = if numbered(&record.command).is_some() { unknown() } else { Refusal::Busy };
                 self.results.push_back((record.number, Err(why)));
             }
@@ -348,8 +349,8 @@ fn changed_group(command: &Command) -> Option<ConversationId> {
     }
 }
 
-/// Slightly shorter than the front's request timeout, so that a proposal that was never sent is not answered
-/// with "unknown".
+/// How long a proposal may wait for its outcome. This is slightly shorter than the front's request timeout,
+/// so that a proposal that was never sent can be answered with "busy" instead of "unknown".
 const PROPOSAL_TIMEOUT: Duration = Duration::from_millis(4400);
 const MEMBER_LOST_TIMEOUT: Duration = Duration::from_millis(400);
 /// The limits on the bytes of proposals without an outcome, per front and per connection.

@@ -25,11 +25,12 @@ pub(super) struct Clients {
 pub(super) struct Client {
     /// The next expected message number.
     next: u64,
-    /// The number of the log record that last used this instance. It is not updated while no other instance
-    /// is used in between. In a shard this is a Lamport timestamp.
+    /// The number of the log record that last used this instance. Only the order among instances matters, so
+    /// it is not updated while this instance is already the most recently used. In a shard this is a Lamport
+    /// timestamp.
     used: u64,
-    /// The most recent permanently rejected messages, in ascending order, so that a retransmission is not
-    /// reported as accepted.
+    /// The most recent permanently rejected messages, in ascending order. They are kept so that a
+    /// retransmission is not reported as accepted.
     refused: VecDeque<Run>,
     /// The results of messages up to this number are forgotten.
     forgotten: u64,
@@ -254,7 +255,7 @@ impl Encoded for Client {
     }
 }
 
-/// The maximum number of rejected runs remembered per client instance.
+/// The maximum number of `Run`s of rejected messages that are remembered per client instance.
 const REFUSED_MAX: usize = 64;
 /// The maximum number of client instances remembered per user.
 const INSTANCES_PER_USER_MAX: usize = 256;

@@ -70,8 +70,8 @@ impl Conversation {
         self.time_ms
     }
 
-    /// Whether the last page starts earlier than the page before it, which means that the clock was wrong for
-    /// one of them.
+    /// Whether the last page starts at an earlier time than the page before it, which means that the clock
+    /// was wrong for one of them.
     pub(super) fn is_behind(&self) -> bool {
         let mut begin = self.pages.iter().rev().map(|page| page.time_ms);
         begin.next().zip(begin.next()).is_some_and(|(last, before)| last < before)

@@ -1,13 +1,12 @@
-//! Applies the parts of a file import.
-//!
-//! The *directory* is the first shard, which holds all users and conversations.
+//! Applies the parts of a file import. A *part* is a piece of an export file that fits into one log record.
 //!
 //! Import progress is kept forever, so repeating an import does not bring back deleted users and groups, or
 //! members who have left.
 //!
-//! In a sharded chat only the directory takes imports. If two users already have their conversation in
-//! another shard, each gets a *closed copy* of the imported conversation, as if the other user had
-//! unregistered.
+//! In a sharded chat, only the *directory* accepts imports. This is the first shard, which holds all users
+//! and conversations. If two users already have their conversation in another shard, the imported messages
+//! cannot be added to it. Instead, each user gets a *closed copy* of the imported conversation, which looks
+//! as if the other user had unregistered.
 
 use std::collections::BTreeMap;
 
@@ -221,7 +220,7 @@ impl State {
                 self.begin_conversation(Kind::Foreign { user, cluster, name, is_group: *is_group }, &[user])
             }
         };
-        // Messages keep their numbers.
+        // Start the numbering where the file does, so that the messages keep their numbers.
         let conversation = self.conversations.get_mut(&id).expect("the conversation was just created");
         conversation.last = Sequence(header.start);
         for member in &mut conversation.members {
@@ -272,8 +271,8 @@ impl State {
         for Text { number, author, author_name, time_ms, timestamp, payload } in texts {
             let sender = author.and_then(|key| self.user_from_file(key));
             let name = sender.map_or_else(|| author_name.into(), |user| self.users[&user].name.clone());
-            // Clients deduplicate by a message's place in its source cluster, so give each message a unique
-            // one.
+            // Clients deduplicate a message from another cluster by its place there, so invent a unique place
+            // for each such message.
             let there =
                 (sender.is_none() && matches!(header.form, Form::Foreign { .. })).then_some(RemotePlace {
                     cluster: Some(ClusterIdentity(header.key.0)),

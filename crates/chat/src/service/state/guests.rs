@@ -1,5 +1,5 @@
-//! Guests: users whose home cluster vouches for them. Each guest also has a local user, so that they can log
-//! in and receive messages.
+//! Guests: users whose account is in another cluster, their *home*, which vouches for them. Each guest also
+//! has a local user entry, so that they can log in and receive messages here.
 
 use ovid_agent::codec::encoded;
 

@@ -48,7 +48,7 @@ pub(super) struct Imports {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Import {
     progress: Progress,
-    /// The places of the first few unread messages and of the last one, in ascending order.
+    /// The places of the first few unread messages and of the last unread message, in ascending order.
     unread: Vec<ImportedPlace>,
 }
 
@@ -104,7 +104,8 @@ impl Imports {
         keys
     }
 
-    /// Records that the source message `there` was imported at `here`, or skipped if `here` is `None`.
+    /// Notes that the message with the sequence number `there` in the source cluster was imported at the
+    /// place `here`, or skipped if `here` is `None`.
     fn note_import(&mut self, key: &ImportKey, there: Sequence, here: Option<Place>) {
         let import = self.all.entry(key.clone()).or_default();
         import.progress.upto = there;

@@ -10,7 +10,8 @@ pub struct Limits {
     /// The maximum size of a message's payload, in bytes.
     pub payload_bytes_max: usize,
     /// The maximum number of messages after the recipient's read mark in a direct conversation, including the
-    /// recipient's own. In a group, older messages simply stop counting as unread.
+    /// recipient's own. Further messages are rejected. A group has no such limit; instead, its older messages
+    /// stop counting as unread.
     pub unread_max: u64,
     /// The number of messages kept per conversation. Older ones are removed a page at a time.
     pub history_max: u64,
@@ -21,8 +22,8 @@ pub struct Limits {
     pub members_max: usize,
     /// The maximum number of client instances remembered. The least recently used are forgotten first.
     pub clients_max: usize,
-    /// The memory limit for open pages (the tails of conversations), in bytes. If a conversation's page is
-    /// closed early, its next message starts a new row.
+    /// The memory limit for open pages (the tails of conversations), in bytes. Beyond this limit, pages are
+    /// closed before they are full, and the conversation's next message starts a new page.
     pub open_bytes_max: usize,
 }
 
@@ -45,8 +46,8 @@ pub(in crate::service) const EMAIL_BYTES_MAX: usize = 254;
 pub(in crate::service) const TIMESTAMP_BYTES_MAX: usize = 128;
 
 impl Default for Limits {
-    /// The limits in effect until the log sets others. All servers must agree on them, so these numbers must
-    /// never change.
+    /// The limits in effect until the log sets others. All servers must agree on them whichever version they
+    /// run, so these numbers must never change.
     fn default() -> Self {
         Self {
             payload_bytes_max: 64 * 1024,

@@ -34,7 +34,7 @@ pub enum Effect {
     },
     /// A user's password was changed.
     PasswordChanged(UserId),
-    /// A message was added to a conversation. Its row may not be written yet.
+    /// A message was added to a conversation. It may not be in the snapshot on disk yet.
     Posted { conversation: ConversationId, message: Stored },
     /// The message was accepted by an earlier record.
     Repeated,
@@ -85,8 +85,8 @@ pub enum Refused {
     /// The user has no permission.
     #[error("only members of the group may do that, and some changes are reserved for its creator")]
     Forbidden,
-    /// The recipient has too many unread messages. The message number is not consumed, so the message can be
-    /// retried.
+    /// The recipient has too many unread messages. The client's number for the message is not consumed, so
+    /// the message can be retried.
     #[error("the receiver has too many unread messages")]
     InboxFull,
     /// Another limit was reached. The message number is not consumed.

@@ -1,5 +1,5 @@
 //! A page: one snapshot row (a key-value pair on disk) that holds consecutive messages of a conversation.
-//! [`Pages`](super::pages::Pages) manages their life cycle.
+//! [`Pages`](super::pages::Pages) manages the life cycle of pages.
 
 use bytes::Bytes;
 use ovid_agent::WireError;

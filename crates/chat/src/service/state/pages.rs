@@ -30,8 +30,8 @@ pub(super) struct Pages {
     closed_bytes: usize,
     /// The number of stored pages, in memory or not.
     pub(super) kept: usize,
-    /// The pages of deleted conversations. They are removed in order of conversation id, so that a restored
-    /// server removes them in the same order.
+    /// The pages of deleted conversations that have yet to be removed. They are removed in order of
+    /// conversation id, so that a restored server removes them in the same order as the others.
     to_remove: BTreeMap<ConversationId, VecDeque<Sequence>>,
     /// Pages removed since the last snapshot.
     removed: Vec<(ConversationId, Sequence)>,
@@ -84,8 +84,9 @@ impl Pages {
         self.trim(id, conversation, history_max);
     }
 
-    /// Closes a conversation's open page. This is needed at clock jumps: time must not decrease within a
-    /// page, and a page started with a clock far in the past must not get messages with the correct time.
+    /// Closes a conversation's open page. This is needed when the clock jumps, for two reasons. Time must not
+    /// decrease within a page. And a page that was started while the clock was far in the past must not get
+    /// messages with the correct time.
     pub(super) fn close_open(&mut self, id: ConversationId, conversation: &mut Conversation) {
         if let Some(page) = conversation.open.take() {
             self.open_bytes -= page.accounted_bytes();
@@ -238,8 +239,9 @@ impl Pages {
 }
 
 const PAGE_MESSAGES_MAX: usize = 64;
-/// Just below 16 KiB, so that the row with its key and checksum fills the space that the database allocates
-/// for it. A 4 KiB row would fill only half of its allocation.
+/// The size limit of a page. It is just below 16 KiB, so that the row with its key and checksum fills the
+/// space that the database allocates for it. By contrast, a 4 KiB row would fill only half of
+/// its allocation.
 const PAGE_BYTES_MAX: usize = 16_000;
 /// How many pages of deleted conversations are removed per record.
 const SWEPT_MAX: usize = 16;

@@ -45,7 +45,8 @@ impl State {
         taken
     }
 
-    /// Consumes the number of a message that its server has rejected.
+    /// Consumes the client's number for a message that its server has rejected, so that the client's later
+    /// messages can be accepted.
     pub(super) fn refuse(
         &mut self,
         from: UserId,
@@ -87,7 +88,8 @@ impl State {
         effects
     }
 
-    /// Closes open pages beyond the limit.
+    /// Closes the oldest open pages (the in-memory tails of conversations) until the rest fit the memory
+    /// limit.
     pub(super) fn evict(&mut self) {
         let Self { pages, conversations, limits, dirty, .. } = self;
         pages.evict(conversations, limits, |id, conversation| dirty.conversation(id, Some(conversation)));
@@ -198,8 +200,9 @@ impl State {
 }
 
 /// The time to store for a message proposed at `at_ms`, given the previous message's time `last_ms`. Small
-/// clock skew between servers must not make times decrease. If `last_ms` is far ahead, however, that clock
-/// was wrong and the new message keeps its own time. A clock that was never set is ignored.
+/// clock skew between servers must not make times decrease. If `last_ms` is far ahead, however, it came from
+/// a wrong clock, and the new message keeps its own time. If `at_ms` comes from a clock that was never set,
+/// it cannot lower the time.
 pub(super) fn next_message_time(last_ms: u64, at_ms: u64) -> u64 {
     let is_set = at_ms >= CLOCK_SET_FROM_MS;
     if is_set && last_ms > at_ms + CLOCK_SKEW_MS_MAX { at_ms } else { last_ms.max(at_ms) }

@@ -48,7 +48,7 @@ pub struct Messages {
     /// The messages, in sequence order.
     pub messages: Vec<Stored>,
     /// Where to continue: the next [`ReadRequest::from`], or [`ReadRequest::upto`] when reading backwards.
-    /// `None` at the end of the range. More may follow even if `messages` is empty.
+    /// `None` at the end of the range. More messages may follow even if `messages` is empty.
     pub next: Option<Sequence>,
 }
 
@@ -132,9 +132,9 @@ impl<'a> RangeReader<'a> {
         let pages = &conversation.pages;
         let mut first = wanted.from.max(Sequence(since.0 + 1)).max(conversation.first());
         let mut last = wanted.upto.min(conversation.last);
-        // The first message of the time range may be on the page just before the first page that starts
-        // within the range. Pages are scanned linearly, because a wrong clock can leave them out of time
-        // order.
+        // Narrow the range to the pages that can hold the requested times. The first such message may be on
+        // the last page that starts before `since_ms`. Pages are scanned linearly, because a wrong clock can
+        // leave them out of time order.
         let later = pages.iter().position(|page| page.time_ms >= wanted.since_ms).unwrap_or(pages.len());
         let begin = pages.iter().take(later).max_by_key(|page| page.time_ms).or(pages.front())?;
         first = first.max(begin.first);

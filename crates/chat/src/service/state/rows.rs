@@ -3,16 +3,18 @@
 //! Each key is a prefix followed by ids. Each item below gives the parts of a key and, after the colon, the
 //! value:
 //! - `F`, source key: the user or conversation created by a file import, and its import progress.
-//! - `Sc`, conversation: in shards other than the first, the version of the conversation's copy.
-//! - `Sn`: in the first shard, the number of shards and the directory's version.
-//! - `Sr`, conversation: in the first shard, the roster of a conversation stored in another shard.
+//! - `Sc`, conversation: in shards other than the first, the version of that shard's copy of the
+//!   conversation.
+//! - `Sn`: in the first shard, the number of shards and the version of the directory (the first shard's list
+//!   of users and conversations).
+//! - `Sr`, conversation: in the first shard, the shard and members of a conversation stored in another shard.
 //! - `c`, conversation: its kind, the number and time of its last message, and the stamp of its open page.
 //! - `h`, user: a guest's home cluster (tag and identity) and their user id there.
 //! - `i`, user, client instance: the next message number, the time of last use, the rejected messages, and
 //!   the number up to which results are forgotten.
 //! - `k`: the cluster key.
 //! - `l`: the limits.
-//! - `m`, conversation, first message: a page.
+//! - `m`, conversation, first message: a page (a run of consecutive messages).
 //! - `n`: the row format, and the total counts of records, users, conversations and opened pages.
 //! - `r`, conversation, user: a member's read mark, and the last message before they joined.
 //! - `u`, user: the name, email address and password hash.
@@ -141,8 +143,9 @@ impl State {
         if last { self.restored() } else { Ok(()) }
     }
 
-    /// Serialises the state for a front's view, as a sequence of row keys and values. Omits the messages and
-    /// the progress of imports from other clusters.
+    /// Serialises the state as a sequence of row keys and values, from which a client-facing agent of a
+    /// sharded chat builds its view of the state. Omits the messages and the progress of imports from other
+    /// clusters.
     pub(in crate::service) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
         let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
@@ -292,7 +295,7 @@ impl State {
         };
         self.pages.kept += 1;
         conversation.pages.push_back(PageStart { first, time_ms: page_time(bytes)? });
-        // Only the last page can be open.
+        // Only the last page can be open, so each later page replaces the bytes of the one before it.
         if let Some(page) = &mut conversation.open {
             page.bytes.clear();
             page.bytes.extend_from_slice(bytes);
@@ -306,7 +309,7 @@ impl State {
             self.names.insert(Arc::clone(&user.name), NameOwner::User(*id));
         }
         for (id, conversation) in &mut self.conversations {
-            // A shard that holds copies has no users.
+            // Skip this in shards other than the first, which hold copies of conversations but no users.
             for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
                 let user = self.users.get_mut(&member.user);
                 user.ok_or_else(|| {

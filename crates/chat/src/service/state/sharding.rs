@@ -8,8 +8,8 @@
 //! - A conversation stays in the shard in which it was created.
 //! - A copy's version only increases, and is kept after the conversation is deleted, so a late update changes
 //!   nothing.
-//! - A closed conversation consumes no message numbers, because its name may now refer to a conversation in
-//!   another shard.
+//! - A conversation that is closed (accepts no more messages) consumes no message numbers, because its
+//!   recipient's name may now refer to a conversation in another shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -51,8 +51,8 @@ pub enum ShardCommand {
         why: Refused,
         newest: ConversationId,
     },
-    /// Updates the copy of a conversation, or deletes it if `kind` is `None`. `joined` holds the version in
-    /// which each member joined.
+    /// Updates the copy of a conversation, or deletes it if `kind` is `None`. `joined` holds the directory
+    /// version in which each member joined.
     Copy {
         conversation: ConversationId,
         version: u64,
@@ -144,7 +144,7 @@ impl State {
     }
 
     /// Whether this directory lacks a change that `shard` has already copied from it. In that case no front
-    /// could apply both logs consistently.
+    /// (client-facing agent) could apply both logs consistently.
     pub(crate) fn is_behind(&self, shard: &Self) -> bool {
         self.lacks_directory(shard.newest_copy())
     }
@@ -165,8 +165,8 @@ impl State {
         self.numbers.records
     }
 
-    /// Whether this chat is sharded but the command is only valid in an unsharded chat. Fronts could not
-    /// follow it.
+    /// Whether this chat is sharded but the command is only valid in an unsharded chat. Such a command is
+    /// rejected, because fronts could not apply it to their views.
     pub(super) fn bypasses_shards(&self, command: &Command) -> bool {
         self.shards().is_some()
             && !matches!(

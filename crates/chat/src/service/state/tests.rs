@@ -181,7 +181,8 @@ impl Server {
     }
 }
 
-/// Applies random commands to a model, a server and, from a random point on, a server restored from its rows.
+/// Applies random commands to a model and a server. From a random point on, also applies them to a second
+/// server that was restored from the first one's rows.
 fn run(seed: u64, steps: u64) {
     let mut rng = Rng::new(seed);
     let mut model = Model::default();

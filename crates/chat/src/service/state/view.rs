@@ -4,8 +4,8 @@
 //! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
 //! A view starts from a summary of each shard, and then follows their logs. Directory records are applied
-//! exactly as in the directory. Only a message's shard can decide whether it is accepted, so its record comes
-//! with a [`Receipt`].
+//! exactly as in the directory. Only the shard that stores a message can decide whether the message is
+//! accepted, so each record comes with a [`Receipt`] that gives the shard's decision.
 //!
 //! **Invariants.**
 //! - The view applies each directory change before the copy update that results from it
@@ -26,7 +26,7 @@ use super::{
     State, Stored, UserId,
 };
 
-/// The state that a view has in addition to the directory's.
+/// The state that a view holds in addition to the directory's state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
     /// The client instances of the other shards.
@@ -236,8 +236,8 @@ impl State {
         Some(refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused))
     }
 
-    /// A client instance's next number across all shards. `None` if a shard may have forgotten a later
-    /// message than the others remember.
+    /// A client instance's next message number across all shards. `None` if one shard may have forgotten the
+    /// instance after accepting a later message than any that the other shards remember.
     pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
         let clients_max = self.limits.clients_max;
@@ -315,7 +315,8 @@ impl State {
         Stored { there, ..self.follow_post(post, sequence, time_ms) }
     }
 
-    /// Sets a conversation's range of messages. A view represents it as a single page.
+    /// Sets a conversation's range of messages. A view stores no messages, so it represents the whole range
+    /// as a single storage page.
     fn move_end(&mut self, id: ConversationId, last: Sequence, time_ms: u64, first: Sequence) {
         let Some(conversation) = self.conversations.get_mut(&id) else { return };
         (conversation.last, conversation.time_ms) = (last, time_ms);

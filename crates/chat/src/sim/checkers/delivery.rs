@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::journal::{ClientId, Observation, Place, Received, Room};
 use super::Rule;
 
-/// Acknowledged messages reach every recipient with a native client, in either cluster. A client that has one
-/// message of a conversation receives all later ones, in that cluster or another.
+/// Messages that a server has acknowledged reach every recipient with a native client, in either cluster. A
+/// client that has one message of a conversation receives all later ones, in whichever cluster it is.
 pub(in crate::sim) struct Delivered {
     members: BTreeMap<String, BTreeSet<String>>,
     /// The users with native clients, which send acknowledgements.
@@ -18,7 +18,7 @@ pub(in crate::sim) struct Delivered {
     /// The cluster in which each message was acknowledged.
     acknowledged: BTreeMap<String, usize>,
     placed: BTreeMap<Place, String>,
-    /// The groups that have all their members.
+    /// The groups to which all their members have been added.
     complete: BTreeSet<(usize, String)>,
     by_user: BTreeSet<(String, String)>,
     by_client: BTreeMap<(ClientId, Room), (String, BTreeSet<u64>)>,
@@ -185,8 +185,8 @@ impl Rule for Delivered {
     }
 }
 
-/// Every message from a surviving client gets a response. Messages sent after all faults have ended are
-/// accepted.
+/// Every message gets a response, unless its client has crashed. Messages sent after all faults have ended
+/// are accepted.
 #[derive(Default)]
 pub(in crate::sim) struct Answered {
     open: BTreeMap<String, ClientId>,

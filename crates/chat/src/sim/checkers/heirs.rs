@@ -12,13 +12,13 @@ pub(in crate::sim) struct Heirs {
     written: BTreeMap<String, (String, String)>,
     /// The cluster in which each message was accepted.
     accepted: BTreeMap<String, usize>,
-    /// The messages that existed when a deletion was requested. Later messages may already be for the name's
-    /// new owner, even before the deletion is confirmed.
+    /// The messages that existed when a deletion was requested. Later messages are left out, because they may
+    /// already be meant for the name's new owner even before the deletion is confirmed.
     pending: BTreeMap<(String, usize), BTreeSet<String>>,
     /// The messages that later owners of a name must not receive, by name and cluster.
     forbidden: BTreeMap<(String, usize), BTreeSet<String>>,
-    /// The clients that are logged in, by user and cluster. Clients of a deleted user may still receive
-    /// messages in flight.
+    /// The clients that are logged in, by user and cluster. A deleted user's clients are removed from here
+    /// and no longer checked, because they may still receive messages that were in flight.
     clients: BTreeMap<(String, usize), BTreeSet<ClientId>>,
 }
 

@@ -7,8 +7,8 @@ use super::super::TAGS;
 use super::super::journal::{ClientId, Observation, Place, Received, Room, Writer};
 use super::Rule;
 
-/// A message is accepted once, in one cluster. In another cluster it has one position for each user for whom
-/// it was fetched. No position holds two messages.
+/// A message is accepted once, in one cluster. In another cluster it has one position for each recipient for
+/// whom it was fetched. No position holds two messages.
 #[derive(Default)]
 pub(in crate::sim) struct Once {
     /// The cluster in which each message was accepted.
@@ -18,9 +18,10 @@ pub(in crate::sim) struct Once {
     places: BTreeMap<(String, usize, Option<String>), Place>,
     texts: BTreeMap<Place, String>,
     writers: BTreeMap<String, String>,
-    /// The names that may have belonged to more than one user, even if the deletion took effect late. A
-    /// message fetched for one owner may be fetched again for the next, and a client that is unaware of the
-    /// change retransmits its pending messages.
+    /// The names that may have belonged to more than one user, because a deletion was requested and may take
+    /// effect at any later time. Their messages may have two positions: a message fetched for one owner may
+    /// be fetched again for the next, and a client that is unaware of the change retransmits its pending
+    /// messages.
     deleted: BTreeSet<String>,
 }
 
@@ -88,7 +89,7 @@ impl Rule for Once {
 }
 
 /// Each connection delivers a conversation's messages in order and without duplicates. A client's messages
-/// are positioned in the order in which it sent them.
+/// get their positions in the order in which it sent them.
 #[derive(Default)]
 pub(in crate::sim) struct Order {
     /// By connection and conversation: the last message that arrived.
@@ -203,8 +204,8 @@ impl Rule for Strangers {
     }
 }
 
-/// A native client shows each received message once, even if several clusters deliver it, and shows a
-/// conversation's messages in order.
+/// A native client (ovid's own) shows each received message once, even if several clusters deliver it, and
+/// shows a conversation's messages in order.
 #[derive(Default)]
 pub(in crate::sim) struct Shown {
     came: BTreeSet<(ClientId, Place, String)>,

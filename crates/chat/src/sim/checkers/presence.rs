@@ -31,8 +31,8 @@ impl Presence {
 }
 
 impl Presence {
-    /// Clients that consider a deleted user online must be notified, because later presence lists omit that
-    /// user.
+    /// Notes which clients are owed an offline notification for a deleted user: those that consider the user
+    /// online. They need the notification, because later presence lists omit that user.
     fn user_deleted(&mut self, gone: &str, cluster: usize) {
         for (client, (at, user)) in &self.online {
             let considers_it_online =
@@ -51,7 +51,7 @@ impl Rule for Presence {
         match seen {
             Observation::LoggedIn { client, user, cluster } => {
                 self.online.insert(*client, (*cluster, user.clone()));
-                // Earlier information may be outdated.
+                // Forget what the client knew before this log-in, because it may be outdated.
                 self.presence.remove(client);
                 self.missing.remove(client);
             }

@@ -21,7 +21,8 @@ pub(in crate::sim) struct Marks {
     placed: BTreeMap<Place, String>,
     /// The positions of fetched messages, by text and by the user for whom they were fetched.
     fetched: BTreeMap<(String, String), BTreeSet<Place>>,
-    /// The groups that have all their members. Earlier messages are not for members who joined later.
+    /// The groups to which all their members have been added. Messages sent before that point need not reach
+    /// every member.
     complete: BTreeSet<(usize, String)>,
     /// The names that may have belonged to more than one user.
     deleted: BTreeSet<String>,
@@ -128,7 +129,8 @@ impl Rule for Marks {
 #[derive(Default)]
 pub(in crate::sim) struct ClassReads {
     visits: BTreeMap<ClientId, Visit>,
-    /// The clients that were told to run the redelivery check.
+    /// The clients that were told to run the redelivery check: log in, send a request, log in again, and
+    /// verify that no message arrives a second time.
     asked: BTreeSet<ClientId>,
 }
 

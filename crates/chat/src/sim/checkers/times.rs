@@ -36,5 +36,6 @@ impl Rule for Times {
     }
 }
 
-/// The tolerance: longer than the rest of a run, and shorter than any injected clock error.
+/// The tolerated error of a timestamp. It is longer than the time that a run continues after the clocks are
+/// corrected, and shorter than any injected clock error.
 const OFF_MS_MAX: i64 = 600_000;

@@ -192,7 +192,7 @@ impl Broken {
         }
     }
 
-    /// Applies the bug to Routes received from another cluster.
+    /// Applies the bug to the `Route`s (protocol frames) received from another cluster.
     fn fetched(&self, conn: Conn, mut routes: Vec<Route>, out: &mut Outbox<MessengerMessage>) -> Vec<Route> {
         for route in &mut routes {
             let acknowledged = places(route);
@@ -215,7 +215,7 @@ impl Broken {
         routes
     }
 
-    /// Applies the bug to Routes received from a client.
+    /// Applies the bug to the `Route`s received from a client.
     fn taken(&self, mut routes: Vec<Route>) -> Vec<Route> {
         if matches!(self.fails, FailsTo::Deduplicate | FailsTo::KeepTheOrder) {
             for route in &mut routes {

@@ -13,8 +13,8 @@ use super::super::{Chat, IRC_PORT, MessengerScenario, SERVERS, Setting, address}
 
 const STEP: Duration = Duration::from_millis(20);
 
-/// An IRC client that sends numbered messages to the other client, each as soon as the previous one is
-/// echoed.
+/// An IRC client that sends numbered messages to the other client. It sends each message as soon as the
+/// server has echoed the previous one.
 struct Client {
     name: &'static str,
     other: &'static str,

@@ -1,5 +1,5 @@
-//! A simulated user with ovid's native client. It carries out the client's outputs, and records both its
-//! network traffic and the events that it reports.
+//! A simulated user with ovid's own (*native*) client. The user carries out the client's outputs, and records
+//! both the client's network traffic and the events that the client reports.
 
 mod group_setup;
 mod pending;
@@ -29,7 +29,7 @@ pub(in crate::sim) struct Native {
     /// The dial number of each connection. `conns` is the inverse.
     dials: BTreeMap<Conn, u64>,
     conns: BTreeMap<u64, Conn>,
-    /// The texts of pending messages, by the client's tickets.
+    /// The unique identifiers of pending messages, by the client's tickets.
     texts: BTreeMap<u64, String>,
     /// Whether the client acknowledges shown messages automatically. If not, this user acknowledges them
     /// later.
@@ -141,8 +141,9 @@ impl Native {
         self.carry_out(now, out);
     }
 
-    /// Schedules a move to the other cluster and back, once all messages that can arrive here have arrived.
-    /// Messages that the other cluster fetched earlier are waiting there.
+    /// Schedules a move to the other cluster and back. The move comes late enough that all messages that can
+    /// arrive in this cluster have arrived. Its purpose is to collect the messages that the other cluster
+    /// fetched earlier, which are waiting there.
     pub(super) fn visit_clusters(&mut self, now: Time) {
         self.set(now, Timer::Away, (AWAY_MS, AWAY_MS));
         self.set(now, Timer::Back, (BACK_MS, BACK_MS));

@@ -131,8 +131,8 @@ proptest! {
             }
         }
         prop_assert_eq!(&cluster.accepted, &sent, "each once, in order");
-        // Acceptances may be reported out of order if an earlier message was accepted with an "unknown"
-        // response.
+        // Sort first: if an accepted message gets the response "unknown", its acceptance is reported only
+        // after a retransmission, and so possibly after later messages.
         accepted.sort_unstable();
         prop_assert_eq!(accepted, (1..=sent.len() as u64).collect::<Vec<_>>());
         prop_assert_eq!(delivered, (1..=cluster.inbox).collect::<Vec<_>>());

@@ -26,7 +26,7 @@ pub(super) struct ClusterConnection {
     pub(super) idle_since: Option<Time>,
     pub(super) next_id: i64,
     pub(super) pulls: BTreeMap<UserId, Pull>,
-    /// Users whose next batch may be proposed.
+    /// Users whose next batch of fetched messages may be proposed to the replicated log.
     pub(super) ready: BTreeSet<UserId>,
     /// The times at which a user's batch must be retried or their subscription renewed.
     pub(super) timers: BTreeSet<(Time, UserId)>,
@@ -49,8 +49,9 @@ impl ClusterConnection {
         }
     }
 
-    /// Subscribes to a user's messages, except unread ones that are already imported. The request also
-    /// carries their read marks, in case those have not been reported yet.
+    /// Subscribes to a user's messages. The request lists the unread messages that are already imported, so
+    /// that the peer skips them. It also carries the read marks of those conversations, in case they have not
+    /// been reported yet.
     pub(super) fn subscribe<M>(&mut self, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
         self.next_id += 1;
         self.pulls.insert(user, Pull::new(self.next_id));

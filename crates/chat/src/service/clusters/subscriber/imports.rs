@@ -1,4 +1,5 @@
-//! Handles the Routes received on an outgoing connection to another cluster, and proposes their messages.
+//! Handles the `Route`s received on an outgoing connection to another cluster, and proposes the chat messages
+//! in them to this cluster's replicated log.
 //!
 //! A `Route` is the protobuf envelope for every request and response of the chat's protocol.
 
@@ -19,7 +20,7 @@ use crate::proto::{MessagesResponse, NetworkDiscoveryPacket, Response, Route};
 use crate::service::{ClusterIdentity, Command, Effect, Origin, Outcome, Place, Refused, State, UserId};
 
 impl Subscriber {
-    /// Handles one Route. Returns `None` if it is malformed or unexpected.
+    /// Handles one `Route`. Returns `None` if it is malformed or unexpected.
     pub(super) fn route<M>(
         &mut self,
         now: Time,
@@ -161,7 +162,7 @@ impl Subscriber {
         }
     }
 
-    /// Notifies another cluster that a user has read its messages here.
+    /// Notifies another cluster that a user has read, in this cluster, messages that came from there.
     pub(in crate::service::clusters) fn read<M>(
         &self,
         user: UserId,

@@ -1,4 +1,5 @@
-//! Sends account queries to other clusters and combines their responses.
+//! Sends account queries to other clusters and combines their responses. An account query asks whether a
+//! cluster holds a user's account, or whether a password is correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

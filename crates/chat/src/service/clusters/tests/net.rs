@@ -31,7 +31,7 @@ pub(super) struct Net {
     servers: Vec<Server>,
     ends: BTreeMap<Conn, End>,
     conns: u64,
-    /// All Routes that were sent, each with the server that sent it.
+    /// All `Route`s that were sent, each with the server that sent it.
     pub(super) sent: Vec<(usize, Route)>,
 }
 
@@ -366,7 +366,8 @@ impl Net {
         if self.notify(server, &NetworkEvent::Frames { conn, frames: frames.clone() }) {
             return;
         }
-        // Do what a server does with a Route on a connection that has not logged in.
+        // Adopt the connection, as a server does when a cluster's handshake arrives on a connection that has
+        // not logged in.
         assert!(!adopted);
         let route = Route::decode(frames.last().expect("one frame")).expect("a Route");
         let Some(Payload::NetworkDiscoveryPacket(packet)) = route.payload else { panic!("{route:?}") };

@@ -1,4 +1,5 @@
-//! Tests with class clients, which never acknowledge and parse length prefixes as fields.
+//! Tests with class clients, which never acknowledge messages, and which parse length prefixes as protobuf
+//! fields.
 //!
 //! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
 //! `docs/compatibility.md`.
@@ -12,8 +13,8 @@ use crate::proto::{ErrorCode, Message, Route, message, messages_request};
 
 const QUIRKS: &str = r#"{"quirks": true}"#;
 
-/// Parses the result of one `recv` as those clients do: including the length prefixes, and skipping invalid
-/// fields.
+/// Parses the result of one `recv` as a class client does: it treats the length prefixes as protobuf data,
+/// and skips invalid fields.
 pub(super) fn lenient(mut bytes: &[u8]) -> Route {
     let mut clean = Vec::new();
     while !bytes.is_empty() {
@@ -39,7 +40,7 @@ pub(super) fn lenient(mut bytes: &[u8]) -> Route {
             }
             other => panic!("no field of these messages is a {other:?}"),
         }
-        // Skip a varint in a field that has another type.
+        // Drop a varint if the schema gives its field another type. Only fields 1 and 2 are varints.
         if kind == WireType::LengthDelimited || field <= 2 {
             clean.extend_from_slice(&before[..before.len() - bytes.len()]);
         }
@@ -136,7 +137,7 @@ proptest! {
             for text in batch {
                 cluster.send(ann, &post("bob", text, None));
             }
-            // Simulate one `recv` that returns the frames of several turns.
+            // Simulate one `recv` that returns the frames of several batches.
             bytes.extend(cluster.bytes(bob));
         }
         let texts: Vec<String> = messages_of(lenient(&bytes)).into_iter().map(|Message { payload, .. }| payload).collect();

@@ -1,4 +1,4 @@
-//! Tests with the one class client that has no passwords and ignores responses.
+//! Tests with a particular class client, which logs in without a password and ignores responses.
 //!
 //! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
 //! `docs/compatibility.md`.

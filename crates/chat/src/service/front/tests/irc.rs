@@ -57,7 +57,7 @@ fn messages_wait_until_the_client_has_confirmed_them_and_come_only_once() {
     confirm(&mut cluster, bob, &lines);
     cluster.ask(ann, post("bob", "two", None));
     assert!(cluster.irc(bob, "").iter().any(|line| line.ends_with(":two")));
-    // The connection is lost before the client has confirmed.
+    // The connection is lost before the client has confirmed the message "two".
     cluster.close(bob);
     cluster.ask(ann, post("bob", "three", None));
     let (bob, lines) = log_in(&mut cluster, 1, "bob", "sesame");

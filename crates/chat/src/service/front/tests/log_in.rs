@@ -75,7 +75,7 @@ fn wrong_passwords_delay_further_log_ins_with_the_same_name() {
     assert_eq!(cluster.routes(client), []);
     let ping = Route { path: route::Path::Ping.into(), ..Route::default() };
     assert_eq!(code(&cluster.ask(client, ping)), ErrorCode::None, "pings do not wait");
-    // The password is checked one simulated step after the delay expires.
+    // Advance slightly past the throttling delay, after which the password is checked.
     cluster.advance(1_100);
     let answers = cluster.routes(client);
     assert_eq!(answers.iter().map(code).collect::<Vec<_>>(), [ErrorCode::None; 2], "{answers:?}");

@@ -153,7 +153,8 @@ fn acknowledging_read_messages_again_notifies_only_that_session() {
     cluster.acknowledge(bob, &messages);
     cluster.advance(100);
     assert_eq!(all.map(|client| notified(&mut cluster, client)), [read(3), read(3), read(3), vec![]]);
-    // The session gets the current mark immediately, and nothing is proposed.
+    // A repeated acknowledgement is answered with the current read mark immediately, without a proposal to
+    // the log.
     cluster.is_up = false;
     cluster.acknowledge(again, &messages[..2]);
     cluster.acknowledge(class, &messages);

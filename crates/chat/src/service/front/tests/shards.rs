@@ -28,7 +28,7 @@ fn chat(limits: &str) -> (Host, [Client; 3]) {
     (host, users)
 }
 
-/// A chat in which ann and bob are in the group tea, stored in shard `ONE`.
+/// A chat in which ann and bob are in the group `tea`, which is stored in shard `ONE`.
 fn group() -> (Host, [Client; 3]) {
     let (mut host, users) = chat("{}");
     host.done(users[0], change(Action::Create, ""));
@@ -98,7 +98,8 @@ fn a_retransmitted_message_does_not_also_reach_the_next_owner_of_a_name() {
 fn a_late_refusal_does_not_contradict_the_shard_that_has_accepted_the_message() {
     let (mut host, [ann, ..]) = chat("{}");
     let (again, _) = host.log_in(FAR, "ann");
-    // The name lookup becomes final only once the last shard has responded.
+    // The verdict that there is no user `dan` becomes final only once every shard has responded, so hold back
+    // one shard's response.
     host.held.insert((TWO, NEAR));
     host.send(ann, post("dan", "hello", Some(1)));
     host.held = [(NEAR, DIRECTORY)].into();

@@ -36,8 +36,8 @@ fn clocks_that_differ_a_little_or_were_never_set_do_not_turn_time_back() {
 
 #[test]
 fn a_time_range_is_found_although_a_clock_was_wrong() {
-    // Ten hours of messages, one per minute. In the middle, every tenth clock reading is far ahead, and later
-    // every tenth is an hour behind.
+    // Ten hours of messages, one per minute. From minute 200 to 300, every tenth clock reading is far ahead.
+    // From minute 300 to 400, every tenth is an hour behind.
     let at = |minute: u64| NOW + minute * 60_000;
     let proposed: Vec<u64> = (0..600)
         .map(|minute| match minute {

@@ -1,4 +1,5 @@
-//! Tests how local read marks map to read progress in the source cluster.
+//! Tests with messages imported from another cluster (the *source* cluster): how local read marks map to the
+//! read progress that is reported to that cluster.
 
 use super::*;
 
@@ -8,7 +9,7 @@ fn west() -> Origin {
     Origin { tag: "west".into(), identity: None }
 }
 
-/// Imports messages from a user in the west, with these source sequence numbers.
+/// Imports messages from a user in the cluster `west`, with these source sequence numbers.
 fn import(state: &mut State, ann: UserId, sequences: impl Iterator<Item = u64>, sender: &str) -> Outcome {
     let imported = |sequence| Imported {
         place: Place { conversation: THERE, sequence: Sequence(sequence) },

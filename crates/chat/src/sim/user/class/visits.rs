@@ -14,8 +14,8 @@ pub(super) enum Visit {
     None,
     First,
     Requested,
-    /// The client sends messages until one is accepted. By then, everything proposed long before is in the
-    /// log.
+    /// The client sends messages until one is accepted. That shows that the log is working, so the read mark,
+    /// which was proposed long before, is committed too.
     Writing,
     Written,
     Second,
@@ -70,6 +70,6 @@ impl Class {
     }
 }
 
-/// The time after which a read mark has certainly been proposed. Proposals without a result are retried after
-/// 5 s.
+/// The time after which a read mark has certainly been proposed. It allows for one retry, which happens if a
+/// proposal has no result after 5 s.
 const COUNTED_AFTER_MS: u64 = 8_000;

@@ -1,4 +1,5 @@
-//! Creates a group with its members in each cluster.
+//! Tracks the requests with which a simulated user creates a group and adds its members, once in each
+//! cluster.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -53,7 +54,7 @@ impl GroupSetup {
         self.clusters.get(&cluster)?.left.front().cloned()
     }
 
-    /// Records that a request's outcome is unknown.
+    /// Notes that a request's outcome is unknown.
     pub(super) fn record_unknown_outcome(&mut self, cluster: usize) {
         if let Some(progress) = self.clusters.get_mut(&cluster) {
             progress.has_unknown_outcome = true;

@@ -129,7 +129,7 @@ impl Native {
                     None => self.observer.record(Observation::HistoryRead(looked)),
                 }
             }
-            // The servers report that there is no such conversation.
+            // There is no such conversation, so record the history as it has been read so far.
             (PendingRequest::History(looked, _), Answer::Failed { code: ErrorCode::NotFound, .. }) => {
                 self.observer.record(Observation::HistoryRead(looked));
             }

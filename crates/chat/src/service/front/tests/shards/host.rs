@@ -1,5 +1,5 @@
-//! A test host for two fronts and three single-member shards, which can hold back the messages on individual
-//! links.
+//! A test harness that runs two fronts and three single-member shards. It can hold back the messages on
+//! individual links.
 //!
 //! *Fronts* are the client-facing agents of a sharded chat.
 
@@ -20,7 +20,8 @@ use crate::proto::{ErrorCode, Route};
 use crate::service::MessengerMessage;
 use crate::service::shards::{Member, ShardFront};
 
-/// The agents' ids. New conversations are assigned round-robin to `ONE`, `TWO` and `DIRECTORY`.
+/// The agents' ids. `DIRECTORY`, `ONE` and `TWO` are the shards, and `NEAR` and `FAR` are the fronts. New
+/// conversations are assigned round-robin to `ONE`, `TWO` and `DIRECTORY`.
 pub(super) const DIRECTORY: u32 = 0;
 pub(super) const ONE: u32 = 1;
 pub(super) const TWO: u32 = 2;

@@ -1,5 +1,6 @@
-//! Tests of file imports into a sharded chat. The first shard (the directory) and every front's view of the
-//! state must reach the same decisions.
+//! Tests of file imports into a sharded chat. Each import is applied both by the first shard (the directory)
+//! and by every front (client-facing agent) to its own view of the state, and all of them must reach the same
+//! decisions.
 
 use super::*;
 use crate::service::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
@@ -51,7 +52,7 @@ fn an_import_continues_at_a_front_that_started_midway() {
         let all = messages_of(host.done(bob, history()));
         assert_eq!(all.len(), 4, "{all:?}");
     }
-    // Later conversations are again distributed across the shards.
+    // After the import, new conversations are still distributed across the shards.
     host.done(ann, post("cyd", "spread", None));
     assert!(String::from_utf8_lossy(&host.logs[&TWO]).contains("spread"));
 }
@@ -66,7 +67,8 @@ fn users_with_a_conversation_in_another_shard_get_closed_copies() {
     assert!(import(&mut host, FAR, "check", vec![direct(&[])]).contains(r#""upto":6"#));
     host.done(ann, post("bob", "still here", None));
     assert!(String::from_utf8_lossy(&host.logs[&ONE]).contains("still here"));
-    // The import continues into bob's copy, although the conflict that caused the copy is gone.
+    // Ann and bob already had a conversation in another shard, so each got a separate copy of the imported
+    // one. Deleting ann removes that conflict, but the import still continues into bob's copy.
     host.done(ann, user_route("ann", None, user::Action::Delete));
     assert_eq!(import(&mut host, FAR, "apply", vec![direct(&[6, 7])]), "ok applied");
     let mut texts = host.texts(bob);

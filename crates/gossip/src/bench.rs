@@ -63,13 +63,13 @@ struct Sample {
     false_deaths: usize,
 }
 
-/// The timeout for every wait.
+/// The timeout for each wait for members to notice a join, an event or a failure.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay between starting one member and the next.
 const START_INTERVAL: Duration = Duration::from_millis(10);
-/// Serf's first push/pull state sync happens after 30 s. Wait for it, so that the idle bandwidth does not
-/// include it.
+/// Serf's first push/pull state sync happens after 30 s. The benchmark waits this long before it measures the
+/// idle bandwidth, so that this sync is not counted.
 const WARM_UP: Duration = Duration::from_secs(35);
 /// The cluster's encryption key, in base64.
 const KEY: &str = "b3ZpZCBiZW5jaCBnb3NzaXAga2V5IG9mIDMyIGJ5dGU=";
@@ -230,7 +230,8 @@ impl Program {
         }
     }
 
-    /// The log text that marks a join, and the number of members for which a member logs no join.
+    /// The log text that marks a join, and the number to add to the count of such lines to get the cluster
+    /// size. That number is 1 for ovid, because an ovid member does not log its own join.
     fn joined(&self) -> (&'static str, usize) {
         match self {
             Self::Ovid(_) => ("member joined name=m", 1),

@@ -56,8 +56,8 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// The daemons must agree within this time after the last fault. Members that have lost contact try to
-/// reconnect at least every 15 s.
+/// The daemons must agree within this time after the last fault. The limit leaves time for members that have
+/// lost contact, which try to reconnect at least every 15 s.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 /// The timeout for all daemons to start and discover each other.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

@@ -62,7 +62,7 @@ pub use self::settings::check_overlay_name;
 use self::settings::{OverlaySettings, Settings};
 use self::storage::Storage;
 
-/// The agent `gossip`.
+/// The gossip daemon as an agent (a state machine without I/O). Its type in configuration files is `gossip`.
 pub struct Gossip {
     settings: Settings,
     rng: Rng,
@@ -78,7 +78,7 @@ pub struct Gossip {
     /// Client requests waiting for their change to be persisted, by the change's token.
     waiting: BTreeMap<u64, Pending>,
     changes: u64,
-    /// When member addresses are next persisted.
+    /// The next time at which member addresses are persisted.
     persist_members_at: Time,
 }
 
@@ -284,7 +284,7 @@ impl Gossip {
         if let Some(bridge) = &mut self.bridge {
             bridge.leave(now);
         }
-        // Flush now: if `stop` follows, nothing more is sent.
+        // Flush now, because nothing more is sent if the caller then calls `out.stop()`.
         self.flush_bridge(now, out);
         self.persist_changes(out);
     }

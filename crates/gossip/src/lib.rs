@@ -1,4 +1,5 @@
-//! The gossip daemon: membership, service discovery, health checks and events. [`daemon`] is the agent.
+//! The gossip daemon: membership, service discovery, health checks and events. [`daemon`] contains the daemon
+//! itself, written as an agent (a state machine without I/O).
 
 pub mod bench;
 pub mod chaos;

@@ -102,7 +102,7 @@ impl Service for Daemons {
         let mut handled = self.handled.lock().unwrap_or_else(PoisonError::into_inner);
         let starts = handled.starts.entry(peer).or_default();
         *starts += 1;
-        // A host's clock may be behind after a restart.
+        // Set the clock back by up to two seconds, because a host's clock may be behind after a restart.
         let calendar = Calendar::new(1_700_000_000_000 - *starts % 3 * 1000);
         let id = peer.to_string();
         let mut setup = Setup::new(&id, &attrs, &[], seed).with_calendar(calendar);

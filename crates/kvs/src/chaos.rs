@@ -40,7 +40,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     run_on(&mut Engine::default(), options, progress)
 }
 
-/// Like [`run`], with the replicated log on `engine`.
+/// Like [`run`], but `engine` (Raft or NATS JetStream) provides the replicated log.
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {

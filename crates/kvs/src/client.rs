@@ -1,5 +1,5 @@
-//! The store's client. It accepts text commands from control-port sessions and terminal agents, and retries
-//! each request until it gets a response or times out.
+//! The store's client. It accepts text commands from sessions on the server's control port and from terminal
+//! agents. It turns each command into a request, which it retries until it gets a response or times out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -47,10 +47,10 @@ impl Wire for ClientMessage {
 
 /// The `client` agent.
 ///
-/// It has one request in flight at a time, and retries it with exponential backoff, moving to the next store
-/// on each retry if it has routes to several. When it gives up, it reports whether the request may have been
-/// applied. If a store rejects a request, for instance because its disk is full, the client tries the next
-/// store immediately.
+/// It has one request in flight at a time, and retries it with exponential backoff. If it has routes to
+/// several stores, each retry goes to the next store. When it gives up, it reports whether the request may
+/// have been applied. If a store rejects a request, for instance because its disk is full, the client tries
+/// the next store immediately.
 #[derive(Debug)]
 pub struct Client {
     rng: Rng,
@@ -90,7 +90,8 @@ struct Counts {
 #[derive(Debug)]
 struct Job {
     requester: Requester,
-    /// The operation to send, or a locally generated reply (help or a parse error) that waits for its turn.
+    /// The operation to send, or a locally generated reply (help or a parse error). Such a reply is queued
+    /// too, so that replies stay in the order of the commands.
     work: Result<Operation, Refused>,
 }
 

@@ -98,8 +98,9 @@ fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
-/// The call id of a request to open a session. A call id matches a response to its request. If the store
-/// rejects this request, its response has session index 0 and sequence number 0, so the id uses those values.
+/// The call id of a request to open a session. A call id is the number by which a response is matched to its
+/// request. If the store rejects a request to open a session, its response has session index 0 and sequence
+/// number 0, so the id uses those values.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
 }

@@ -25,16 +25,16 @@
 //! - Log corruption loses only the corrupt records: the store applies the rest and counts the missing
 //!   records. If the record that opened a session is lost, the session's later requests are still applied.
 //! - The rows (the key-value pairs of the incremental snapshot) hold the entire state, so a replicated log
-//!   can be compacted. The store tracks changed rows only once the host has first requested rows. When
-//!   another server's snapshot replaces the state, pending requests get no response: they may have been
-//!   applied, and their clients will retry them.
+//!   can be compacted. The store starts to track changed rows when the server that runs it first requests
+//!   rows. When another server's snapshot replaces the state, pending requests get no response: they may have
+//!   been applied, and their clients will retry them.
 //!
 //! **Shards.** A configuration can divide the keys among several stores ([`division`]). A client opens its
 //! session at the first shard, whose log assigns the session id. Every other shard registers a session when
 //! it first sees it. Such a shard also tracks the highest session id that it has evicted, and registers only
 //! higher ids. It therefore never mistakes an evicted session, whose requests it may have applied, for a new
-//! session. The cost is that a client which first contacts a shard late may have to open a new session. When
-//! keys migrate to a new shard, the sessions migrate with them.
+//! session. The cost is that a client may have to open a new session if it first contacts a shard after that
+//! shard has evicted a higher session id. When keys migrate to a new shard, the sessions migrate with them.
 //!
 //! **Differences from Ongaro.** Responses to reads are not cached. A retried read is executed again, which is
 //! still linearizable and needs no memory.
@@ -183,9 +183,9 @@ impl Kvs {
 
     fn restore(&mut self, rows: &[Row], first: bool, last: Option<Index>) {
         if first {
-            // The snapshot may already include pending proposals, and this store would never be told that
-            // they were committed. The client's retry is either answered from the state, or proposed again
-            // and applied once.
+            // Forget the pending requests. The snapshot may already include them, in which case this store
+            // would never be told that they were committed. Each client retries, and the retry is either
+            // answered from the state, or proposed again and applied once.
             self.waiting.clear();
             self.state.begin_restoring();
         }
@@ -205,7 +205,7 @@ impl Kvs {
         let Some(id) = RequestId::of(&message) else { return };
         let Some(peer) = self.waiting.remove(&id) else { return };
         let answer = match why {
-            // Nothing was written, and the client will retry.
+            // Send no response: nothing was written, and the client will retry.
             Refusal::Busy => return,
             Refusal::NoLog => Answer::Refused(format!(
                 "{why}: configure a log in its attributes, such as \"log\": \"local\""
@@ -410,7 +410,7 @@ mod tests {
         let session = store.open();
         store.receive(ANN, put(session, 1));
         store.receive(ANN, get(session, 2));
-        // The other server has applied the first request but not the second.
+        // Build a snapshot on another server, which has applied the `put` but not the `get`.
         let mut other = Store::new();
         other.log = store.log[..2].to_vec();
         other.commit_all();

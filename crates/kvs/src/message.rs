@@ -31,13 +31,13 @@ pub enum KvsMessage {
         number: u64,
         answer: Answer,
     },
-    /// Found only in older logs. If the store has no keys and no earlier `Divide` record, this sets its
-    /// initial number of shards.
+    /// A record that appears only in logs written by older versions. If the store has no keys and no earlier
+    /// `Divide` record, this record sets its initial number of shards.
     Divide { shards: u32 },
 }
 
-/// Identifies a client session. The index is unique within a log. The nonce distinguishes it from a session
-/// with the same index in another log.
+/// Identifies a client session. `index` is unique within one store's log. `nonce` distinguishes the session
+/// from a session with the same index in another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClientSession {
     /// The index of the record that opened the session.

@@ -131,7 +131,7 @@ impl Users {
     }
 }
 
-/// The first or only store. It is followed by the other stores and then the clients.
+/// The peer id of the first or only store. The other stores have the next ids, followed by the clients.
 const STORE: Peer = Peer(0);
 /// The number of stores with a replicated log.
 const STORES: u32 = 3;
@@ -267,7 +267,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
                 seed,
             ));
         }
-        // Make clients give up occasionally, so that the checkers also see calls without a response.
+        // Use a short timeout, so that clients give up occasionally and the checkers also see calls without a
+        // response.
         let retry_policy = RetryPolicy {
             first: Duration::from_millis(40),
             longest: Duration::from_millis(300),
@@ -327,8 +328,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     fn severity(&self, plan: &Plan) -> Severity {
         let defaults = Severity::of(plan);
         Severity {
-            // Only faults that hit a store are interesting, but most agents are clients. Faults are therefore
-            // frequent but short.
+            // Only faults that hit a store are interesting, but most faults hit clients, which outnumber the
+            // stores. Faults are therefore made frequent, but short.
             per_step: Probability::percent(40),
             longest: defaults.longest.min(Duration::from_millis(400)),
             disks: self.stores > 1,
@@ -345,8 +346,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
         settings.forgetful_disks = self.forgetful_disks;
         // Use a slow disk, so that crashes often happen between a request and its commit.
         settings.syncing = Delay::uniform_ms(0, 20);
-        // Shorten the delay tail. Without faults no client should time out, although opening a session and
-        // sending the first request takes four messages.
+        // Shorten the tail of the message delay distribution. Without faults no client should time out, even
+        // on its first command, which takes four messages: two to open a session and two for the request.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 10;
         }

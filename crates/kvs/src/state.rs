@@ -29,8 +29,9 @@ pub(super) struct State {
     /// The highest session index that this shard has evicted. `None` on the first shard, where sessions are
     /// opened.
     evicted_max: Option<u64>,
-    /// The snapshot rows (see `rows`) that have changed since the last call of `take_rows`. Tracking starts
-    /// with the first call, because the host never calls it for a log that is always replayed in full.
+    /// The rows (key-value pairs of the snapshot; see `rows`) that have changed since the last call of
+    /// `take_rows`. Tracking starts only with the first call, because a server whose log is always replayed
+    /// in full never calls `take_rows`.
     changed: Option<Changed>,
 }
 
@@ -156,14 +157,15 @@ impl State {
         let opened_at = ask.session.index;
         let is_new = match self.evicted_max {
             Some(evicted) => opened_at > evicted,
-            // The record that opened the session was lost. The session's later requests were applied
-            // originally, so replay must apply them too.
+            // This is the first shard, so a session is new only if the record that opened it was lost. The
+            // session's later requests were applied originally, so replay must apply them too.
             None => self.missing.iter().any(|(first, last)| (*first..=*last).contains(&opened_at)),
         };
         if is_new && !self.clients.contains_key(&opened_at) {
             self.add_session(ask.session, index);
         }
-        // Detect duplicates here as well as on arrival, because both copies may have been proposed.
+        // Detect duplicates here as well as when a request arrives, because two copies of a request may both
+        // have been proposed.
         let answer = match self.known(ask) {
             Lookup::New => self.perform(&ask.operation),
             Lookup::Answered(answer) => return Some(answer),

@@ -110,7 +110,8 @@ impl Agent for Server {
             return;
         }
         match input {
-            // Server 0 exists from the start. Every other server begins its log with a creation write.
+            // Server 0 exists from the start. Every other server begins its log with a creation write, which
+            // announces that it has joined.
             Input::Start if self.id != 0 && *self.writes.version() == <_>::default() => {
                 propose(&Record::Own(Change::Create), out);
             }
@@ -119,8 +120,8 @@ impl Agent for Server {
                 let retired = self.writes.has_retired(self.id);
                 for (&server, connection) in &self.connections {
                     // Servers normally do not initiate anti-entropy with a retired server, because it may
-                    // have stopped. A retired server that is still running therefore initiates it with all
-                    // connected servers.
+                    // have stopped. To make up for that, a retired server that is still running initiates
+                    // anti-entropy with all connected servers.
                     if connection.is_up() && (retired || !self.writes.has_retired(server)) {
                         out.send(format!("server-{server}"), self.have(*connection));
                     }
@@ -338,9 +339,9 @@ impl Server {
         }
     }
 
-    /// Picks the next primary: a connected server that has been created and has not retired. The chosen
-    /// server cannot have stopped, because stopping requires a committed retirement write, and only this
-    /// server commits writes.
+    /// Picks the next primary: a connected server whose creation write is known and that has not retired. The
+    /// chosen server cannot have stopped, because stopping requires a committed retirement write, and only
+    /// this server commits writes.
     fn heir(&self) -> Option<u32> {
         let connected = self.connections.iter().filter(|(_, connection)| connection.is_up());
         let mut servers = connected.map(|(&server, _)| server);

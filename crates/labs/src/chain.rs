@@ -1,4 +1,4 @@
-//! Chain replication: a playlist that survives as long as one of its servers does (the agent `chain`).
+//! Chain replication (the agent `chain`): a replicated playlist that survives as long as any one server does.
 //!
 //! The live servers form a **chain** ordered by id. The highest id is the head and the lowest is the tail.
 //! - *Updates* go to the head, which orders them. Each server receives them in order from its predecessor and

@@ -60,8 +60,8 @@ fn become_script(
     let mut command = Command::new(find_python()?);
     command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
     let this = std::env::current_exe().context("cannot find the path of this program")?;
-    // The scripts use this executable as the server. They keep track of the processes that they start in one
-    // folder, which all versions of ovid share.
+    // The scripts use this executable as the server. They also record the processes that they start, in a
+    // folder that all versions of ovid share.
     for (name, value) in [("OVID_BIN", this), ("OVID_RUN_DIR", state_folder()?.join("run"))] {
         if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
             command.env(name, value);
@@ -71,7 +71,8 @@ fn become_script(
 }
 
 /// Finds a Python interpreter of version 3.9 or later. `python3` may be too old, so versioned names are tried
-/// too. The last candidate is next to this executable, where it is if ovid was installed from a wheel.
+/// too. The last candidate is the `python3` next to this executable, which exists if ovid was installed from
+/// a Python wheel.
 fn find_python() -> anyhow::Result<PathBuf> {
     const NAMES: [&str; 7] =
         ["python3", "python3.14", "python3.13", "python3.12", "python3.11", "python3.10", "python3.9"];

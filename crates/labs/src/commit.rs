@@ -20,9 +20,10 @@
 //! commits. If all are uncertain, no server can have committed, so it aborts.
 //!
 //! **Total failure.** After all servers have crashed, the first one to restart may have missed changes. Each
-//! server therefore logs its *group*: the servers that are participating, as far as it knows. A restarted
-//! server waits until its whole group has recovered. It can stop waiting earlier if another recovered server
-//! has logged a smaller group that excludes the servers that are still down.
+//! server therefore keeps its *group* in its on-disk log. The group is the set of servers that are
+//! participating, as far as this server knows. A restarted server waits until its whole group has recovered.
+//! It can stop waiting earlier if another recovered server has logged a smaller group that excludes the
+//! servers that are still down.
 //!
 //! **First start.** Initially all logs are empty, and the servers that are running form the first group. A
 //! server that starts later joins in the same way as one that restarts. A server with an empty log cannot
@@ -71,7 +72,7 @@ pub struct Commit {
     role: Role,
     /// After startup, the server waits until this time for a coordinator before it starts an election.
     election_at: Option<Time>,
-    /// Whether the server has joined a group since startup.
+    /// Whether the server is *operational*, which means that it has joined a group since startup.
     operational: bool,
     /// Bootstrap state. It is `Some` if the server started with an empty log and has not yet joined a group.
     first_start: Option<FirstStart>,
@@ -105,7 +106,7 @@ enum Role {
     Idle,
 }
 
-/// Server i votes no if a URL has more than i + 5 bytes.
+/// Server `i` votes no if a URL has more than `i + URL_BYTES` bytes.
 const URL_BYTES: usize = 5;
 
 /// Event handlers.
@@ -175,7 +176,8 @@ impl Commit {
             // The sender's term is stale, so tell it the current one.
             Body::StateRequest if term < self.term => self.send([from], &Body::Hello),
             _ if term < self.term => {}
-            // These messages were sent before this server restarted.
+            // This server has not joined a group since it restarted, so these messages were sent before the
+            // restart. Ignore them.
             Body::VoteRequest(_) | Body::PreCommit | Body::Decide(_) if !self.operational => {}
             Body::VoteRequest(change) => {
                 let yes = self.votes_yes(&change);
@@ -188,7 +190,8 @@ impl Commit {
             }
             Body::Decide(commit) => self.apply(commit),
             Body::StateRequest => {
-                // From now on, neither server can recover from a total failure without the other.
+                // Add the new coordinator to this server's group, so that neither server can recover from a
+                // total failure without the other.
                 self.state.group.insert(from);
                 self.send([from], &Body::State(Box::new(self.state.clone()), self.operational));
             }

@@ -145,8 +145,8 @@ pub struct Paxos {
 
 /// How often a server retransmits unanswered requests and polls a peer for missed decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Messages for slots at least this far beyond `next_slot` are ignored, so a lagging server must catch up
-/// first.
+/// Protocol messages for slots at least this far beyond `next_slot` are ignored, so a lagging server must
+/// catch up first.
 const WINDOW: Slot = 1_000;
 
 impl Configure for Paxos {
@@ -269,7 +269,8 @@ impl Paxos {
         self.round = self.round.max(ballot.round);
     }
 
-    /// Records a decision, and appends to the chat log all slots that have no gap before them.
+    /// Stores a decision, then appends decided slots to the chat log in order, up to the first undecided
+    /// slot.
     fn learn(&mut self, slot: Slot, value: Value, out: &mut Outbox<PaxosMessage>) {
         self.on_decision(slot, &value, out);
         self.decisions.entry(slot).or_insert(value);

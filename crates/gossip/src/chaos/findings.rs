@@ -34,14 +34,16 @@ pub struct Missing {
 pub struct Findings {
     /// The longest interval in which a live, reachable member was missing.
     pub missing: Missing,
-    /// False positives: how often a daemon declared a member dead that had been reachable for a while.
+    /// False positives: how often a daemon wrongly declared a member dead after that member had been
+    /// reachable for at least `RECOVERY_GRACE`.
     pub false_deaths: u64,
     /// The number of detected failures. `notice` holds the median, 99th percentile and maximum detection
     /// time.
     pub noticed: u64,
     pub notice: [Duration; 3],
     pub events: u64,
-    /// The number of required event deliveries. `delivery` holds their latency.
+    /// The number of required event deliveries. `delivery` holds their median, 99th percentile and maximum
+    /// latency.
     pub deliveries: u64,
     pub delivery: [Duration; 3],
     pub violations: Vec<String>,
@@ -51,11 +53,12 @@ pub struct Findings {
 /// reconnect within 15 s (the maximum backoff in `daemon::cluster::contacts`), and a refutation spreads
 /// within a few seconds.
 pub const MISSING_MAX: Duration = Duration::from_secs(20);
-/// How long a daemon may take to detect a failure. The limit allows for an isolated daemon, which waits 30 s
-/// before it declares others dead, and then suspects them again.
+/// How long a daemon may take to detect a failure. The limit allows for the slowest case: an isolated daemon
+/// waits 30 s and then suspects the other members once more before it declares them dead.
 pub const NOTICE_MAX: Duration = Duration::from_secs(45);
-/// An event must be delivered to every member that stays reachable from the publisher for this long. A member
-/// that missed the gossip notices the gap through the digests in its probes, which run every second.
+/// An event must be delivered to every member that stays reachable from the publisher for this long. This is
+/// enough even for a member that missed the gossip, because it notices the gap from the state digests in its
+/// probes, which run every second.
 pub const DUE_AFTER: Duration = Duration::from_secs(5);
 /// A daemon treats the events that it receives in its first 10 s as history, and runs no handlers for them.
 /// This constant adds a second of margin.

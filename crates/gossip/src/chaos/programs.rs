@@ -21,7 +21,7 @@ use super::findings::Published;
 use super::logs::EVENT;
 use crate::daemon::model::Status;
 
-/// Records what the client programs have done, for comparison with the daemons' views.
+/// A record of what the client programs have done, for comparison with the daemons' views.
 #[derive(Debug, Default)]
 pub struct WorkloadState {
     hosts: Vec<Mutex<Registered>>,
@@ -92,7 +92,7 @@ impl WorkloadState {
         *self.count()
     }
 
-    /// Records that a host's data, including its services, was wiped while its daemon was down.
+    /// Notes that a host's data, including its services, was wiped while its daemon was down.
     pub fn wipe(&self, member: usize) {
         let mut registered = self.registered(member);
         registered.wipes += 1;
@@ -254,8 +254,9 @@ impl Program {
             0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
             // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
-            // This check eventually passes, because the first daemon never changes its address and is running
-            // at the end. With network namespaces, the address refers to each host's own daemon.
+            // This check eventually passes, because it connects to the first daemon, which never changes its
+            // address and is running at the end. With network namespaces, the same address reaches each
+            // host's own daemon instead, which is also running at the end.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }

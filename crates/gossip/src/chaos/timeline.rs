@@ -42,7 +42,7 @@ pub struct Absence {
 pub struct Timeline {
     pub end: Duration,
     working: Vec<Vec<Span>>,
-    /// When each life of a member became ready.
+    /// The time at which each life became ready (opened its HTTP port), keyed by member and life.
     ready: BTreeMap<(usize, u32), Duration>,
     /// Keyed by observing daemon and absent member.
     absences: BTreeMap<(usize, usize), Vec<Absence>>,
@@ -152,7 +152,7 @@ impl Timeline {
         }
     }
 
-    /// When the given life of a member became ready.
+    /// The time at which the given life of a member became ready (opened its HTTP port).
     pub fn ready(&self, member: usize, life: u32) -> Option<Duration> {
         self.ready.get(&(member, life)).copied()
     }

@@ -15,8 +15,8 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 
 use super::{HTTP, HTTP_CONSUL};
 
-// Selects the daemon. (A `///` comment here would replace the help text of the commands that flatten this
-// struct.)
+// The options that select the daemon. (A `///` comment here would replace the help text of the commands that
+// flatten this struct.)
 #[derive(Debug, Args)]
 pub(super) struct DaemonArgs {
     /// The daemon's HTTP address [default: 127.0.0.1:8080, or 127.0.0.1:8500 if the daemon listens only on
@@ -91,8 +91,8 @@ impl DaemonArgs {
         body: Bytes,
         on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        // Probing the default addresses starts its own async runtime, so it must happen before this one
-        // starts.
+        // Looking for the daemon at the default addresses starts a separate async runtime. Runtimes cannot be
+        // nested, so do that before starting the runtime below.
         let daemon = self.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(self.exchange(daemon, method, target, body, on_part))
@@ -119,7 +119,8 @@ impl DaemonArgs {
             HttpError::NoConnection(error) => anyhow!(error).context(format!(
                 "no gossip daemon at {daemon}: `ovid gossip serve` starts one, and --http names another port"
             )),
-            // The daemon's errors are plain text, so this JSON comes from another program, such as Herd.
+            // The daemon's errors are plain text, so this JSON comes from another program, such as
+            // `ovid herd`.
             HttpError::Refused { status: 404, text } if text.starts_with('{') => anyhow!(
                 "{daemon} is not a gossip daemon: `ovid gossip serve` starts one, and --http names another port"
             ),

@@ -308,7 +308,8 @@ fn print_next_steps(
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     let options = overlays.iter().zip(keys).enumerate().map(|(index, (overlay, key))| {
-        // Keep an existing key out of a service manager's logs.
+        // Print an existing key only to a terminal, because other output may end up in a service manager's
+        // logs.
         let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
         overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, index == 0)

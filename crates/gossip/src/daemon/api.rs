@@ -14,7 +14,7 @@ use super::overlay::key_of;
 use super::{Gossip, Pending, refused};
 
 impl Gossip {
-    /// Handles a request under `/api/`.
+    /// Handles a request whose path starts with `/api/`.
     pub(super) fn api(
         &mut self,
         now: Time,

@@ -36,13 +36,13 @@ pub(super) struct GossiperlBridge {
     /// The ports of the overlays that use gossiperl's protocol.
     ports: BTreeMap<PortId, String>,
     ports_opened: u32,
-    /// The client-facing view of each of those overlays.
+    /// For each of those overlays, the view that is served through DNS, the HTTP APIs and the web page.
     views: BTreeMap<String, View>,
     calendar: Calendar,
     rng: Rng,
     own_ip: IpAddr,
     handlers: Vec<Handler>,
-    /// The token for the next overlay's handlers.
+    /// The token that will identify the commands run by the next overlay's event handlers.
     next_token: u64,
 }
 
@@ -68,9 +68,10 @@ pub(super) enum BridgeAction {
 const FIRST_TOKEN: u64 = 1 << 63;
 /// The first port id used here.
 const FIRST_PORT: u32 = 1 << 16;
-/// The maximum size of an event's name and payload. It must fit in a datagram after base64 adds a third.
+/// The maximum combined size of an event's name and payload. The event must still fit in a datagram after
+/// base64 encoding has made it a third larger.
 const EVENT_BYTES_MAX: usize = 45_000;
-/// The maximum number of seeds per overlay, including seeds added at runtime.
+/// The maximum number of seeds (addresses to join through) per overlay, including seeds added at runtime.
 const SEEDS_MAX: usize = 1_024;
 
 impl GossiperlBridge {
@@ -271,7 +272,8 @@ impl GossiperlBridge {
 
 /// Serves gossiperl-protocol overlays through the daemon's other client interfaces.
 impl GossiperlBridge {
-    /// Handles a command's result. Returns `false` if none of these overlays started the command.
+    /// Handles the result of an event handler's command. Returns `false` if none of these overlays started
+    /// the command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.views.values_mut().any(|view| view.computed(now, token, done))
     }
@@ -304,7 +306,7 @@ impl GossiperlBridge {
         self.views.values_mut().any(|view| view.closed(exchange))
     }
 
-    /// Executes a command. The error is a message for the client.
+    /// Executes a client's command on an overlay. The error is a message for the client.
     pub(super) fn command(&mut self, now: Time, overlay: &str, command: Command) -> Result<(), String> {
         match command {
             Command::Publish { event } => self.publish(now, overlay, event),
@@ -331,7 +333,7 @@ impl GossiperlBridge {
         Ok(())
     }
 
-    /// Adds a seed.
+    /// Adds `contact` as a seed, which is an address to join through.
     fn join(&mut self, now: Time, overlay: &str, contact: &str) -> Result<(), String> {
         let known = self.overlays.get(overlay).ok_or("this overlay was removed")?;
         let mut settings = known.settings().clone();

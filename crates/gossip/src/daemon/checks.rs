@@ -96,7 +96,8 @@ struct Entry {
 pub const CHECKS_MAX: usize = 4096;
 /// The minimum interval between announcements when only the output changes.
 const OUTPUT_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
-/// A critical service is kept at least this long, so that it survives a restart.
+/// A critical service stays registered at least this long, so that a restart of the service does not
+/// deregister it.
 const DEREGISTER_MIN: Duration = Duration::from_secs(60);
 
 /// Validates a definition as [`Checks::register`] does, for definitions that are read before a [`Checks`]
@@ -106,8 +107,8 @@ pub fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
 }
 
 impl Checks {
-    /// Creates an empty set of checks. `tokens` is reserved for their work and connections; nothing else may
-    /// use it.
+    /// Creates an empty set of checks. The range `tokens` supplies the ids of their commands, requests and
+    /// connections, so nothing else may use ids from this range.
     pub fn new(tokens: Range<u64>, rng: Rng) -> Self {
         assert!(tokens.end.saturating_sub(tokens.start) > CHECKS_MAX as u64, "too few tokens");
         Self {

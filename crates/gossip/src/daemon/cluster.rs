@@ -85,22 +85,24 @@ impl MemberId {
 pub struct ClusterSettings {
     pub record: Record,
     pub keys: Keyring,
-    /// Seed members to join through. Host names are represented by placeholder addresses
-    /// ([`ovid_agent::grid::hosts`]).
+    /// Seed members to join through. A seed that is given by host name is represented by a placeholder
+    /// address ([`ovid_agent::grid::hosts`]).
     pub contacts: Vec<SocketAddr>,
     /// Whether to discover members by multicast while this member is alone.
     pub multicast: bool,
     /// Whether to adopt a new address when other members report that this member's packets come from it.
     /// False if the operator has set the address.
     pub moves: bool,
-    /// How often this member probes each of the ring successors that it monitors.
+    /// How often this member probes each member that it monitors. It monitors its successors in the ring,
+    /// which orders all members by id.
     pub probe_interval: Duration,
     /// The minimum suspicion timeout in a cluster of ten members.
     pub suspicion: Duration,
     /// How long failed members stay in the table, during which reconnects are attempted.
     pub keep_failed: Duration,
     /// How long members that have left stay in the table. Other members may still list them as alive or
-    /// failed for a while. This time is longer, so that stale gossip cannot resurrect them.
+    /// failed for a while. This time is therefore longer than `keep_failed`, so that such stale gossip cannot
+    /// resurrect them.
     pub keep_left: Duration,
 }
 
@@ -179,7 +181,8 @@ pub struct Cluster {
     heard_at: Time,
     /// Members that this member declared dead while it was hearing from nobody.
     failed_while_isolated: Vec<MemberId>,
-    /// Since when peers' digests have differed from ours. `synced_at` is when we last started anti-entropy.
+    /// The time since which peers' digests have differed from ours. `synced_at` is when we last started
+    /// anti-entropy.
     differs_since: Option<Time>,
     synced_at: Time,
     /// The time of each recent request for a member's items.
@@ -188,7 +191,8 @@ pub struct Cluster {
     seen_at: (Option<SocketAddr>, MemberId, Time),
     next_reap: Time,
     has_left: bool,
-    /// False positives: how often each member has suspected a member that turned out to be alive.
+    /// False positives: for each member, how often it has suspected another member that turned out to be
+    /// alive.
     false_alarms: BTreeMap<MemberId, u64>,
     events: VecDeque<ClusterEvent>,
 }
@@ -376,9 +380,9 @@ impl Cluster {
         self.has_left = true;
     }
 
-    /// Marks a failed member as left, cluster-wide, until it restarts. A live member refutes this
-    /// immediately. With `prune`, the member is reaped after a minute. Returns `false` if no member has this
-    /// name.
+    /// Marks a failed member as left, cluster-wide, until it restarts. If the member is in fact alive, it
+    /// refutes this immediately. With `prune`, the member is removed from the table after a minute. Returns
+    /// `false` if no member has this name.
     pub fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
         let Some(id) = self.member_named(name).filter(|id| *id != self.own) else { return false };
         let age = if prune { self.settings.keep_left.saturating_sub(PRUNED_AFTER) } else { Duration::ZERO };
@@ -401,7 +405,8 @@ impl Cluster {
         }
     }
 
-    /// Where to reach a member: the source address of its last datagram, or else its advertised address.
+    /// The address at which to reach a member: the source address of its last datagram, or else its
+    /// advertised address.
     fn address_of(&self, member: MemberId) -> Option<SocketAddr> {
         let heard = self.transport.peer_state(member).and_then(|peer_state| peer_state.address);
         heard.or_else(|| self.members.get(member).map(|entry| entry.record.address))

@@ -53,7 +53,7 @@ use super::model::Command;
 #[derive(Debug)]
 pub struct Consul {
     settings: Settings,
-    /// Generates event ids.
+    /// The random number generator for event ids.
     rng: Rng,
     waiting: BlockingQueries,
 }
@@ -183,8 +183,8 @@ fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
         .with_header("x-consul-lastcontact", "0")
 }
 
-/// The address to report as the leader. There is no leader, but clients ask for it to check that the agent is
-/// ready, so this member reports itself.
+/// The address to report as Consul's Raft leader. A gossip cluster has no leader, but clients ask for one to
+/// check that their Consul agent is ready, so this member reports itself.
 fn leader(directory: &Directory) -> String {
     directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
 }
@@ -196,8 +196,8 @@ fn peers(directory: &Directory) -> Vec<String> {
 
 /// How long to block a request, given the topic's `current` index. `None` means respond immediately.
 ///
-/// An index above `current` predates a restart of this daemon. The immediate response gives the client the
-/// new index.
+/// If the request carries an index above `current`, that index must be from before a restart of this daemon.
+/// The response is then immediate, so that the client learns the new index.
 fn blocking(request: &HttpRequest, current: u64) -> Result<Option<Duration>, HttpResponse> {
     let Some(index) = request.param("index").filter(|index| !index.is_empty()) else {
         return Ok(None);

@@ -22,7 +22,7 @@ pub struct Coordinate {
     /// The Euclidean position. Like `height`, it is in seconds.
     position: [f32; DIMENSIONS],
     height: f32,
-    /// The estimated relative error. 1 means that nothing is known.
+    /// The estimated relative error. It is `ERROR_MAX` until the coordinate has been measured.
     error: f32,
 }
 
@@ -40,9 +40,10 @@ const SAMPLES: usize = 3;
 const STEP: f32 = 0.25;
 const HEIGHT_MIN: f32 = 1e-5;
 const ERROR_MAX: f32 = 1.5;
-/// The maximum number of peers with stored samples. Only a few peers are probed at any time.
+/// The maximum number of peers with stored samples. It can be small because only a few peers are probed at
+/// any time.
 const PEERS_MAX: usize = 64;
-/// Larger samples are discarded: the peer was frozen or a clock jumped.
+/// Larger RTT samples are discarded, because they mean that the peer was frozen or a clock jumped.
 const SECONDS_MAX: f32 = 10.0;
 
 impl Default for Coordinate {

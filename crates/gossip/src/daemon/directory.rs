@@ -8,8 +8,8 @@
 //! the last change to a [`Topic`] (a part of the directory), so that a client can block until the next
 //! change. An index never decreases, even when a service disappears and comes back.
 //!
-//! **Limits.** The last [`EVENTS_MAX`] events are kept. The membership layer limits the members and their
-//! data before they get here.
+//! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and their data need no limit here, because
+//! the membership layer has already limited them.
 
 mod names;
 #[cfg(test)]
@@ -68,8 +68,8 @@ struct Changed {
     events: u64,
 }
 
-/// A member with its services and checks. These can arrive before the member itself, and stay hidden from
-/// clients until it does.
+/// A member with its services and checks. Services and checks can arrive before the member's own record, and
+/// stay hidden from clients until that record arrives.
 #[derive(Debug, Default)]
 struct Entry {
     member: Option<Member>,

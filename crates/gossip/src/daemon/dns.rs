@@ -37,7 +37,7 @@ use super::directory::Directory;
 #[derive(Debug)]
 pub struct Dns {
     domain: Name<Bytes>,
-    /// Shuffles records to spread the load of clients that use the first record.
+    /// Used to shuffle records, which spreads the load because many clients use only the first record.
     rng: Rng,
 }
 
@@ -134,7 +134,7 @@ impl Dns {
         Some(additional.finish().into_target().to_vec())
     }
 
-    /// Looks up a query. Returns at most `room` records, since more would not fit in the response.
+    /// Looks up a query. Returns at most `records_max` records, since more would not fit in the response.
     fn look_up(
         &mut self,
         directory: &Directory,
@@ -185,13 +185,13 @@ impl Dns {
         answer.header_mut().set_tc(!are_complete);
         let mut authority = answer.authority();
         if !has_answers && let Some(soa) = self.soa(directory) {
-            // Ignore the error if the SOA record does not fit. The client needs it only to cache the negative
-            // answer, which it should not do anyway.
+            // Ignore the error if the SOA record does not fit. The client needs that record only to cache the
+            // negative answer, and we do not want answers to be cached anyway.
             let _ = authority.push((&self.domain, Class::IN, Ttl::ZERO, soa));
         }
         let mut additional = authority.additional();
         if are_complete {
-            // Clients resolve any addresses that do not fit with further queries.
+            // Stop when the response is full. Clients look up the remaining addresses with further queries.
             let _ = found.additional.iter().all(|(name, ip)| push(&mut additional, name, &address(*ip)));
         }
         additional

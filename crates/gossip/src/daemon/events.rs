@@ -2,7 +2,7 @@
 //!
 //! **Events** are delivered to each member once, in order per publisher. An event is stored as an item (a
 //! replicated key-value pair) of its publisher, so it spreads by gossip and anti-entropy like any other item.
-//! Each member has a fixed number of event slots and reuses the oldest, so late joiners still receive recent
+//! Each publisher keeps its latest events in a fixed number of slots, so late joiners still receive recent
 //! events.
 //!
 //! **Queries** spread in the same way. Members respond directly to the originator until the query's deadline.
@@ -112,7 +112,8 @@ const EVENT_BYTES_MAX: usize = 64 << 10;
 /// An event is retained for at least this long, so that all members have time to receive it.
 const RECENT: Duration = Duration::from_secs(2);
 const RECENT_BYTES_MAX: usize = 768 << 10;
-/// The maximum total size of retained events: less than half of a member's item limit.
+/// The maximum total size of retained events. It is less than half of the total size that a member's items
+/// may have.
 const SLOTS_BYTES_MAX: usize = 900 << 10;
 /// Queries are short-lived, so a few slots are enough.
 const QUERIES: usize = 16;
@@ -143,7 +144,8 @@ impl Events {
         }
     }
 
-    /// Publishes an event. It is delivered locally as an item, like any other member's event.
+    /// Publishes an event. This member also receives the event itself, through the same item notification as
+    /// for other members' events.
     pub(super) fn publish(
         &mut self,
         now: Time,

@@ -4,8 +4,8 @@
 //! **State.** Events are first coalesced ([`coalescer`]), then queued as invocations that run one at a time.
 //! A slow handler delays all later invocations.
 //!
-//! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment.
-//! These variables describe the event: `SERF_EVENT`, `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for
+//! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment. The
+//! following variables describe the event: `SERF_EVENT`, `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for
 //! this member's tag `x`, and either `SERF_USER_EVENT` and `SERF_USER_LTIME`, or `SERF_QUERY_NAME` and
 //! `SERF_QUERY_LTIME`. Standard input holds the payload, or one tab-separated line per member with its name,
 //! address, role and tags. A query handler's output becomes the response if it fits in [`ANSWER_BYTES_MAX`],

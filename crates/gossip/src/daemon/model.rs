@@ -73,7 +73,8 @@ pub struct Check {
     pub kind: String,
 }
 
-/// The definition of a check. It stays on the member that runs it; only results are replicated.
+/// The definition of a check. The definition stays on the member that runs the check; only results are
+/// replicated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckDefinition {
     pub id: String,
@@ -92,8 +93,8 @@ pub struct CheckDefinition {
     pub deregister_after: Option<Duration>,
 }
 
-/// How a check determines its status. Intervals are rounded up to at least one second. A timeout of 0 selects
-/// the default: 30 s for scripts and 10 s otherwise.
+/// How a check determines its status. An interval below one second is rounded up to one second. A timeout of
+/// 0 selects the default: 30 s for scripts and 10 s otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Probe {
@@ -159,7 +160,8 @@ pub struct Event {
     pub payload: Bytes,
     /// The member that published it.
     pub from: String,
-    /// The Lamport time, which exceeds that of every event the publisher had seen.
+    /// The event's Lamport time, which is higher than the Lamport time of every event that the publisher had
+    /// seen.
     pub number: u64,
     /// Regular expressions that select the target members by name, service and service tag. An empty filter
     /// matches all.
@@ -238,7 +240,7 @@ pub struct Member {
     /// The member's gossip address. Its IP address is also the default for its services.
     pub address: SocketAddr,
     pub state: MemberState,
-    /// Members of the same rack are assumed to be close on the network.
+    /// The member's rack. Members of the same rack are assumed to be close on the network.
     pub rack: String,
     pub tags: BTreeMap<String, String>,
     /// The member's network coordinate, once it has been measured.
@@ -251,7 +253,7 @@ pub enum MemberState {
     Alive,
     /// The member missed a probe but may still refute the suspicion. Clients see it as alive.
     Suspected,
-    /// The member has been declared dead. Reconnects are attempted until it is reaped.
+    /// The member has been declared dead. Reconnects are attempted until it is removed from the member list.
     Failed,
     /// The member left gracefully, or an operator removed it.
     Left,
@@ -270,6 +272,6 @@ impl MemberState {
 pub(super) enum ClientNotification {
     Event(Event),
     Member(Member),
-    /// The member with this name has been reaped.
+    /// The member with this name has been removed from the member list.
     Forgotten(String),
 }

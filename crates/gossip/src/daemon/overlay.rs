@@ -344,7 +344,8 @@ impl Overlay {
         true
     }
 
-    /// Handles the result of a command or request. Returns `false` if this cluster did not start it.
+    /// Handles the result of a command or HTTP request. Returns `false` if it was not started by this
+    /// cluster's checks or event handlers.
     pub(super) fn computed(
         &mut self,
         now: Time,
@@ -523,8 +524,9 @@ impl Overlay {
                 let key = format!("{CHECK}{id}");
                 let json = |check: &Check| serde_json::to_vec(check).expect("texts");
                 if self.publish_item(now, &key, check.as_ref().map(json)).is_err() {
-                    // The status matters most, so retry without the check's output. Removing the previous
-                    // item always makes enough room.
+                    // The item is too large. The status matters most, so retry without the check's output.
+                    // Removing the check's previous item first always frees enough of the member's item
+                    // quota.
                     let check = check.map(|check| Check { output: String::new(), ..check });
                     self.cluster.remove(now, &key);
                     report(self.publish_item(now, &key, check.as_ref().map(json)));

@@ -97,13 +97,15 @@ struct Changes<'a> {
 /// The maximum number of open event streams.
 const STREAMS_MAX: usize = 64;
 const MEMBERS_MAX: usize = 10_000;
-/// The intervals between `changes` events and between heartbeats.
+/// The interval between `changes` events, and the interval between heartbeats.
 const CHANGES_PERIOD: Duration = Duration::from_millis(250);
 const BEAT_PERIOD: Duration = Duration::from_secs(1);
-/// After a large `changes` event, the next one is delayed, which limits a stream to about a megabyte per
-/// second. The delay is capped because the page treats 3.5 s of silence as a lost connection.
+/// The maximum delay between `changes` events. After a large event, the next one is delayed, which limits a
+/// stream to about a megabyte per second. The delay is capped because the page treats 3.5 s of silence as a
+/// lost connection.
 const SEND_DELAY_MAX: Duration = Duration::from_secs(2);
-/// How often the displayed distances are updated. Coordinates change constantly.
+/// How often the displayed distances are updated. They are not updated on every change, because network
+/// coordinates change constantly.
 const DISTANCES_PERIOD: Duration = Duration::from_secs(10);
 
 /// Notifications from the daemon.
@@ -142,7 +144,7 @@ impl Page {
         }
     }
 
-    /// Records that a member has been reaped.
+    /// Notes that a member has been reaped (removed from the member list).
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some_and(|known| known.is_member()) {
             self.show(now, name, Ok(Some(Activity::Forgotten)));
@@ -175,7 +177,8 @@ impl Page {
         let known = if exists { self.known(now, member) } else { self.members.get_mut(member) };
         let Some(known) = known else { return };
         let change = set(known);
-        // A member's last service can be removed after the member itself.
+        // A member's last service can be removed after the member itself, which leaves an empty entry to
+        // delete.
         if known.is_empty() {
             self.members.remove(member);
         }
@@ -195,7 +198,8 @@ impl Page {
         self.members.get_mut(name)
     }
 
-    /// Counts a change to a member, and logs it if it is noteworthy.
+    /// Assigns the next change number to a member's change, and adds the change to the activity log if it is
+    /// noteworthy.
     fn show(&mut self, now: Time, name: &str, change: Change) {
         match change {
             Ok(what) => {
@@ -216,7 +220,8 @@ impl Page {
         }
     }
 
-    /// Appends an entry to the log and to the member's history. The caller has already counted the change.
+    /// Appends an entry to the activity log and to the member's history. The caller has already assigned the
+    /// change its number.
     fn write(&mut self, now: Time, member: &str, what: Activity) {
         let entry = Arc::new(Entry { number: self.number, at_ms: ms(now), member: member.to_owned(), what });
         if let Some(known) = self.members.get_mut(member) {
@@ -341,7 +346,7 @@ impl Page {
     }
 
     fn update_distances(&mut self, now: Time) {
-        // Members that use another protocol publish no coordinates.
+        // There are no distances with gossiperl's protocol, because its members publish no coordinates.
         if now < self.distances_at || self.protocol.is_some() {
             return;
         }

@@ -9,7 +9,7 @@ use ovid_agent::{HttpRequest, HttpResponse};
 use super::directory::{Directory, Instance, metadata};
 use super::model::{MemberState, Status};
 
-/// The prefix of meta labels, which Prometheus drops after relabelling.
+/// The prefix of meta labels. Prometheus drops such labels after relabelling.
 const META: &str = "__meta_ovid_";
 
 /// How many members, services or checks are in a state.
@@ -62,8 +62,8 @@ struct Targets {
 }
 
 impl Targets {
-    /// Adds a target. Prometheus keeps the labels `service` and `node`; the others are for its
-    /// `relabel_configs`.
+    /// Adds a target. Prometheus keeps only the labels `service` and `node`. The other labels are meta labels
+    /// for use in its `relabel_configs`.
     fn add(&mut self, directory: &Directory, instance: Instance<'_>) {
         let Instance { member, service, .. } = instance;
         if self.member != member.name || self.of_member.is_empty() {

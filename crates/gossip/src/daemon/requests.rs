@@ -77,7 +77,8 @@ impl Gossip {
     }
 
     fn answer_dns(&mut self, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        // Use the free function: the method would borrow all of `self`, but `dns` must be borrowed mutably.
+        // Call the free function `directories`, because the method of that name would borrow all of `self`,
+        // and `self.dns` must be borrowed mutably.
         let directories = directories(&self.settings, &self.overlays, self.bridge.as_ref());
         self.dns.as_mut()?.answer(&directories, question, transport)
     }
@@ -104,7 +105,8 @@ impl Gossip {
         out: &mut Outbox<NoMessage>,
     ) {
         if GossiperlBridge::is_route(request) {
-            // gossiperl's REST API has its own users and tokens.
+            // Handle this before checking the daemon's token, because gossiperl's REST API has its own users
+            // and tokens.
             if let Some(bridge) = &mut self.bridge {
                 out.respond(exchange, bridge.rest(now, request));
             }

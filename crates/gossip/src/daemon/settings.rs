@@ -30,7 +30,7 @@ pub(super) struct Settings {
     pub(super) dns: Option<SocketAddr>,
     pub(super) domain: String,
     pub(super) handlers: Vec<Handler>,
-    /// Whether clients may register script checks. Service files always may.
+    /// Whether clients may register script checks. Script checks in service files are always allowed.
     pub(super) remote_scripts: bool,
     /// Services from files.
     pub(super) services: Vec<(Service, Vec<CheckDefinition>)>,
@@ -191,8 +191,8 @@ impl Settings {
 }
 
 impl OverlaySettings {
-    /// The storage key for the cluster's keyring. It includes the configured key's fingerprint, so
-    /// configuring another key starts a new keyring.
+    /// The name under which the cluster's keyring is persisted. It includes the configured key's fingerprint,
+    /// so configuring another key starts a new keyring.
     pub(super) fn keys_key(&self) -> String {
         let configured = Key::read(&self.key).map(|key| key.fingerprint()).unwrap_or_default();
         format!("keys/{}/{configured}", self.name)

@@ -32,10 +32,12 @@ struct Connection {
     used_at: Time,
 }
 
-/// The maximum packet size. It must fit all data that one member publishes, or a chunk of a long member list.
+/// The maximum packet size. A packet must be able to hold all data that one member publishes, or a chunk of a
+/// long member list.
 pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// The connection limit. Members need only a few connections at a time, so only non-members can exceed it.
+/// The connection limit. Members need only a few connections at a time, so the limit is reached only if
+/// non-members connect.
 const CONNECTIONS_MAX: usize = 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 

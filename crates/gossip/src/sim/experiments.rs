@@ -115,7 +115,8 @@ pub(crate) const ALL: [Experiment; 7] = [
     Experiment {
         name: "partition",
         method: "Some members are partitioned from the rest for a minute.",
-        // Every member processes every failure, which takes hours when 10,000 members are split in half.
+        // Split only small clusters in half. Every member processes every failure, so simulating such a split
+        // of 10,000 members would take hours.
         levels: |setup| if setup.members > HALVED_MAX { &[1] } else { &[1, 50] },
         level: "{} % of the members cut off",
         run: partitioned,
@@ -125,7 +126,7 @@ pub(crate) const ALL: [Experiment; 7] = [
 /// The largest cluster that is split in half.
 const HALVED_MAX: usize = 2_000;
 const MINUTE: Duration = Duration::from_secs(60);
-/// Members exchange larger packets at first, so measurement starts after this time.
+/// Measurement starts only after this time, because members exchange larger packets at first.
 const WARM_UP: Duration = Duration::from_secs(15);
 
 impl Experiment {

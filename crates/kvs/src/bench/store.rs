@@ -1,4 +1,4 @@
-//! Starts the boxes (server processes) for a benchmark. Four are for the store, which initially uses up to
+//! Starts five boxes (server processes) for a benchmark. Four are for the store, which initially uses up to
 //! three of them, and one is for the clients.
 
 use std::fmt::{self, Write as _};
@@ -22,10 +22,10 @@ use crate::reload::{self, retry};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Shape {
-    /// One agent with a local log.
+    /// One store agent with a local log.
     Single,
-    /// Three agents with one replicated log. Clients send directly to the leader, without a front (the shard
-    /// router).
+    /// Three store agents with one replicated log. Clients send directly to the leader, without a front (the
+    /// shard router).
     Group,
     Shards(u32),
 }
@@ -81,7 +81,8 @@ impl Store {
         Ok(Self { file, boxes, sessions, _processes: processes, _folder: folder })
     }
 
-    /// Makes each client put its own copy of `keys`, one at a time. Returns the total number of puts.
+    /// Makes each client put a value under its own version of each key in `keys`, one request at a time.
+    /// Returns the total number of puts.
     pub(super) fn put(&mut self, keys: Range<u64>, bytes: usize) -> anyhow::Result<u64> {
         let value = "v".repeat(bytes);
         for (client, session) in self.sessions.iter_mut().enumerate() {
@@ -152,8 +153,8 @@ fn entries(shape: Shape, boxes: &[SocketAddr], clients: usize) -> BoxesFile {
     file
 }
 
-/// One address per box, on consecutive ports from `base`. The ports must be free, or the benchmark would
-/// reconfigure whatever box is running there.
+/// One address per box, on consecutive ports from `base`. Fails if a port is in use, because the benchmark
+/// would otherwise reconfigure whatever box is running there.
 fn addresses(base: u16) -> anyhow::Result<Vec<SocketAddr>> {
     let address = |number| {
         let at = SocketAddr::from((

@@ -1,4 +1,5 @@
-//! The workload. Each client is a thread that sends one command at a time to its own client agent.
+//! The workload. Each client is a thread that sends one command at a time to its own client agent, which
+//! forwards the command to the store. All client agents run in one box (server process).
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -72,8 +73,8 @@ impl Client {
             self.ask(key, input)?;
             thread::sleep(next.saturating_duration_since(Instant::now()));
         }
-        // Each key is read by exactly one client. All servers are healthy now, so a read that never succeeds
-        // is a bug in the store.
+        // Finally, read every key once, with the keys divided among the clients. All servers are healthy now,
+        // so a read that never succeeds is a bug in the store.
         for generation in 0..=self.generation() {
             for number in 0..KEYS {
                 if (generation * KEYS + number) % (self.all as u64) == self.number as u64 {

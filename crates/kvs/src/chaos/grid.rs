@@ -61,8 +61,8 @@ impl Grid {
         Ok(grid)
     }
 
-    /// Replaces the individual stores in the configuration with one sharded entry that will grow to `shards`
-    /// shards.
+    /// Replaces the individual stores in the configuration with one sharded store, and returns the simulated
+    /// operator that will grow it to `shards` shards.
     pub(crate) fn growth(&self, clients: usize, shards: u32) -> anyhow::Result<Growth> {
         let mut file = BoxesFile::default();
         let boxes: Vec<SocketAddr> = (0..self.count).map(|server| self.address(server)).collect();

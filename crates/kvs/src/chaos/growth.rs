@@ -1,6 +1,6 @@
 //! Simulates an operator who reconfigures the store while faults are injected. The operator adds shards,
-//! changes the number of replicas, and drains and reuses boxes (server processes). A change does not wait for
-//! the previous change to finish.
+//! changes the number of replicas, and drains and reuses boxes (server processes). The operator does not wait
+//! for one change to finish before making the next.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -75,6 +75,6 @@ impl Growth {
     }
 }
 
-/// With fewer replicas, a wiped disk would make a shard unavailable.
+/// The number of replicas per shard. With fewer replicas, a wiped disk would make a shard unavailable.
 const REPLICAS: usize = 3;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);

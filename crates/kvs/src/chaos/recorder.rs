@@ -9,8 +9,9 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use ovid_sim::linear::{CallId, History, Register, RegisterInput, RegisterOutput, Verdict};
 use ovid_testbed::chaos::members::spread;
 
-/// The invocation or completion of an operation. Clients report the invocation before sending the command and
-/// the completion after the response, so the order in the channel is consistent with real time.
+/// The invocation or completion of an operation. A client reports the invocation before it sends the command,
+/// and reports the completion after it has received the response. The order of events in the channel is
+/// therefore consistent with real time.
 #[derive(Debug)]
 pub enum Event {
     /// A client is about to send a command.

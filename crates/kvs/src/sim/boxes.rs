@@ -7,8 +7,9 @@
 //! - *linearizable*: users get the responses that a single store executing one command at a time would give.
 //! - *answered*: no user gets a response without having sent a command.
 //! - *served*: within 30 s of simulated time after the last fault, every user whose box is running can read
-//!   every key. The limit allows 3 s for a blocked stream to resume (as long as the outage lasted), 3 s for a
-//!   connection attempt to time out, and 10 s for bootstrapping a log without its third member.
+//!   every key. The limit allows 3 s for a blocked stream to resume (which takes as long as the outage
+//!   lasted), 3 s for a connection attempt to time out, and 10 s for bootstrapping a log without its third
+//!   member.
 //!
 //! In `boxes-growing`, the store is a single configuration entry that an operator keeps changing (see the
 //! module `growth`). That scenario also checks *moved*: within the same 30 s, all keys and replicas end up
@@ -42,7 +43,7 @@ use self::users::{Failure, Users};
 const STORES: u16 = 3;
 /// The number of keys. It is small so that users contend for them.
 const KEYS: u64 = 4;
-/// How soon after healing every user must have read every key.
+/// The time limit for every user to read every key after all faults have been healed.
 const SERVED_LIMIT: Duration = Duration::from_secs(30);
 /// The interval between commands after healing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -148,7 +149,8 @@ impl<'a> Run<'a> {
         let maker = boxes(configuration, registry, move |settings, setup| {
             setup.configuration = file.borrow().clone();
             settings.tracing = tracing;
-            // Short-lived sessions count against the limit until a paused box notices that they have closed.
+            // Raise the limit on control sessions, because a paused box keeps counting short-lived sessions
+            // until it resumes and notices that they have closed.
             settings.masters_max = 10_000;
         });
         let mut world = ServerWorld::new(addresses, streams, rng.number(), maker);
@@ -244,7 +246,7 @@ impl<'a> Run<'a> {
 
     fn observe(&mut self) -> Result<(), Failure> {
         if let Some(trace) = &mut self.trace {
-            // Starts and link changes already appear in the boxes' own traces.
+            // Leave out starts and link changes, because they already appear in the boxes' own traces.
             let is_new =
                 |what: &Seen| !matches!(what, Seen::Started { .. } | Seen::Up { .. } | Seen::Down { .. });
             let happenings = self.world.take_happenings();
@@ -298,7 +300,8 @@ fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Val
         let mut add = |name: String, kind: &str, attrs: Value, routes: &Value| {
             entries.insert(name, json!({"type": kind, "box": address(id), "attrs": attrs, "routes": routes}));
         };
-        // Make clients give up occasionally, so that some commands have an unknown outcome.
+        // Use a short timeout, so that clients give up occasionally and some commands have an unknown
+        // outcome.
         let retry_policy = json!({"retry_ms": 100, "retry_ms_max": 500, "give_up_ms": 2000});
         add(client_name(id), "client", retry_policy, routes);
         add(

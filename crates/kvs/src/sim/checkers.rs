@@ -99,7 +99,7 @@ impl<M: ServiceMessage> Checker<Node<M>> for Durable {
 /// Checks that every command of a running client eventually gets a response, and that the final commands,
 /// sent after all faults have ended, succeed.
 pub(super) struct Answered {
-    /// The pending commands, each with a flag that marks a final command.
+    /// The pending commands, each with a flag that says whether it was sent after all faults had ended.
     open: BTreeMap<(Peer, Request), (String, bool)>,
     users: Rc<RefCell<Users>>,
 }

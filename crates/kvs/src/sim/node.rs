@@ -118,7 +118,8 @@ fn bytes_of(message: &impl Wire) -> AgentBytes {
     AgentBytes { kind: Wire::kind(message), bytes: bytes.into() }
 }
 
-/// Decodes a message from a front, which only forwards client and store messages.
+/// Decodes a message from a front. Decoding cannot fail, because a front only forwards client and store
+/// messages.
 fn of_bytes<M: ServiceMessage>(message: &AgentBytes) -> M {
     M::decode(Port::ANSWERS, &message.bytes).expect("a message of a client or a store")
 }
@@ -136,7 +137,8 @@ fn for_client<M: ServiceMessage>(input: Input<'_, M>) -> Option<Input<'_, Client
     })
 }
 
-/// Converts a client's output. Simulated clients have no terminal.
+/// Converts a client's output. There is no terminal output to convert, because simulated clients have no
+/// terminal.
 fn of_client<M: ServiceMessage>(output: Output<ClientMessage>, out: &mut Outbox<M>) {
     match output {
         Output::Send { to, message: ClientMessage::Kvs(message) } => out.send(to, M::of(message)),

@@ -160,8 +160,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
                 let retry_policy = RetryPolicy {
                     first: Duration::from_millis(40),
                     longest: Duration::from_millis(300),
-                    // A read may have to wait for elections in two shards, and for a batch of keys to migrate
-                    // between them.
+                    // The timeout is long because a read may have to wait for elections in two shards, and
+                    // for a batch of keys to migrate between them.
                     give_up: Duration::from_secs(5),
                 };
                 Node::Client(Box::new(Client::new(Rng::new(seed), retry_policy, &["kvs".to_owned()])))
@@ -249,8 +249,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         settings.syncing = Delay::uniform_ms(0, 20);
-        // Without faults no client should time out, although opening a session and sending a request takes
-        // eight messages here.
+        // Shorten the tail of the message delay distribution. Without faults no client should time out, even
+        // though opening a session and completing a request through a front take eight messages.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 20;
         }

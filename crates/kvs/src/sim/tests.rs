@@ -340,6 +340,6 @@ fn a_damaged_record_is_never_replayed_and_the_others_are() {
         let missing = values.iter().filter(|value| *value == "nothing").count();
         assert!(missing <= 1, "byte {at}: {values:?}");
     }
-    // Each record was damaged once for each of its bytes.
+    // Each record has more than 50 bytes, and damaging any one of them must have lost that record.
     assert!(hits.iter().all(|count| *count > 50), "{hits:?}");
 }

@@ -1,9 +1,10 @@
 //! Migrates keys to another shard, together with the client sessions.
 //!
-//! **Invariant.** A shard's sequence number for a session is at least as high as that of every write by that
-//! session to one of the shard's keys. This includes writes made before the key migrated to this shard. If
-//! either the sending or the receiving shard has evicted a session, the receiver must therefore treat it as
-//! evicted after the migration.
+//! **Invariant.** For each session, a shard stores a sequence number by which it detects duplicate writes.
+//! That number is at least as high as the number of every write by the session to one of the shard's keys,
+//! including writes made before the key migrated to this shard. If either the sending or the receiving shard
+//! has evicted a session, the number is lost, so the receiver must treat the session as evicted after the
+//! migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -45,7 +46,8 @@ impl State {
         };
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
-        // The first shard opens every session, so any session that it no longer has was evicted.
+        // The first shard has no `evicted_max`. It opens every session, so any session up to its last applied
+        // index that it no longer has was evicted.
         let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
         Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
     }
@@ -90,6 +92,6 @@ impl State {
     }
 }
 
-/// The maximum number of sessions in a batch, at up to 30 bytes each. The least recently used sessions beyond
-/// this limit count as evicted, so their clients must open new sessions.
+/// The maximum number of sessions in a batch. Each takes up to 30 bytes. If a shard has more sessions, the
+/// least recently used ones are left out and count as evicted, so their clients must open new sessions.
 const CLIENTS_EXPORTED_MAX: usize = 10_000;

@@ -2,7 +2,8 @@
 //! and restores the state from rows.
 //!
 //! A key's row holds its raw value, and a client's row holds its session as JSON. One more row lists the
-//! missing records, and another holds the shard metadata. The rest of the state is derived from these rows.
+//! records lost to log corruption (the missing records), and another holds the shard metadata. The rest of
+//! the state is derived from these rows.
 
 use std::collections::BTreeSet;
 

@@ -11,8 +11,9 @@
 //! A server answers a read only once it has those writes. It accepts a new write immediately, but orders it
 //! after those writes.
 //!
-//! A `get` times out after one second and returns `ERR_DEP`. A write also times out if its server does not
-//! respond. Such a write may still have taken effect, but the guarantees do not cover it.
+//! If the server does not answer a `get` within one second, the client returns `ERR_DEP` (missing
+//! dependency). A write also times out if its server does not respond. Such a write may still have taken
+//! effect, but the guarantees do not cover it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub struct Client {
     /// For each song, this client's last write and the writes it has read since.
     seen: BTreeMap<String, Version>,
     retry_at: Time,
-    /// When the first job times out, if it is a write.
+    /// The time at which the first job times out, if that job is a write.
     write_deadline: Time,
 }
 
@@ -165,8 +166,8 @@ impl Client {
         if let Some((stamp, _)) = last {
             let seen = self.seen.entry(job.song).or_default();
             if job.operation != Operation::Get {
-                // The new write is ordered after everything the client has seen, so it replaces those
-                // entries.
+                // The new write is ordered after everything the client has seen, so the song's older entries
+                // are no longer needed.
                 *seen = Version::default();
             }
             seen.add(*stamp);

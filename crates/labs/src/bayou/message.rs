@@ -30,9 +30,9 @@ impl JsonMessage for Message {
 }
 
 /// The connection state between two servers: one counter per server, ordered by server id. The servers are
-/// connected while either counter is odd. The command `createConn` advances the counter of the server that
-/// executes it to the next odd number, and `breakConn` rounds both counters up to even numbers. Counters only
-/// grow, so two states merge by taking the maximum.
+/// connected while either counter is odd. When a server executes the command `createConn`, it advances its
+/// own counter to the next odd number. When it executes `breakConn`, it rounds both counters up to even
+/// numbers. Counters only grow, so two states merge by taking the maximum of each counter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Connection([u64; 2]);
 

@@ -165,7 +165,8 @@ impl Service for Lab {
         Delay::uniform_ms(0, 100)
     }
 
-    /// Connects the remaining servers in a line, and each retiring server to the first of them.
+    /// Connects the remaining servers in a line, and connects each retiring server to the first server of
+    /// that line.
     fn last_act(&mut self, world: &mut World<Node>) {
         let staying = self.staying();
         for pair in staying.windows(2) {
@@ -186,8 +187,8 @@ impl Service for Lab {
     }
 }
 
-/// The model for [`explore`]: servers in a line, and one client that writes to the first two. The primary
-/// then retires.
+/// The model for [`explore`]: the servers are connected in a line, and one client writes to the first two
+/// servers. The primary then retires.
 impl Model for Lab {
     type Agent = Node;
 

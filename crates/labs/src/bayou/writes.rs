@@ -5,8 +5,8 @@
 //! late may belong before others. The server then *rolls back* its tentative writes and replays them in the
 //! new order.
 //!
-//! In both orders, a write follows its dependencies (the writes that its client had issued or read): it gets
-//! a greater stamp, and the primary commits the dependencies first.
+//! In both the tentative and the committed order, a write follows its dependencies (the writes that its
+//! client had issued or read): it gets a greater stamp, and the primary commits the dependencies first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -161,8 +161,8 @@ impl Writes {
     }
 
     /// Commits the tentative writes that satisfy `may`, in stamp order. A write stays tentative if one of its
-    /// dependencies is missing or stays tentative. Each server's writes are also committed in order, as
-    /// version vectors require.
+    /// dependencies is missing or stays tentative. It also stays tentative if an earlier write of the same
+    /// server does, because version vectors require each server's writes to be committed in order.
     pub fn commit_all(&mut self, may: impl Fn(&Write) -> bool) {
         let mut waiting: Vec<Stamp> = Vec::new();
         for write in self.tentative.values().cloned().collect::<Vec<_>>() {
@@ -216,9 +216,9 @@ impl Writes {
         &self.version
     }
 
-    /// The primary as known to this server, which may be out of date. A server that considers itself the
-    /// primary is always right. It also has all earlier commits, because the previous primary committed
-    /// nothing after naming its successor.
+    /// The primary as known to this server. The answer may be out of date, except that a server that
+    /// considers itself the primary is always right. Such a server also has all earlier commits, because the
+    /// previous primary committed nothing after naming its successor.
     pub fn primary(&self) -> u32 {
         self.primary
     }

@@ -90,7 +90,8 @@ impl Master {
         }
     }
 
-    /// Crashes a server that has stopped on the master's command, so that the others detect the failure.
+    /// Crashes the simulated process of a server that has stopped on the master's command, so that the others
+    /// detect the failure.
     fn reap_stopped(&mut self, world: &mut World<Chain>) {
         if let Some(peer) =
             self.crash_pending.filter(|&peer| world.agent(peer).is_none_or(|server| server.has_stopped))
@@ -259,7 +260,7 @@ impl Checker<Chain> for Linearizable {
                     let put = if verb == "add" { put } else { format!("put {song} NONE") };
                     self.updates.entry(told.to).or_default().extend(self.histories.ask(&put));
                 }
-                // The command was rejected.
+                // Other commands need no record: they either were rejected, or neither read nor write a song.
                 _ => {}
             }
         }

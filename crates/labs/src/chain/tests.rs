@@ -42,7 +42,8 @@ impl Master {
             "crashAfterReceiving" | "crashAfterSending" => self.send(self.live[position()], verb),
             _ => self.send(*self.live.last().expect("a head"), line),
         }
-        // The simulated host keeps running after its agent stops, so crash it explicitly.
+        // The simulated process keeps running after the server inside it stops, so crash the process
+        // explicitly.
         for _ in 0..400 {
             self.world.run_until(self.world.now() + Duration::from_millis(10));
             for peer in self.world.peers() {

@@ -19,7 +19,8 @@ pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
     let root = super::folder_of("XDG_CACHE_HOME", ".cache")?.join(format!("scripts-{}", name_of(files)));
     for (path, bytes) in files {
         let path = root.join(path);
-        // The folder's name contains a hash of all contents, so only a truncated file can differ.
+        // The folder's name contains a hash of all contents, so an existing file can be wrong only if it was
+        // truncated. Comparing the lengths is therefore enough.
         if fs::metadata(&path).is_ok_and(|found| found.len() == bytes.len() as u64) {
             continue;
         }

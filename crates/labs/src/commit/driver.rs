@@ -33,7 +33,8 @@ impl Agent for Commit {
 
     fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
         match input {
-            // A simulated host keeps delivering inputs after the agent stops.
+            // Ignore inputs after a crash command, because the simulator keeps delivering them after the
+            // agent stops.
             _ if self.has_crashed() => return,
             Input::Start => self.election_at = Some(now + COORDINATOR_TIMEOUT),
             Input::Timeout if self.election_at.is_some_and(|at| now >= at) => {
@@ -131,7 +132,7 @@ pub(super) struct Driver {
     /// Whether the last record is still being written to disk.
     writing: bool,
     stopped: bool,
-    /// Maps server ids to the host's peer numbers.
+    /// Maps server ids to the peer numbers by which the runtime identifies links.
     pub(super) links: BTreeMap<u16, Peer>,
 }
 

@@ -23,7 +23,8 @@ pub struct Open {
     pub committable: bool,
 }
 
-/// A server's durable state. Each log record holds a complete `State`, and the last record wins.
+/// A server's durable state. Each log record holds a complete `State`, so only the last record matters after
+/// a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     /// The term in which the group was formed.
@@ -78,7 +79,8 @@ pub enum Body {
     Decide(bool),
     /// The sender has taken over, and needs the receiver's state.
     StateRequest,
-    /// The sender's state, and whether the sender has been operational since the last group was formed.
+    /// The sender's state, and whether the sender is operational, which means that it has joined a group
+    /// since it last started.
     State(Box<State>, bool),
     /// The coordinator has formed a new group, which begins with this state.
     Group(Box<State>),

@@ -78,8 +78,9 @@ struct Playlists {
     down: BTreeMap<Peer, u64>,
 }
 
-/// The commands that crash a server in the middle of a phase. Those with a trailing space are sent to the
-/// coordinator, followed by the id of the only server that still receives the message.
+/// The commands that crash a server in the middle of a phase. A command with a trailing space is sent to the
+/// coordinator, with a server id appended. That server is the only one that still receives the coordinator's
+/// message.
 const VERBS: [&str; 6] = [
     "crashBeforeVote",
     "crashAfterVote",
@@ -185,7 +186,8 @@ impl Service for Playlists {
 
     fn settings(&self, plan: &Plan) -> Settings {
         let settings = Settings::of(plan);
-        // With the default delays, one message in a thousand may take seconds.
+        // The check for blocking needs short delays. With the default delays, one message in a thousand may
+        // take seconds.
         let delay = if self.only_crashes { Delay::uniform_ms(1, 10) } else { settings.delay };
         Settings { delay, ..settings }
     }

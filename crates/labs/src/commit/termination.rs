@@ -24,7 +24,8 @@ impl Commit {
         if waits || !matches!(self.role, Role::Participant) {
             return;
         }
-        // A restarted server may be out of date, so operational servers do not consider it a candidate.
+        // A restarted server may be out of date, so operational servers (those that have joined a group since
+        // they started) do not consider it a candidate.
         let takes_part = |id: &u16| self.state.group.contains(id) && !self.failed.contains(id);
         let reachable =
             self.driver.links.keys().filter(|id| !self.operational || takes_part(id)).chain([&self.id]);
@@ -37,7 +38,7 @@ impl Commit {
             // term.
             self.take_over(if term == self.term { term.saturating_add(servers) } else { term });
         } else if term != self.term {
-            // The elected server may not know the latest term.
+            // Send the elected server this server's term, because it may not know the latest term.
             self.send([id], &Body::Hello);
         }
     }

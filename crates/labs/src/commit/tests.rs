@@ -49,7 +49,7 @@ impl Lab {
         }
     }
 
-    /// Sends a command to server `id` and returns the replies of the next second.
+    /// Sends a command to server `id` and returns the replies that arrive within one second.
     fn tell(&mut self, id: u32, line: &str) -> Vec<String> {
         self.world.forget_happened();
         self.world.command(Peer(id), Session(0), line);

@@ -190,8 +190,8 @@ impl Paxos {
         }
     }
 
-    /// Handles the decision for a slot. If this server had proposed a different value, proposes that value
-    /// again in another slot.
+    /// Handles the decision for a slot. If this server had proposed a different value for the slot, it
+    /// proposes its own value again in another slot.
     pub(super) fn on_decision(&mut self, slot: Slot, chosen: &Value, out: &mut Outbox<PaxosMessage>) {
         if let Leader::Proposing { open, free, .. } = &mut self.leader
             && let Some(proposal) = open.remove(&slot)

@@ -64,7 +64,8 @@ impl Paxos {
                     let ids = || rest.split_whitespace().filter_map(|id| id.parse().ok()).collect();
                     let only_to = after.is_none().then(ids);
                     if kind == "P1a" {
-                        // An active leader sends no more `P1a`, so force a new ballot.
+                        // An active leader sends no more `P1a` and would never reach the crash, so step down
+                        // to force a new ballot.
                         self.leader = Leader::Passive;
                     }
                     self.crash = Some(Crash { kind: after.unwrap_or(kind).to_owned(), only_to });

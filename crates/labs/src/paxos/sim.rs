@@ -296,7 +296,8 @@ mod tests {
             assert_eq!(found(Some(Flaw::Hasty), carrier), Some("order"));
             assert_eq!(found(Some(Flaw::Repeating), carrier), Some("order"));
         }
-        // Streams deliver in order, so only the loss of individual datagrams leaves gaps in the log.
+        // Test this bug only with datagrams. Streams deliver in order, so only the loss of individual
+        // datagrams leaves gaps in the log.
         assert_eq!(found(Some(Flaw::Skipping), Carrier::Datagram), Some("progress"));
     }
 }

@@ -222,8 +222,8 @@ fn duelling_leaders_do_not_livelock() {
     assert!((1..3).all(|id| group.log(id) == log) && log.len() == "chatLog 0,1,2".len(), "{log}");
 }
 
-/// Sends server 1 a crash command and a message, then sends server 2 a message. Returns server 2's log before
-/// and after that second message.
+/// Sends server 1 the crash command `order` and a chat message, then sends server 2 another chat message.
+/// Returns server 2's log before and after that second message.
 fn after_crash_of_leader(order: &str) -> [String; 2] {
     let mut group = Group::of(4);
     group.command(0, "msg 0 first");

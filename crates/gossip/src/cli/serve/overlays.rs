@@ -47,8 +47,8 @@ pub(super) struct FoundKey {
     pub(super) is_new: bool,
 }
 
-/// The key file of a daemon with a single cluster. With several clusters, each file name includes the
-/// cluster's name.
+/// The name of the key file if the daemon belongs to a single cluster. With several clusters, each file name
+/// includes the cluster's name.
 const KEY_FILE: &str = "gossip.key";
 /// The multicast group for discovery on the local network.
 const DISCOVERY: SocketAddr =
@@ -139,7 +139,7 @@ impl OverlayOptions {
 
     /// Returns the key given on the command line, else the key saved by the previous run, else a new key.
     fn find_key(&self, folder: &Path, is_first: bool, is_alone: bool) -> anyhow::Result<FoundKey> {
-        // gossiperl uses a different key format, so its key has a separate file.
+        // gossiperl, an older gossip daemon, uses a different key format, so its key has a separate file.
         let is_own = self.wire == Wire::Ovid;
         let kind = if is_own { "gossip" } else { "gossiperl" };
         let own = folder.join(format!("{kind}-{}.key", self.name));

@@ -31,7 +31,8 @@ pub(super) struct View {
     consul: Consul,
     page: Page,
     handlers: Handlers,
-    /// This daemon's advertised address. The overlay's settings may contain only the wildcard address.
+    /// This daemon's advertised address. It is kept here because the overlay's settings may contain only the
+    /// wildcard address.
     own_ip: IpAddr,
     refreshed_at: Time,
 }
@@ -192,7 +193,8 @@ impl View {
         parts.into_iter().flatten().chain([self.refreshed_at + REFRESH_PERIOD]).min()
     }
 
-    /// Handles a command's result. Returns `false` if this overlay did not start the command.
+    /// Handles the result of an event handler's command. Returns `false` if this overlay did not start the
+    /// command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.handlers.computed(now, token, done.clone())
     }

@@ -126,7 +126,8 @@ pub(super) fn redirected(
     Some(former.join(location).map(|target| {
         let mut next = Fetch { url: target.url(), ..request.clone() };
         if (target.scheme, &target.host) != (former.scheme, &former.host) {
-            // The other headers may contain credentials for the original host.
+            // The redirect leads to another origin. Keep only harmless headers, because the others may
+            // contain credentials for the original host.
             let is_harmless = |name: &str| ["user-agent", "accept"].contains(&&*name.to_ascii_lowercase());
             next.headers.retain(|(name, _)| is_harmless(name));
         }

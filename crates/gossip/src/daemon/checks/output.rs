@@ -5,11 +5,12 @@ use crate::daemon::model::Status;
 /// The status and output of one run.
 pub(super) type RunResult = (Status, String);
 
-/// The maximum output size that is gossiped, in bytes. Every member stores the output of every check.
+/// The maximum output size that is gossiped, in bytes. It is small because every member stores the output of
+/// every check.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1024;
 
-/// Returns the tail of an output that was `written` bytes long, with a note if it is truncated. `bytes` may
-/// already be truncated.
+/// Returns the tail of a check's output, with a note if anything was cut off. `written` is the length of the
+/// whole output, of which `bytes` may be only the end.
 pub(super) fn tail(bytes: &[u8], written: u64) -> String {
     let text = String::from_utf8_lossy(bytes);
     let text = text.trim_end();

@@ -27,11 +27,12 @@ pub(super) struct Run {
     request: Option<(Box<Fetch>, u8, Time)>,
 }
 
-/// The runtime that executes a command or request enforces its timeout and reports it. A run is abandoned
-/// only after this extra time, because it may be queued behind other work.
+/// How long after its timeout a run is abandoned. Normally the runtime that executes the command or request
+/// enforces the timeout and reports it. The extra time is needed because the run may first be queued behind
+/// other work.
 const GRACE: Duration = Duration::from_secs(60);
-/// Connection attempts per host name. A name may resolve to several addresses, and each attempt uses the next
-/// address.
+/// The maximum number of connection attempts per run if the target is a host name. A name may resolve to
+/// several addresses, and each attempt uses the next address.
 const ATTEMPTS_MAX: u8 = 4;
 
 impl Checks {

@@ -1,9 +1,9 @@
 //! Anti-entropy: two members exchange the state that one of them lacks.
 //!
 //! The membership table is divided into 64 buckets, each with a digest. If a member's table has differed from
-//! its peers' for a while, it sends its bucket digests in a `Buckets` message. The peer replies with a
-//! `Summary` of its entries in the differing buckets. The member then pushes the entries of which it has a
-//! newer version, and requests those of which the peer has.
+//! its peers' for a while, it sends its bucket digests to one peer in a `Buckets` message. The peer replies
+//! with a `Summary` of its entries in the differing buckets. The member then pushes each entry for which its
+//! own version is newer, and requests each entry for which the peer's version is newer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,7 +122,7 @@ impl Cluster {
         Part::Items { member, from, to: entry.items.version, items }
     }
 
-    /// Applies a delta of a member's items.
+    /// Applies a delta of a member's items (the key-value pairs that it publishes).
     pub(super) fn apply_items(
         &mut self,
         now: Time,
@@ -134,7 +134,8 @@ impl Cluster {
         if member == self.own {
             return;
         }
-        // Rumours are usually received more than once.
+        // Skip a delta that is already applied. This is common, because a rumour usually arrives more than
+        // once.
         if self.members.get(member).is_some_and(|entry| entry.items.version >= to) {
             return;
         }
@@ -143,7 +144,7 @@ impl Cluster {
             Some((known, Arc::make_mut(&mut entry.items).apply(from, to, items)?))
         });
         match changes {
-            // The member itself is unknown too.
+            // The member is not in the table, so request its record together with all its items.
             None => self.want(now, peer, member, 0),
             Some(None) => {
                 let known = self.members.get(member).map_or(0, |entry| entry.items.version);

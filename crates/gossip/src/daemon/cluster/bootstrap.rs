@@ -1,5 +1,5 @@
-//! Bootstraps simulated clusters with a complete membership table. Joining ten thousand members normally
-//! would take longer than the rest of the experiment.
+//! Bootstraps simulated clusters with a complete membership table, because letting ten thousand members join
+//! through the protocol would take longer than the rest of the experiment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

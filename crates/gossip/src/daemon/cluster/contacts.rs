@@ -1,4 +1,5 @@
-//! Discovery: sends `Hello` to the seed members that the operator configured, and to the local network.
+//! Discovery: sends `Hello` to the local network and to the seeds, which are the members that the operator
+//! configured as entry points to the cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -61,7 +62,7 @@ impl Contacts {
         (self.next_at, self.backoff) = (now, BACKOFF_MIN);
     }
 
-    /// Records that `member` responded to the `Hello` with this number.
+    /// Notes that `member` responded to the `Hello` with this number.
     pub(super) fn answered(&mut self, number: u32, member: MemberId) {
         let contact = usize::try_from(number).ok().and_then(|index| self.contacts.get_mut(index));
         if let Some(contact) = contact {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 pub(super) struct CowMap<K, V> {
-    /// No leaf is empty.
+    /// The leaves in key order. No leaf is empty.
     leaves: Vec<Leaf<K, V>>,
     len: usize,
 }
@@ -45,7 +45,7 @@ impl<K: Copy + Ord, V: Clone> CowMap<K, V> {
         Some(&mut Arc::make_mut(&mut self.leaves[leaf].entries)[index].1)
     }
 
-    /// Returns the previous value.
+    /// Inserts an entry and returns the previous value.
     pub(super) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let (at, index) = match self.find(key) {
             Ok((leaf, index)) => {

@@ -48,7 +48,8 @@ impl Digests {
     }
 }
 
-/// Uses the lower bits of the id, because the upper bits identify the rack.
+/// The bucket of a member. It is chosen by the lower bits of the id, because the upper bits identify the
+/// rack.
 pub(super) fn bucket_of(member: MemberId) -> usize {
     // Ids are always odd, so skip the lowest bit.
     usize::try_from((member.0 >> 1) % BUCKETS as u64).expect("small")

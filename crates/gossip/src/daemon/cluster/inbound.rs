@@ -61,7 +61,8 @@ impl Cluster {
         for part in parts {
             self.handle(now, Arrival { peer, from, way, number }, part);
         }
-        // Complete the probe only now, because handling an ack needs it to measure the round-trip time.
+        // Mark the probe of this peer as complete only now, because handling an `Ack` above needs the pending
+        // probe to measure the round-trip time.
         self.probes.heard(peer);
         if self.members.get(peer).is_none() && self.transport.may_prompt(now, peer) {
             self.transport.send(peer, from, &[Part::WhoAreYou]);
@@ -139,7 +140,7 @@ impl Cluster {
     }
 
     fn acknowledge(&mut self, now: Time, peer: MemberId, from: SocketAddr, ping: u64) {
-        // Coordinates change slowly, so only some acks carry them.
+        // Network coordinates, which estimate latency, change slowly, so only some acks carry them.
         let coordinate = self.rng.below(8) == 0;
         let coordinate = (coordinate || ping < 8).then(|| self.position.coordinate());
         let mut contents = Part::Ack { ping, digest: self.digest(), coordinate }.encoded();

@@ -41,8 +41,8 @@ pub struct Keyring {
     hints: Vec<u8>,
 }
 
-/// The transport of a packet. Each transport has its own sequence numbers, because one can lag far behind the
-/// other.
+/// The transport of a packet. Each transport has its own sequence numbers, because packets on one transport
+/// can arrive much later than packets on the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
     Datagram,

@@ -32,7 +32,7 @@ pub(super) struct Items {
     /// The version of the latest known change.
     pub(super) version: u64,
     items: BTreeMap<Arc<str>, Item>,
-    /// Tombstones up to this version have been discarded. An older replica needs a full copy.
+    /// Tombstones up to this version have been discarded, so a replica at an older version needs a full copy.
     floor: u64,
     removed: usize,
 }
@@ -46,7 +46,8 @@ pub(super) struct Members {
     alive: usize,
 }
 
-/// The maximum number of tombstones per member. They let replicas catch up with a delta.
+/// The maximum number of tombstones per member. Tombstones let replicas catch up with a delta instead of a
+/// full copy.
 const TOMBSTONES_MAX: usize = 256;
 
 impl Entry {
@@ -88,8 +89,8 @@ impl Items {
         (from, items.map(|(key, item)| (key.clone(), item.clone())).collect())
     }
 
-    /// Applies a delta from the owner. Returns the changed keys in version order, or `None` if there is a gap
-    /// before the delta.
+    /// Applies a delta of the owner's changes. Returns the changed keys in version order, or `None` if
+    /// changes before the delta are still missing.
     pub(super) fn apply(
         &mut self,
         from: u64,

@@ -15,8 +15,8 @@ pub(super) const BUCKETS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
-    /// Discovers the member at an address. Any holder of the cluster key can decrypt it, and it can be
-    /// replayed, so receivers store nothing from it. `Welcome` echoes its number.
+    /// A request to identify the member at an address. Any holder of the cluster key can decrypt it, and it
+    /// can be replayed, so receivers store nothing from it. `Welcome` echoes the number `greeting`.
     Hello {
         greeting: u32,
     },
@@ -65,16 +65,16 @@ pub(super) enum Part {
         items: Vec<(Arc<str>, Item)>,
     },
     /// The sender has a member's items (its published key-value pairs) up to this version, but they are too
-    /// large to piggyback.
+    /// large to include in this packet.
     Newer {
         member: MemberId,
         version: u64,
     },
-    /// Requests all changes after these versions.
+    /// A request for the items of each listed member that changed after the given version.
     Want(Vec<(MemberId, u64)>),
     /// Starts anti-entropy with the sender's bucket digests.
     Buckets(Box<[u32; BUCKETS]>),
-    /// The reply to `Buckets`: every member that the sender has in the differing buckets.
+    /// The reply to `Buckets`: the sender's entries for all members in the buckets whose digests differ.
     Summary {
         buckets: u64,
         members: Vec<SummaryEntry>,

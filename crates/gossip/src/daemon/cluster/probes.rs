@@ -24,7 +24,7 @@ pub(super) struct Probes {
     ping_reqs: BTreeMap<(MemberId, MemberId), Time>,
     pub(super) next_at: Time,
     pub(super) turn: u32,
-    /// How many ring successors are watched. The number grows while successive probes fail.
+    /// How many ring successors are watched. The number doubles each time a probe fails, up to `WATCHED_MAX`.
     pub(super) watch_count: usize,
     pub(super) health: LocalHealth,
     /// The smoothed round-trip time.
@@ -123,7 +123,7 @@ impl Probes {
         self.probes.contains_key(&member)
     }
 
-    /// Records that ping `number` was sent to `member`, and that `others` helpers were asked to probe it.
+    /// Notes that ping `number` was sent to `member`, and that `others` helpers were asked to probe it.
     pub(super) fn sent(&mut self, now: Time, member: MemberId, number: u64, attempt: Attempt, others: u8) {
         let time = match attempt {
             Attempt::First | Attempt::Second => self.ack_timeout() / 2,

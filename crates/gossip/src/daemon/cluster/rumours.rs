@@ -32,13 +32,14 @@ pub(super) struct Rumours {
 pub(super) struct Rumour {
     /// The remaining transmissions of the member's state.
     pub(super) state: u8,
-    /// Items after this version are gossiped. `items` is the number of remaining transmissions.
+    /// The member's items (its published key-value pairs) are gossiped if they are newer than this version.
+    /// `items` is the number of their remaining transmissions.
     pub(super) items_from: u64,
     pub(super) items: u8,
 }
 
-/// How many times each member transmits a rumour: to its two ring successors and to four random members. This
-/// reaches almost every member.
+/// How many times each member transmits a rumour: to its two successors in the ring of member ids and to four
+/// random members. This reaches almost every member.
 const TRANSMISSIONS: u8 = 6;
 /// A short delay that batches rumours arriving at about the same time.
 const BATCH_DELAY: Duration = Duration::from_millis(4);
@@ -82,8 +83,9 @@ impl Rumours {
         self.round_at = (!self.is_empty()).then(|| now + pause);
     }
 
-    /// Passes each rumour to `write` once, starting with the rumour about `own`, which may be a refutation.
-    /// `write` returns the parts that it wrote, and their remaining transmissions are decremented.
+    /// Passes each rumour to `write` once. The rumour about the local member `own` comes first, because it
+    /// may refute a suspicion. `write` returns the parts that it wrote, and their remaining transmissions are
+    /// decremented.
     pub(super) fn offer(&mut self, own: MemberId, mut write: impl FnMut(MemberId, &Rumour) -> Written) {
         let successors = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
         let others = successors.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);

@@ -31,8 +31,9 @@ const CONFIRMATIONS: usize = 2;
 /// The maximum timeout as a multiple of the minimum. It applies while there are no confirmations.
 const TIMEOUT_MULTIPLIER_MAX: u32 = 5;
 
-/// Extra time before a member that has not probed the suspect itself declares it dead, since that member may
-/// have missed the refutation. The members whose probes failed therefore declare it dead first.
+/// Extra time that a member waits before declaring a suspect dead if it has not probed the suspect itself,
+/// because it may have missed the refutation. The members whose own probes failed therefore declare the
+/// suspect dead first.
 const UNPROBED_DELAY: Duration = Duration::from_millis(1500);
 
 impl Suspicions {
@@ -40,8 +41,8 @@ impl Suspicions {
         Self { own, suspicions: BTreeMap::new(), ends: BTreeSet::new() }
     }
 
-    /// Records that the members in `by` suspect `member`. Returns whether the suspicion or any confirmation
-    /// is new.
+    /// Notes that the members in `by` suspect `member`. Returns whether the suspicion or any confirmation is
+    /// new.
     pub(super) fn add(
         &mut self,
         now: Time,

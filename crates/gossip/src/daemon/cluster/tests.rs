@@ -150,7 +150,7 @@ fn stale_gossip_does_not_resurrect_a_member_that_has_left() {
         let now = network.sim.now;
         network.member(9).set(now, "event/1", "x").expect("short");
         network.run(seconds(1.0));
-        // These three members miss the leave.
+        // The partition cuts off three members, so they miss the announcement that member 9 has left.
         network.sim.partition(|member| member < 3);
         network.run(seconds(8.0));
         let now = network.sim.now;

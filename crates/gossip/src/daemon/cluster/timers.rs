@@ -17,11 +17,12 @@ use super::transport::CONTENTS_MAX;
 use super::{Cluster, ClusterEvent, MemberId, REAP_INTERVAL};
 use crate::daemon::model::MemberState;
 
-/// The fanout of a gossip round: one ring successor plus random members.
+/// The fanout of a gossip round: one of this member's successors in the ring of member ids, plus random
+/// members.
 const FANOUT: usize = 3;
 /// How many members are asked to probe an unresponsive member indirectly.
 const INDIRECT_CHECKS: usize = 3;
-/// A timer that fires later than this indicates a local stall.
+/// If a timer fires more than this long after its deadline, the local process must have stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 /// A member that hears from nobody waits this long before it declares others dead.
 const ISOLATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,7 +85,7 @@ impl Cluster {
             }
             ProbeTimeout::Suspect(member) => {
                 // The member may have restarted with a new id. It then cannot decrypt packets addressed to
-                // its old id, so send a `Hello` too.
+                // its old id, so also send a `Hello`, which any member can decrypt.
                 if let Some(at) = self.address_of(member) {
                     self.transport.greet(Some(at), Way::Datagram, NOT_A_SEED);
                 }
@@ -181,7 +182,8 @@ impl Cluster {
 
     pub(super) fn ping(&mut self, now: Time, member: MemberId, at: SocketAddr) {
         let mut contents = Part::Ping { digest: self.digest() }.encoded();
-        // Lifeguard's buddy system: a ping to a suspected member tells it about the suspicion first.
+        // Lifeguard's buddy system: a ping to a suspected member also tells it about the suspicion, so that
+        // it can refute the suspicion sooner.
         let is_suspected =
             self.members.get(member).is_some_and(|entry| entry.state == MemberState::Suspected);
         if is_suspected && let Some(member_update) = self.member_update(now, member, false) {
@@ -236,7 +238,8 @@ impl Cluster {
     }
 
     /// Sends rumours to one ring successor and a few random members, mostly in this rack. With random targets
-    /// alone, a rumour would miss one member in 400. The ring successors almost always cover those members.
+    /// alone, a rumour would miss one member in 400. Such a member almost always gets the rumour from its
+    /// predecessors in the ring instead.
     pub(super) fn gossip_round(&mut self, now: Time) {
         let neighbours = self.watched(WATCHED);
         self.rumours.rounds = self.rumours.rounds.wrapping_add(1);

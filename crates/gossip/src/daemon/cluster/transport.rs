@@ -20,7 +20,8 @@ pub enum Transmission {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Sent over TCP, because it is too large for a datagram or the host name must be resolved.
+    /// Sent over TCP, either because the packet is too large for a datagram or because the receiver is given
+    /// by a host name, which only TCP connections resolve.
     Stream {
         to: SocketAddr,
         bytes: Bytes,
@@ -54,8 +55,8 @@ pub(super) struct PeerState {
     pub(super) prompted_at: Option<Time>,
     /// The key that sealed the peer's last packet.
     key: Key,
-    /// Whether outgoing packets currently use the peer's key instead of our primary key. Alternates per
-    /// packet.
+    /// Whether the last outgoing packet used the peer's key instead of our primary key. While the two keys
+    /// differ, packets alternate between them.
     uses_theirs: bool,
     /// The start of the current one-second rate limit window. `packets` counts the packets received in it.
     second: Time,
@@ -77,12 +78,13 @@ pub struct PacketCounters {
 
 /// The largest payload that avoids IP fragmentation on common networks.
 pub(super) const CONTENTS_MAX: usize = 1_400 - SEAL_BYTES;
-/// A response of up to this many datagrams is sent over UDP. If one is lost, the next exchange repairs the
-/// loss.
+/// A response of up to this many datagrams is sent over UDP. If a datagram is lost, the next anti-entropy
+/// exchange repairs the loss.
 const DATAGRAMS_MAX: usize = 8;
 /// Over TCP, parts are batched into packets of up to this size.
 const STREAM_BYTES: usize = 256 << 10;
-/// The rate limit in packets per second and member, so that one member cannot overload this one.
+/// The maximum number of packets per second that are accepted from each member, so that no other member can
+/// overload this one.
 const PACKETS_MAX: u32 = 5_000;
 
 impl Transport {
@@ -273,5 +275,5 @@ impl PeerState {
     }
 }
 
-/// The minimum interval between prompts for a member to introduce itself or to refute.
+/// The minimum interval between prompts, which ask a member to send its record or to refute a claim about it.
 const PROMPT_INTERVAL: Duration = Duration::from_millis(300);

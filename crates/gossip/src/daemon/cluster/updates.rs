@@ -14,8 +14,9 @@ use crate::daemon::model::MemberState;
 /// A report that a suspected member has failed is accepted immediately only if the failure is this recent.
 /// Otherwise the two sides of a healed partition would declare each other dead, although both are alive.
 const RECENT_FAILURE: Duration = Duration::from_secs(10);
-/// Incarnation numbers start at the Unix time in milliseconds. Larger values than this are rejected, because
-/// a refutation needs a still higher number.
+/// The largest incarnation number that is accepted. Incarnation numbers start at the Unix time in
+/// milliseconds, far below this limit. The limit leaves room for a refutation, which needs a higher number
+/// than the update that it refutes.
 const INCARNATION_MAX: u64 = 1 << 62;
 /// The maximum length of a member or rack name, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
@@ -59,7 +60,8 @@ impl Cluster {
                     self.members.change(member, |entry| entry.incarnation = incarnation);
                     self.set_state(now, member, MemberState::Failed, age);
                 } else {
-                    // Only suspect the member. It is told about the suspicion, and refutes it if it is alive.
+                    // Do not accept the report, but suspect the member. The member is told about the
+                    // suspicion, and refutes it if it is alive.
                     self.suspect(now, member, incarnation, &[by]);
                     if age < RECENT_FAILURE && !heard {
                         self.suspicions.shorten(now, member, self.suspicion_timeout_min());
@@ -125,8 +127,8 @@ impl Cluster {
         };
         let Some(record) = record.filter(is_valid) else { return };
         let keep = self.settings.keep(state);
-        // Skip a member that is about to be reaped. Ages are rounded, and the others reap it at about the
-        // same time.
+        // Do not add a dead member that is about to be reaped (removed from the table), because the other
+        // members reap it at about the same time. The margin allows for the rounding of ages.
         if age.saturating_add(REAP_INTERVAL * 2) >= keep && state != MemberState::Alive
             || !self.may_have_name(now, member, incarnation, &record)
         {
@@ -204,7 +206,7 @@ impl Cluster {
         self.rumours.add_state(now, self.own);
     }
 
-    /// Records that the members in `by`, which may include this member, failed to reach `member`.
+    /// Notes that the members in `by`, which may include this member, failed to reach `member`.
     pub(super) fn suspect(&mut self, now: Time, member: MemberId, incarnation: u64, by: &[MemberId]) {
         let others = self.members.alive().saturating_sub(2);
         if !self.suspicions.add(now, member, by, self.suspicion_timeout_min(), others) {
@@ -230,14 +232,15 @@ impl Cluster {
         }
     }
 
-    /// The minimum suspicion timeout. It grows with the cluster size, because each false positive costs more.
-    /// It is capped, because gossip reaches even ten thousand members in a fraction of the capped timeout.
+    /// The minimum suspicion timeout. It grows with the cluster size, because a false positive costs more in
+    /// a larger cluster. It stops growing at 100 members, because gossip reaches even ten thousand members in
+    /// a fraction of that timeout.
     fn suspicion_timeout_min(&self) -> Duration {
         let members = self.members.alive().clamp(10, 100);
         self.settings.suspicion * members.ilog2() / 10_u32.ilog2()
     }
 
-    /// Records that a member failed or left `age` ago.
+    /// Notes that a member failed or left `age` ago.
     pub(super) fn set_state(&mut self, now: Time, member: MemberId, state: MemberState, age: Duration) {
         let forget_at = now + self.settings.keep(state).saturating_sub(age);
         self.members.change(member, |entry| {

@@ -14,7 +14,7 @@ use super::fields::{FieldError, Fields};
 use super::responses::{AgentMember, Check, HealthEntry, Service, node_id};
 use super::{Outcome, Settings, body, definition, done, flag, path_end, refused};
 
-/// The maximum number of services and checks per member.
+/// The maximum number of services per member, and the maximum number of checks per member.
 const SERVICES_MAX: usize = 4096;
 const CHECKS_MAX: usize = 4096;
 
@@ -299,7 +299,7 @@ fn maintenance_id(service: &str) -> String {
     }
 }
 
-/// Effectively infinite.
+/// The TTL of a maintenance check, which is effectively infinite.
 const MAINTENANCE_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 fn force_leave(

@@ -24,8 +24,8 @@ pub(super) const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 pub(super) struct BlockingQueries {
     requests: BTreeMap<Exchange, BlockingQuery>,
     by_time: BTreeSet<(Time, Exchange)>,
-    /// Sorted by topic, so that each topic's index is looked up once. Includes the index that the client has
-    /// seen.
+    /// The pending queries, each with the index that its client has seen. They are sorted by topic, so that
+    /// each topic's current index is looked up only once.
     by_topic: BTreeSet<(Topic, u64, Exchange)>,
     /// The directory's index when the queries were last checked.
     seen: u64,

@@ -104,7 +104,8 @@ fn instances<'a>(
     Ok(allowed)
 }
 
-/// A member with its services, as a map or a list. Like Consul, responds with null for an unknown member.
+/// Responds with a member and its services, which are formatted as a map or a list. As in Consul, the
+/// response for an unknown member is `null`.
 fn node(
     directory: &Directory,
     request: &HttpRequest,

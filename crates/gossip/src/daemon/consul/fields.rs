@@ -174,7 +174,8 @@ fn part_of_duration(number: &str, unit: &str) -> Option<u128> {
     Some(digits(whole)? * unit + digits(decimals)? * unit / scale)
 }
 
-/// The maximum number of digits on each side of the decimal point. A larger number would exceed 584 years.
+/// The maximum number of digits on each side of the decimal point. More digits before the point would exceed
+/// the longest supported duration, which is 584 years.
 const DIGITS_MAX: usize = 20;
 
 fn normalise(name: &str) -> String {

@@ -265,7 +265,8 @@ impl From<model::Weights> for Weights {
     }
 }
 
-/// A member's node id. Consul's node ids survive restarts, so this id is derived from the name.
+/// A member's node id. Clients expect a node id to survive restarts, as it does in Consul, so this id is
+/// derived from the member's name.
 pub(super) fn node_id(directory: &Directory, member: &Member) -> String {
     let mut hash = Sha256::new();
     hash.update(directory.overlay());

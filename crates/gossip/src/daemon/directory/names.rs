@@ -8,8 +8,9 @@ use super::super::model::Service;
 pub(super) struct Names {
     /// Keyed by lowercase name.
     named: BTreeMap<String, Named>,
-    /// The change index at which a name most recently lost its last instance. Unknown names report this
-    /// index, so that a name's index never decreases.
+    /// The index of the most recent change that removed the last instance of any name. (The directory numbers
+    /// its changes with an increasing index.) Unknown names report this index, so that a name's index never
+    /// decreases.
     vanished: u64,
 }
 
@@ -42,7 +43,7 @@ impl Names {
         self.named.values()
     }
 
-    /// Records that an instance of `name` changed at `index`.
+    /// Notes that an instance of `name` changed at `index`.
     pub(super) fn touch(&mut self, name: &str, index: u64) {
         if let Some(named) = self.named.get_mut(&name.to_ascii_lowercase()) {
             named.index = index;

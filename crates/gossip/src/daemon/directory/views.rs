@@ -1,4 +1,5 @@
-//! Read access to the directory.
+//! Read access to the directory, which is the local catalog of a cluster's members, services, checks and
+//! events.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -201,7 +202,8 @@ pub fn liveness(member: &Member) -> &'static Check {
     }
 }
 
-/// A member's tags, preceded by its rack as the tag `rack` unless such a tag exists.
+/// A member's tags, preceded by its rack as the tag `rack`, unless the member already has a tag with that
+/// name.
 pub fn metadata(member: &Member) -> impl Iterator<Item = (&str, &str)> {
     let shows_rack = !member.rack.is_empty() && !member.tags.contains_key("rack");
     let rack = shows_rack.then_some(("rack", &*member.rack));

@@ -106,7 +106,8 @@ impl Dns {
             .filter(|instance| tag.as_ref().is_none_or(|tag| instance.has_tag(tag)))
             .collect();
         if matching.is_empty() {
-            // A tag such as `v1.2` makes `2.NAME` an empty non-terminal.
+            // A tag may contain dots. The tag `v1.2` creates the name `v1.2.NAME`, so its parent `2.NAME`
+            // exists as an empty non-terminal.
             let has_descendants = tag.is_some_and(|tag| {
                 let mut tags = healthy.iter().flat_map(|instance| &instance.service.tags);
                 tags.any(|known| is_below(known, &tag))
@@ -168,8 +169,8 @@ impl Dns {
     }
 }
 
-/// Finds the cluster whose name is a suffix of `labels`, or else a cluster whose dotted name has `labels` as
-/// a suffix.
+/// Finds the cluster whose name is a suffix of `labels`. Failing that, finds a cluster whose name ends with
+/// `labels`, as `west.eu` ends with `eu`.
 pub(super) fn named<'d>(overlays: &[&'d Directory], labels: &[&str]) -> Option<&'d Directory> {
     let is_named = |overlay: &&&Directory| without_overlay(overlay.overlay(), labels).len() < labels.len();
     let is_above = |overlay: &&&Directory| is_in(overlay.overlay(), &labels.join("."));
@@ -244,7 +245,8 @@ fn texts(member: &Member) -> impl Iterator<Item = Data> {
     })
 }
 
-/// Splits `[TAG.]NAME` into name and tag. Both may contain dots, so the shortest existing service name wins.
+/// Splits `[TAG.]NAME` into name and tag. Both may contain dots, so the split is ambiguous. The name is the
+/// shortest suffix that names an existing service.
 fn split(directory: &Directory, labels: &[&str]) -> (String, Option<String>) {
     let splits = (0..labels.len()).rev().map(|start| {
         let (tag, name) = labels.split_at(start);

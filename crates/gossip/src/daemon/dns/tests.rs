@@ -284,7 +284,8 @@ fn invalid_queries_get_an_error_or_no_response() {
     let good = question("web.service.ovid", Rtype::A, Some(1232));
     assert_eq!(ask(&good[..5]), None);
     let answer = ask(&good).expect("an answer");
-    // Ignore responses, or two servers could answer each other forever.
+    // The server must ignore a message that is itself a response, or two servers could answer each other
+    // forever.
     assert_eq!(ask(&answer), None);
     let rcode = |answer: Option<Vec<u8>>| answer.expect("an answer")[3] & 15;
     assert_eq!(rcode(ask(&good[..20])), 1);

@@ -109,11 +109,11 @@ impl Channel {
         i64::try_from(self.calendar.unix_ms(now) / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// Converts a heartbeat from another daemon to the local clock. `clock` is the send time on that daemon's
-    /// clock.
+    /// Converts a heartbeat timestamp from another daemon's clock to the local clock. `clock` is the time, on
+    /// that daemon's clock, at which it sent the message.
     ///
-    /// Small clock differences are ignored. A heartbeat is never moved forward, so it cannot grow as it
-    /// circulates between daemons.
+    /// Small clock differences are ignored. The result is never later than the original timestamp, so a
+    /// heartbeat cannot become newer as it circulates between daemons.
     pub(super) fn to_local_heartbeat(&self, now: Time, clock: i64, heartbeat: i64) -> i64 {
         let own = self.unix_seconds(now);
         let ahead = clock.saturating_sub(own);
@@ -200,7 +200,8 @@ pub(super) fn hash_of(envelope: &[u8]) -> MessageHash {
 /// Splits a list into chunks that each fit in a packet alongside `overhead` bytes of other fields. Returns at
 /// least one chunk.
 pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, overhead: usize) -> Vec<Vec<V>> {
-    // Subtract the IV, the MAC and the padding. The envelope encodes the rest as base64.
+    // Subtract the IV, the MAC, the padding and the envelope. Only three quarters of the remaining space is
+    // usable, because the envelope's payload is encoded as base64.
     let sealed = packet_bytes_max.saturating_sub(3 * MAC_BYTES + ENVELOPE_BYTES);
     let room = (sealed / 4 * 3).saturating_sub(overhead);
     let (mut parts, mut left) = (vec![Vec::new()], room);

@@ -122,7 +122,8 @@ impl Keyring {
         }
         self.keys.iter().rev().filter(|key| key.is_valid(now)).find_map(|key| {
             let opening = cbc::Decryptor::inner_iv_init(key.cipher.clone(), &(*iv).into());
-            // Each client library pads differently, and the padding is never read.
+            // Leave the padding in place and unchecked, because each client library pads differently and
+            // `read` stops before the padding.
             let plain = opening.decrypt_padded_vec::<NoPadding>(sealed).ok()?;
             let (content, length) = read(&plain)?;
             let (read, rest) = plain.split_at(length);

@@ -79,7 +79,7 @@ const MEMBERS_MAX: usize = 20_000;
 /// The maximum length of a name, secret, id or message type.
 pub(super) const TEXT_BYTES_MAX: usize = 255;
 
-/// Whether a sender is a client, judging by its address. Clients send from 127.0.0.1 or ::1. Any other
+/// Whether a sender is a client, judging by its address. Clients send from `127.0.0.1` or `::1`. Any other
 /// address belongs to a daemon, even on the same host.
 pub fn is_client(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
@@ -148,7 +148,7 @@ impl LocalClients {
     }
 
     /// Delivers another member's event to local subscribers. A message from a gossiperl client is delivered
-    /// unchanged. Any other payload is wrapped as field 1 of a struct. Duplicates are ignored.
+    /// unchanged. Any other payload is wrapped as field 1 of a Thrift struct. Duplicates are ignored.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
@@ -182,7 +182,7 @@ impl LocalClients {
         }
     }
 
-    /// Notifies clients that a failed member has been reaped.
+    /// Notifies clients that a failed member has been removed from the member list.
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some() {
             self.notify(now, name, Change::Drop);
@@ -302,7 +302,8 @@ impl LocalClients {
         if *name == self.channel.settings.member_name || self.members.contains_key(name) {
             return refused(409, "a daemon already uses this name");
         }
-        // The name of an unreachable client may be reused, although the client is still listed.
+        // A new client with a different secret may take over the name of an unreachable client, even though
+        // the old client is still listed.
         let is_gone =
             |client: &Client| client.secret != secret && client.liveness.state == State::Unreachable;
         if self.clients.get(name).is_some_and(is_gone) {
@@ -382,5 +383,6 @@ impl<'a> Rejection<'a> {
     }
 }
 
-/// The minimum interval between errors sent to a client, because Erlang clients restart after every error.
+/// The minimum interval between errors sent to a client. Errors are rate-limited because Erlang clients
+/// restart after every error.
 const ERROR_INTERVAL: Duration = Duration::from_secs(60);

@@ -15,15 +15,16 @@
 //!   so daemons cannot keep a dead member alive among themselves.
 //! - ovid daemons sign their packets. Once a daemon has sent a signed packet, unsigned packets in its name
 //!   are ignored.
-//! - A received message is delivered once, and only to local clients. The publisher's daemon sends it
-//!   directly to every daemon that has subscribers.
+//! - A received message is delivered once to local clients and is never relayed, because the publisher's
+//!   daemon sends it directly to every daemon that has subscribers.
 //!
 //! Source: gossiperl 1.2 and its observed traffic. **Differences** that gossiperl daemons can see:
 //! - Acks are split over several packets.
 //! - Acks sent to gossiperl omit members without a recent heartbeat, because gossiperl would overwrite its
 //!   newer information.
 //! - A long-silent member is probed before it is quarantined (gossiperl's term for suspected).
-//! - Seeds that are not members are retried occasionally, so that a partition can heal.
+//! - Seeds (configured addresses to join through) that are not currently members are retried occasionally, so
+//!   that a partition can heal.
 //!
 //! One protocol limitation remains: published messages have no timestamp, so a message can be replayed once
 //! [`super::channel`] has forgotten its hash.
@@ -84,7 +85,8 @@ struct SentDigest {
     at: Time,
 }
 
-/// The purpose of a digest, which ovid daemons read from its id. gossiperl always replies with all members.
+/// The purpose of a digest. ovid daemons read the purpose from the digest's id. gossiperl daemons ignore it
+/// and always reply with all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// Requests the receiver's member list.
@@ -110,8 +112,8 @@ const SILENT_PROBES_MAX: usize = 64;
 /// A seed that is not a member is contacted once every this many rounds.
 const SEED_ROUNDS: u64 = 5;
 const OWN_ADDRESSES_MAX: usize = 64;
-/// The maximum number of packets in an ack to a member. If the list does not fit, each ack has a random
-/// subset.
+/// The maximum number of packets in an ack to a member. If the member list does not fit, each ack carries a
+/// random subset of it.
 const PACKETS_MAX: usize = 40;
 /// The maximum number of packets in an ack to a daemon that is not yet a member.
 const FIRST_PACKETS_MAX: usize = 3;
@@ -162,7 +164,8 @@ impl Daemons {
             return;
         }
         let message = match message {
-            // A duplicate must still be acknowledged.
+            // Handle a published message before the duplicate check, because even a duplicate must be
+            // acknowledged.
             Message::Published(message) => return self.published(now, sender, message, hash, local),
             message if local.channel.is_duplicate(hash) => {
                 return log::trace!("gossiperl: ignored a repeated {} from {from}", message.kind());
@@ -234,8 +237,8 @@ impl Daemons {
         self.routes.shown()
     }
 
-    /// Rejects an unsigned message whose name or address belongs to a daemon that signs. Only ovid daemons
-    /// sign.
+    /// Returns `false` for an unsigned message whose name or address belongs to a daemon that signs its
+    /// packets. Only ovid daemons sign.
     fn is_authentic(&self, message: &Message, sender: Sender) -> bool {
         let name = match message {
             Message::Digest(digest) => &digest.name,

@@ -74,7 +74,7 @@ impl Liveness {
         self.state == State::Reachable
     }
 
-    /// Records that the member was alive at `at`. Stale heartbeats are ignored.
+    /// Notes that the member was alive at time `at`. Stale heartbeats are ignored.
     pub fn hear(&mut self, now: Time, at: Time, settings: &Settings) -> Option<Change> {
         self.heard = self.heard.max(at);
         let is_back = !self.is_reachable() && now.since(self.heard) < seconds(settings.quarantine_after);

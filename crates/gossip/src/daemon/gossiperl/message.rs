@@ -109,7 +109,7 @@ structs! {
         5 secret: String,
     }
 
-    /// Lists the members that the sender has heard from.
+    /// The reply to a `Digest`. It lists the members that the sender has heard from.
     DigestAck {
         1 name: String,
         2 heartbeat: i64,
@@ -125,7 +125,7 @@ structs! {
         4 heartbeat: i64,
     }
 
-    /// Follows a [`DigestAck`] if there are subscriptions.
+    /// The sender's known subscriptions. If there are any, this message is sent after a [`DigestAck`].
     DigestSubscriptions {
         1 name: String,
         2 heartbeat: i64,
@@ -245,8 +245,8 @@ impl Published {
         Self::new(kind, &payload, id)
     }
 
-    /// The message's first string field for display, or empty if there is none. Only the applications know
-    /// the schema.
+    /// The message's first string field, or an empty value if there is none. It is used to display the
+    /// message, because only the applications know the real schema.
     pub fn first_text(&self) -> Bytes {
         let payload =
             Envelope::read(&mut Reader::new(&self.envelope)).and_then(|it| from_base64(&it.payload));

@@ -68,7 +68,8 @@ impl Overlay {
         self.clients.deadline().into_iter().chain(daemons).min()
     }
 
-    /// Publishes an event: another member's event or, with [`Protocol::Gossiperl`], this daemon's own.
+    /// Publishes an event to subscribers. With [`Protocol::Own`], the event comes from another member. With
+    /// [`Protocol::Gossiperl`], it is this daemon's own event.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
@@ -78,7 +79,8 @@ impl Overlay {
         self.clients.member_changed(now, member);
     }
 
-    /// Notifies clients that a member has been reaped. Only for overlays with [`Protocol::Own`].
+    /// Notifies clients that a member has been removed from the member list. Only for overlays with
+    /// [`Protocol::Own`].
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         self.clients.member_forgotten(now, name);
     }

@@ -21,10 +21,11 @@ pub struct Settings {
     pub port: u16,
     /// If set, this network interface's first address is used instead of `ip`.
     pub iface: Option<String>,
-    /// The address at which others reach this daemon, if it differs from `ip`. It is never used as a seed.
+    /// The address at which others reach this daemon, if it differs from `ip`. The daemon skips this address
+    /// in its list of seeds, so that it does not contact itself.
     pub ip_hint: Option<IpAddr>,
     pub rack_name: String,
-    /// The seeds of each rack.
+    /// The seeds (addresses to join through) of each rack.
     pub racks: BTreeMap<String, Vec<IpAddr>>,
     /// The shared secret with which daemons authenticate each other.
     pub secret: String,
@@ -32,9 +33,9 @@ pub struct Settings {
     pub symmetric_key: String,
     pub quarantine_after: u32,
     pub max_quarantined: u32,
-    /// 0 means never.
+    /// How long a member may be silent before it is dropped from the member list. 0 means never.
     pub drop_unreachable_after: u32,
-    /// 0 means that there is no limit.
+    /// The maximum number of retransmissions of a published message. 0 means that there is no limit.
     pub redelivery_retry_max: u32,
     pub redelivery_retry_every: u32,
     pub gossip_round_every: u32,
@@ -67,7 +68,7 @@ pub enum SettingsError {
     Missing(&'static str),
     #[error("{0} cannot change; remove the overlay and add it again")]
     Fixed(&'static str),
-    /// gossiperl uses a separate HTTP status for this error.
+    /// This error has its own variant because gossiperl reports it with a different HTTP status.
     #[error("the rack {0} has no list of seeds")]
     NoSeeds(String),
 }
@@ -76,7 +77,7 @@ pub enum SettingsError {
 const PROTECTED: &str = "protected";
 /// gossiperl's placeholders for unset values.
 const ABSENT: [&str; 2] = ["undefined", "off"];
-/// Ten years.
+/// The upper limit for numeric settings: ten years in seconds.
 const SECONDS_MAX: u32 = 315_360_000;
 const TEXT_BYTES_MAX: usize = 255;
 const SEEDS_MAX: usize = 1_024;

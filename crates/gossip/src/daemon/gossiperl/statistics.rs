@@ -38,7 +38,7 @@ pub struct Statistics {
 struct Level {
     seconds: u64,
     buckets_max: usize,
-    /// Each bucket with its number. Empty buckets are omitted.
+    /// Each bucket with its number, which is its start time divided by `seconds`. Empty buckets are omitted.
     buckets: VecDeque<(u64, Counts)>,
 }
 
@@ -152,7 +152,7 @@ mod tests {
             let counts = statistics.window(at(100_000), window).expect("a known window");
             counts["digest-in"]["sum_packets"].as_u64().unwrap_or(0)
         };
-        // The oldest bucket of a window is counted in full.
+        // The oldest bucket of a window is counted in full, so a count may be slightly too high.
         for (window, least, most) in [
             ("total", 1000, 1000),
             ("1d", 864, 870),

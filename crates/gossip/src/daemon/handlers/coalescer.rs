@@ -56,8 +56,8 @@ pub(super) struct EventCoalescer {
     count: usize,
 }
 
-/// A coalescing window, which closes after a quiet period or at a hard deadline. Holds the hard deadline and
-/// the current closing time.
+/// A coalescing window, which closes after a quiet period or at a hard deadline. While it is open, it holds
+/// the hard deadline and the time at which it will close if no further event arrives.
 #[derive(Debug, Default)]
 struct Window(Option<(Time, Time)>);
 

@@ -1,9 +1,9 @@
 //! Online key rotation.
 //!
-//! Each member gossips its keyring with a generation number, and all members adopt the highest
-//! generation. A rotation has two steps: every member installs the new key, and then makes it the primary
-//! key. The second step starts once all live members have completed the first. A member that was away in the
-//! meantime still has the old key, which the others accept until an operator removes it.
+//! Each member gossips its keyring with a generation number, and all members adopt the highest generation. A
+//! rotation has two steps: every member installs the new key, and then makes it the primary key. The second
+//! step starts once all live members have completed the first. A member that was down or unreachable during
+//! the rotation still has only the old key, so the others accept that key until an operator removes it.
 
 use bytes::Bytes;
 use log::info;
@@ -63,7 +63,7 @@ impl KeyGeneration {
 }
 
 impl Overlay {
-    /// Publishes this member's keyring.
+    /// Publishes this member's keyring, unless it is still the initial keyring (generation 0).
     pub(super) fn publish_keys(&mut self, now: Time) {
         if self.keys.generation > 0 {
             let keys = self.keys.to_bytes();

@@ -1,5 +1,5 @@
-// The cluster selector, for daemons in several clusters. The selection is part of the URL, so it survives
-// reloads and can be bookmarked.
+// The cluster selector, shown if the daemon is in several clusters. The selection is in the URL, so it
+// survives reloads and can be bookmarked.
 
 const CHOICES_PERIOD_MS = 5000;
 const SIGNS = { passing: "", warning: " ▲", critical: " ✕" };
@@ -12,7 +12,7 @@ async function showChoices() {
   const choice = byId("choice");
   const create = ({ name }) => make("option", { value: name });
   fill(choice, overlays, ({ name }) => name, create, (option, { name, status }) => setText(option, `${name}${SIGNS[status]}`));
-  // Keep the title available to screen readers.
+  // The selector replaces the title, which is hidden visually but stays available to screen readers.
   choice.hidden = overlays.length < 2;
   byId("title").classList.toggle("unseen", !choice.hidden);
   if (document.activeElement !== choice) choice.value = overlay.overlay ?? CHOSEN ?? overlays[0]?.name;

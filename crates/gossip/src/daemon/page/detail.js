@@ -30,7 +30,7 @@ function followAddress() {
   byId("detail").querySelector(".scroll").scrollTop = 0;
   byId("parts").replaceChildren();
   showDetail(findServices());
-  // On a phone the details cover the lists.
+  // On a phone the panel covers the lists, so move the focus into it.
   if (getComputedStyle(byId("detail")).position === "fixed") byId("detail-title").focus();
 }
 

@@ -5,7 +5,7 @@ const PROBLEMS_MAX = 200;
 const PICTURE_MEMBERS_MIN = 25;
 /** The number of members per line in a rack's overview. */
 const RACK_WIDTH = 22;
-/** The maximum number of rows in the member list. Search finds the rest. */
+/** The maximum number of rows in the member list. Further members can be found by searching. */
 const ROWS_MAX = 2000;
 const GROUP_ROWS_MAX = 60;
 /** A placeholder for the member table's header row, so that list updates do not remove it. */
@@ -97,7 +97,7 @@ function showMembers() {
   else showNone("members", found.length ? "" : "No matching members.");
 }
 
-/** Groups rows by rack. Groups are kept short because the browser renders only the visible groups. */
+/** Groups rows by rack. Groups are kept short, because the browser skips only wholly off-screen groups. */
 function groupRows(members) {
   const hasRacks = sorted.length > 0 && sorted[0].rack !== sorted.at(-1).rack;
   const groups = [];

@@ -1,4 +1,4 @@
-//! The page's state for one member.
+//! The state that the daemon's web page keeps for one member.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use super::super::model::{Check, Member, MemberState, Service};
 use super::log::{Activity, Log, shorten};
 use super::ms;
 
-/// A member with its services and checks, which may arrive before the member itself.
+/// A member with its services and checks. Services and checks may arrive before the member's own record.
 #[derive(Debug)]
 pub(super) struct MemberRecord {
     member: Option<Member>,
@@ -99,7 +99,8 @@ impl MemberRecord {
             self.since = now;
             return Ok(member.state.is_alive().then_some(Activity::Joined));
         };
-        // Coordinates change all the time; see `update_distance`.
+        // Ignore a change to the network coordinate alone, because coordinates change all the time.
+        // `update_distance` handles them.
         if (Member { coordinate: member.coordinate, ..before.clone() }) == *member {
             return Err(NoChange::Same);
         }
@@ -189,8 +190,8 @@ impl MemberRecord {
         })
     }
 
-    /// Whether service and check changes should be logged. They are not for a failed member, whose services
-    /// disappear with it.
+    /// Whether service and check changes should be logged. They are not logged while the member's initial
+    /// state is still arriving, or for a failed member, whose services disappear with it.
     fn is_settled(&self, now: Time) -> bool {
         let is_here = self.member.as_ref().is_some_and(|member| member.state.is_alive());
         is_here && now >= self.settled_at

@@ -18,7 +18,7 @@ const CHOSEN = new URLSearchParams(location.search).get("overlay");
 const overlay = { run: null, number: 0, members: new Map(), log: [] };
 /** The members in display order: by rack, then by name. */
 let sorted = [];
-/** The run id from the event stream. Change numbers restart from 0 when the daemon restarts. */
+/** Identifies the daemon's current run. It is needed because change numbers restart from 0 in each run. */
 let runOfDaemon = null;
 /** Buffers the changes that arrive while the state is loading. Null at other times. */
 let waiting = null;

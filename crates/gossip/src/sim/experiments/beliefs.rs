@@ -19,7 +19,7 @@ struct Member {
     /// A bitset of the members that consider this member dead. Empty if none ever has.
     believers: Vec<u64>,
     count: usize,
-    /// Since when at least one member has considered this member dead.
+    /// The time since which at least one member has considered this member dead.
     since: Option<Time>,
     was_declared_dead: bool,
 }
@@ -33,7 +33,7 @@ impl Beliefs {
         self.live
     }
 
-    /// Records whether `observer` considers `member` dead.
+    /// Notes whether `observer` considers `member` dead.
     pub(super) fn set(&mut self, now: Time, observer: usize, member: usize, is_dead: bool) {
         let words = self.members.len().div_ceil(64);
         let about = &mut self.members[member];
@@ -61,7 +61,7 @@ impl Beliefs {
         }
     }
 
-    /// Records that a member was killed, and discards its view of the others.
+    /// Notes that a member was killed, and discards its view of the others.
     pub(super) fn killed(&mut self, member: usize) {
         self.live -= 1;
         let about = &mut self.members[member];

@@ -173,7 +173,7 @@ impl Network {
 
     fn timeout(&mut self, index: usize) {
         let host = &mut self.hosts[index];
-        // Ignore a stale timer: the member has since scheduled an earlier one.
+        // Ignore a stale timer. It was superseded when the member moved its deadline to an earlier time.
         if host.planned != Some(self.now) {
             return;
         }
@@ -260,7 +260,7 @@ impl Network {
     fn is_cut(&self, from: usize, to: usize) -> bool {
         let sides = &self.faults.sides;
         let is_apart = !sides.is_empty() && sides[from] != sides[to];
-        // The same links are cut for the whole run.
+        // Seed the random choice with the pair of members, so that the same links are cut for the whole run.
         let pair = (from as u64) << 32 | to as u64;
         is_apart || Rng::new(scramble(pair)).chance(self.faults.one_way)
     }

@@ -19,7 +19,8 @@ use crate::sim::{Asked, Histories};
 /// A violation: the property's name and a description.
 pub(super) type Failure = (&'static str, String);
 
-/// A user disconnects after waiting this long for a response. It exceeds every timeout in the boxes.
+/// A user disconnects after waiting this long for a response. This time is longer than every timeout in the
+/// boxes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The probability per step that an idle user sends a command.
 const COMMAND: Probability = Probability::percent(50);
@@ -47,7 +48,7 @@ struct User {
 /// How a user talks to its box.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
-    /// A control session whose first line attaches it to the client.
+    /// A session on the box's control port. Its first line attaches it to the box's client agent.
     Session,
     /// The line-based port.
     Lines,
@@ -116,8 +117,8 @@ impl Users {
         }
     }
 
-    /// Makes every user read its next key, once all faults have ended. Describes a user that has not read all
-    /// keys yet, if there is one.
+    /// Makes every user read its next key. Called after all faults have ended. Returns a description of a
+    /// user that has not read all keys yet, if there is one.
     pub(super) fn read_all(&mut self, world: &mut ServerWorld, rng: &mut Rng) -> Option<String> {
         let mut unserved = None;
         for number in 0..self.users.len() {
@@ -243,7 +244,8 @@ impl Connection {
     fn read(&mut self, world: &mut ServerWorld) -> Vec<String> {
         if self.protocol == Protocol::Http {
             let response = world.response(self.visitor).filter(|response| !response.open);
-            // An HTTP error from the host leaves the command's outcome unknown.
+            // An HTTP error status comes from the box instead of the store, so it leaves the command's
+            // outcome unknown.
             let text = |status, body| if status == 200 { body } else { format!("unknown status {status}") };
             return response
                 .map(|response| text(response.status, String::from_utf8_lossy(&response.body).into_owned()))

@@ -1,4 +1,5 @@
-//! Tests snapshots of replicated stores, including broken stores that lose a row.
+//! Tests snapshots of replicated stores, including deliberately broken stores that lose a row (a key-value
+//! pair of a snapshot).
 
 use ovid_agent::Row;
 

@@ -134,7 +134,8 @@ impl Sessions {
         *last = latest;
     }
 
-    /// Monotonic writes and writes follow reads: no server orders a write before one of its dependencies.
+    /// Checks the guarantees *monotonic writes* and *writes follow reads*: no server orders a write before
+    /// one of its dependencies.
     fn check_order(&self, peer: Peer, writes: &Writes) -> Result<(), String> {
         let mut later: BTreeSet<&String> = BTreeSet::new();
         for write in writes.committed().iter().chain(writes.tentative()).collect::<Vec<_>>().into_iter().rev()
@@ -149,8 +150,8 @@ impl Sessions {
         Ok(())
     }
 
-    /// Read your writes and monotonic reads: a read never returns a value that the client knows to be
-    /// overwritten.
+    /// Checks the guarantees *read your writes* and *monotonic reads*: a read never returns a value that the
+    /// client knows to be overwritten.
     fn read(&mut self, client: Peer, song: &str, url: &str) -> Result<(), String> {
         let seen = self.seen.entry(client).or_default();
         let mut of_song = seen.iter().filter(|(other, _)| other == song).map(|(_, url)| url);

@@ -62,7 +62,8 @@ impl Network {
         let host = self.hosts.entry(member).or_default();
         host.starts += 1;
         name.clone_into(&mut host.name);
-        // After a restart, the clock may be behind.
+        // Give each restart a lower incarnation number than the previous start, as if the member's clock had
+        // been set back.
         let incarnation = 1_000_000 - member as u64 * 1000 - host.starts;
         let cluster = Cluster::new(settings, incarnation, self.sim.rng.fork(), self.sim.now);
         self.sim.start(member, cluster);

@@ -13,7 +13,7 @@ use crate::daemon::gossiperl::message::{
     DigestAck, DigestError, DigestEvent, DigestForwardedAck, DigestMember, Message, Published,
 };
 
-/// The Java client truncates datagrams to this size.
+/// The maximum size of a reply, because the Java client truncates longer datagrams.
 pub(super) const PACKET_BYTES_MAX: usize = 1_024;
 /// The maximum number of clients listed in an ack, starting with the requester. No client needs the full
 /// list.
@@ -93,7 +93,7 @@ impl LocalClients {
             self.reject(now, from, key, &rejection);
             return None;
         }
-        // Leave the secret empty, because the publisher may be any local program.
+        // Do not reveal the overlay's secret in the ack, because the publisher may be any local program.
         let (name, reply_id) = (self.channel.settings.member_name.clone(), message.id.clone());
         let ack = DigestForwardedAck { name, reply_id, secret: String::new() };
         self.channel.send_to_client(now, from, key, &ack.into());

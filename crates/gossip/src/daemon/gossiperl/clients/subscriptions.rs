@@ -47,7 +47,8 @@ impl LocalClients {
         }
     }
 
-    /// Removes subscriptions. This also succeeds for an unknown client, which has none.
+    /// Removes subscriptions. This also succeeds for an unknown client, because such a client has no
+    /// subscriptions to remove.
     pub(super) fn unsubscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestUnsubscribe) {
         let DigestUnsubscribe { name, id, event_types, secret, .. } = digest;
         let mut address = from;

@@ -15,7 +15,7 @@ use crate::daemon::gossiperl::message::{
 };
 use crate::daemon::gossiperl::settings::seconds;
 
-/// Small enough to avoid IP fragmentation.
+/// The maximum packet size, which is small enough to avoid IP fragmentation.
 const PACKET_BYTES_MAX: usize = 1_400;
 /// The id prefix of digests sent for [`Purpose::Alive`].
 const BRIEF: &str = "brief-";
@@ -168,7 +168,7 @@ impl Daemons {
     ) {
         let publisher = self.members.iter().find(|(_, member)| member.address == sender.address);
         let Some((name, member)) = publisher else {
-            // The sender will retransmit, and may be a member by then.
+            // Dropping the message is safe: the sender will retransmit it, and may be a member by then.
             return log::debug!(
                 "gossiperl: ignored a message from {}, which is not a member",
                 sender.address
@@ -187,10 +187,12 @@ impl Daemons {
         }
     }
 
-    /// Records that a daemon has acknowledged a digest from its address.
+    /// Notes that a daemon has acknowledged a digest, which confirms that the daemon is alive at the ack's
+    /// source address.
     fn confirm(&mut self, now: Time, sender: Sender, ack: &DigestAck, local: &mut LocalClients) {
         let Sender { address, key, is_signed } = sender;
-        // A restarted daemon may have a new name. Remove the old name, which will not return.
+        // A daemon that restarted at this address may have a new name. Remove the entry with the old name,
+        // which will not be used again.
         let is_former = |(name, member): &(&String, &Daemon)| member.address == address && **name != ack.name;
         let former: Vec<String> =
             self.members.iter().filter(is_former).map(|(name, _)| name.clone()).collect();

@@ -51,7 +51,8 @@ impl Routes {
         daemons.filter(move |(_, heard)| **heard > oldest).map(|(name, _)| name)
     }
 
-    /// The subscriptions to announce to the daemon `with`: our clients' and those learned from other daemons.
+    /// The subscriptions to announce to the daemon named by `with`: our own clients' subscriptions, and the
+    /// subscriptions learned from other daemons.
     pub(super) fn shared(&self, now: Time, with: &str, local: &LocalClients) -> Vec<DigestSubscription> {
         let own_name = &local.channel.settings.member_name;
         let subscribed = local.subscribed().into_iter().filter(|kind| !Change::is_name(kind));

@@ -7,9 +7,9 @@ use ovid_agent::{HttpRequest, HttpResponse, is_same_secret};
 /// The API's users and passwords. If a user is not configured, its endpoints are unavailable.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// May add overlays.
+    /// The user who may add overlays.
     pub rest_user: Option<(String, String)>,
-    /// May list all tokens and reload the configuration.
+    /// The user who may list all tokens and reload the configuration.
     pub superuser: Option<(String, String)>,
     /// Whether the daemon has a configuration file to reload.
     pub has_file: bool,
@@ -35,8 +35,8 @@ impl Access {
     }
 }
 
-/// Checks an overlay's token, sent either in `x-session-token` or as the Basic password with the overlay's
-/// name as the user.
+/// Checks an overlay's token. The request carries it either in the `x-session-token` header, or as the
+/// password of HTTP Basic authentication with the overlay's name as the user.
 pub(super) fn check_token(request: &HttpRequest, overlay: &str, token: &str) -> Result<(), HttpResponse> {
     let is_right = match request.header("x-session-token") {
         Some(given) => is_same_secret(given, token),

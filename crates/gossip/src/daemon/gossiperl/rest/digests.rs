@@ -1,4 +1,5 @@
-//! Publishing over HTTP. The body has the form `{"TYPE": [{"FIELD": VALUE, "THRIFT-TYPE": ID}, ...]}`.
+//! Publishes a message through gossiperl's REST API (`POST /digest/OVERLAY`). The body has the form `{"TYPE":
+//! [{"FIELD": VALUE, "THRIFT-TYPE": ID}, ...]}`.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -113,8 +114,8 @@ fn body(entries: Vec<(String, Entry)>) -> Result<Body, String> {
     Ok(Body { kind, payload, to })
 }
 
-/// Encodes a field, given as `name: value` and `type: id`. Either order is accepted, because some libraries
-/// sort keys.
+/// Encodes a field, which is given as two JSON entries: `name: value` and `type: id`. Either order is
+/// accepted, because some JSON libraries sort keys.
 fn write_field(to: &mut Vec<u8>, field: &[(String, Value)]) -> Result<(), String> {
     let [first, second] = field else {
         return Err("each field must have exactly two entries, NAME: VALUE and TYPE: ID".to_owned());

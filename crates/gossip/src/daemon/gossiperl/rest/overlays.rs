@@ -23,8 +23,9 @@ pub enum Output {
     Datagram { overlay: String, datagram: Datagram },
     /// For an overlay on the native protocol: forward this notification to its members.
     Happened { overlay: String, happened: Happened },
-    /// Bind a new overlay's sockets at [`Settings::addresses`]. If `iface` is set, that interface's first
-    /// address replaces `ip`. If binding fails, call [`Overlays::failed`] to get the client's response.
+    /// Bind a new overlay's sockets at [`Settings::addresses`]. If the setting `iface` names an interface,
+    /// use that interface's first address instead of the setting `ip`. If binding fails, call
+    /// [`Overlays::failed`] to get the response for the client.
     Open { overlay: String, settings: Box<Settings> },
     /// Close the port of a removed overlay.
     Close { overlay: String },
@@ -103,7 +104,8 @@ impl Overlays {
         for (name, SavedOverlay { token, protocol, settings, configured }) in overlays {
             let added = match protocol {
                 Protocol::Gossiperl if !configured => self.insert(now, &name, settings, protocol),
-                // These overlays already exist if they are still configured.
+                // Do not create an overlay that came from the daemon's configuration. If it is still
+                // configured, it already exists.
                 _ => Ok(String::new()),
             };
             if let Err(error) = added
@@ -196,7 +198,7 @@ impl Overlays {
     /// Removes an overlay whose port could not be opened. Returns the response for the client that added it.
     pub fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
         self.overlays.remove(name);
-        // The overlay's other port may have been opened.
+        // An overlay can have two ports, and the other one may have been opened, so close it.
         self.push(Output::Close { overlay: name.to_owned() });
         self.push(Output::Save);
         HttpResponse::error(500, format!("the overlay {name} cannot be started: {why}"))

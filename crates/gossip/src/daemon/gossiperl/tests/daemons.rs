@@ -31,7 +31,7 @@ fn a_dead_daemon_times_out_everywhere_and_can_rejoin() {
 fn a_partition_heals_after_both_sides_have_dropped_each_other() {
     let mut net = Net::new(4);
     net.run(10);
-    // Each side has a seed.
+    // Each side of the partition contains a seed (a host that the others are configured to join through).
     net.sim.partition(|host| [1, 3].contains(&host));
     net.run(250);
     assert_eq!((net.reachable(1), net.reachable(2)), (names(&[1, 3]), names(&[2, 4])));
@@ -52,7 +52,8 @@ fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
     let mut received = [0; 4];
     for _ in 0..18 {
         for (program, received) in programs.iter_mut().zip(&mut received) {
-            // The message is retransmitted only until it is acknowledged.
+            // The message is retransmitted until it is acknowledged, so it may arrive again in a later round.
+            // Take the maximum per round instead of the sum.
             *received = (*received).max(net.take_published(program).len());
             let digest = program.digest();
             net.send(program, digest);

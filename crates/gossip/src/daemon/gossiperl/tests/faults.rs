@@ -1,6 +1,6 @@
-//! Regression tests for defects observed in gossiperl, the older daemon whose protocol this one implements.
-//! Each test shows that this implementation does not share one of them. Tests whose names start with the same
-//! number cover the same defect.
+//! Regression tests for defects observed in gossiperl, the older daemon whose protocol is implemented here.
+//! Each test shows that this implementation is free of one of those defects. Tests whose names start with the
+//! same number cover the same defect.
 
 use proptest::prelude::*;
 
@@ -52,8 +52,8 @@ fn two_listing_members_does_not_delay_their_timeout() {
 
 #[test]
 fn three_no_healthy_member_ever_times_out() {
-    // gossiperl timed out healthy members in overlays of 60 or more. That size takes a minute to simulate, so
-    // this test uses fewer.
+    // gossiperl timed out healthy members in overlays of 60 or more members. That size takes a minute to
+    // simulate, so this test uses fewer members.
     let mut net = Net::new(16);
     net.sim.loss = Probability::percent(5);
     net.run(20);
@@ -68,7 +68,7 @@ fn three_stale_heartbeats_do_not_replace_newer_ones() {
     let mut net = Net::new(2);
     net.run(30);
     let seconds = 1_700_000_000 + 30;
-    // An ack for an outstanding digest, which claims that `m2` was last heard from 25 seconds ago.
+    // Reply to an outstanding digest with an ack which claims that `m2` was last heard from 25 seconds ago.
     let old = DigestMember {
         name: "m2".to_owned(),
         ip: "10.0.0.2".to_owned(),
@@ -133,7 +133,7 @@ fn four_a_seed_can_be_dropped_and_forged_messages_change_nothing() {
     }
     assert_eq!(net.reachable(1), ["m1", "m3"]);
 
-    // Even a member cannot add a member that does not respond.
+    // Even the ack of a real member cannot add `ghost`, because `ghost` does not respond.
     let reply_id = send_digest_as_stranger(&mut net);
     answer_as_stranger(&mut net, &DigestAck { reply_id, ..ack });
     net.run(5);
@@ -314,7 +314,8 @@ fn any_message(kind: u8, text: &[String; 4], numbers: (i32, i64, i64)) -> Messag
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// The random strings include meaningful values, so that some messages pass validation.
+    /// The pattern for the random strings includes valid names and secrets, so that some messages pass
+    /// validation.
     #[test]
     fn the_daemon_survives_any_message_from_a_key_holder(
         messages in prop::collection::vec(

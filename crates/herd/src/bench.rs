@@ -1,8 +1,8 @@
-//! Benchmarks Herd and compares it with an IRC server: message latency, the catch-up time of a new node, and
-//! the cost of following many groups.
+//! Benchmarks Herd, the serverless group chat: message latency, the catch-up time of a new node, and the cost
+//! of following many groups. The latency can be compared with an IRC server's.
 //!
 //! All nodes run on this machine in a dedicated network namespace, each with its own address. The users are
-//! IRC clients, so the same workload can run against another server.
+//! IRC clients, so the same workload can run against an IRC server.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -32,7 +32,7 @@ mod people;
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: Vec<usize>,
-    /// The number of messages that one user sends to the others, and their rate per second.
+    /// The number of messages that one user sends to the others, and how many of them are sent per second.
     pub messages: usize,
     pub rate: u32,
     /// How many messages a new node has to fetch.
@@ -57,12 +57,13 @@ const GROUP: &str = "bench";
 /// The timeout of every wait.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
-/// How long nodes need to become idle. Right after the start they look for peers more often and publish their
-/// groups.
+/// How long nodes need to become idle. They are busy right after they start, because they look for peers more
+/// often and publish their groups.
 const SETTLE: Duration = Duration::from_secs(60);
 /// The number of groups per JOIN command, since an IRC line is limited to 512 bytes.
 const GROUPS_PER_JOIN: usize = 40;
-/// The number of users who write the history. A node limits how much of the history one author can fill.
+/// The number of users who write the history that a new node fetches. It takes several, because a node limits
+/// how much of the history one author can fill.
 const AUTHORS: usize = 4;
 
 /// Runs all measurements, one after the other.

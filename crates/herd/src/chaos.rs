@@ -1,12 +1,14 @@
-//! Injects faults into real Herd nodes while their users write, read and reply.
+//! Injects faults into real nodes of Herd, the serverless group chat, while their users write, read and
+//! reply.
 //!
-//! Several nodes can fail at the same time: they are killed, frozen, partitioned or wiped ([`faults`]). Each
-//! node has one user, who follows a mix of open groups, private groups and direct conversations ([`groups`]).
+//! Several nodes can fail at the same time: they are killed, frozen or partitioned, or their disks are wiped
+//! ([`faults`]). Each node has one user, who follows a mix of open groups, private groups and direct
+//! conversations ([`groups`]).
 //!
 //! **Checked properties** ([`findings`]).
 //! - *reach*: within [`SETTLE_LIMIT`] after the last fault, all followers of a group have the same messages.
-//! - *order*: message lists and web pages show each message once, and never show a reply before its parent.
-//!   All lists agree on the order at all times.
+//! - *order*: a node's message lists and its web client show each message once, and never show a reply before
+//!   its parent. All lists agree on the order at all times.
 //! - *privacy*: users only see messages of groups that they follow.
 //! - *loss*: an accepted message survives, unless all nodes that had it were wiped.
 //! - *use*: at the end, all users can write to all of their groups.
@@ -51,11 +53,12 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// How long followers may take to converge after the last fault. If a group has split, a node searches for
-/// the other part within 375 s.
+/// How long followers may take to converge after the last fault. The limit is long because, if a group's
+/// followers have split into two disconnected parts, a node may wait up to 375 s before it searches for the
+/// other part.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
-/// How long the nodes may take to discover each other at startup. Each first has to solve the DHT's key
-/// puzzle, which takes a while.
+/// How long the nodes may take to discover each other at startup. Each node first has to generate a key that
+/// solves the DHT's proof-of-work puzzle, which takes a while.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(500);
 /// A message count large enough to list all messages of any run.
@@ -96,7 +99,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
         refused = refusals.into_iter().collect::<anyhow::Result<Vec<_>>>()?.concat();
         (_, last) = settle(&members, &groups, &nodes, &journal)?;
     }
-    // Dropping the members kills the nodes.
+    // Dropping `members` kills the nodes.
     drop((members, shared));
     let records = Arc::into_inner(journal).context("all threads have ended")?.into_records();
     let evidence = ledger.evidence();

@@ -1,7 +1,7 @@
 //! A Kademlia distributed hash table (DHT), hardened as in S/Kademlia.
 //!
 //! **Problem.** Nodes need to find each other by a shared name, such as the name of a group, without a
-//! server. There are thousands of nodes, sessions last only minutes, and some nodes are malicious.
+//! server. There are thousands of nodes, each may stay online for only minutes, and some nodes are malicious.
 //!
 //! **State.** A node's 256-bit id ([`id`]) is the hash of its public key ([`keys`]). Its routing table
 //! ([`table`]) covers the id space most densely near that id. The node stores the records whose keys are
@@ -11,10 +11,11 @@
 //! [`lookup`] iteratively queries nodes that are closer and closer to its target.
 //!
 //! **Records** ([`record`]) are signed by their publisher. Two mechanisms keep a record available: the
-//! publisher republishes it ([`publication`]), and its holders replicate it to nodes that become one of the
-//! closest to its key ([`replication`]). Only republishing extends a record's lifetime.
+//! publisher republishes it ([`publication`]), and the nodes that hold it replicate it to any node that
+//! becomes one of the closest to its key ([`replication`]). Only republishing extends a record's lifetime.
 //!
-//! **The group directory** is spread over many keys, because a single key would be a hot spot ([`groups`]).
+//! **The group directory**, which lists the names of all chat groups, is spread over many keys, because a
+//! single key would be a hot spot ([`groups`]).
 //!
 //! **Invariants.**
 //! - A node appears in responses and in lookup results only after it has proved its id, by sending a signed
@@ -30,12 +31,12 @@
 //!   address can be spoofed.
 //! - S/Kademlia signs every message. Here a node proves its id once per address, and request nonces
 //!   authenticate its later responses.
-//! - Records are replicated when the closest nodes change, not hourly: with sessions of minutes, no holder
-//!   would be left after an hour.
+//! - Records are replicated when the closest nodes change, not hourly: if nodes stay for only minutes, no
+//!   holder would be left after an hour.
 //!
 //! **Attacks that remain possible.** A node can relay requests to another node and impersonate it for as long
-//! as it keeps relaying. A malicious node that is among the closest to a key can drop its records, although
-//! the other holders still have them.
+//! as it keeps relaying. A malicious node that is among the closest to a key can drop that key's records,
+//! although the other holders still have them.
 
 mod clock;
 mod groups;
@@ -139,7 +140,7 @@ pub struct Found {
 /// An event that the DHT reports to its owner, the code that embeds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DhtEvent {
-    /// The node knows its neighbours, and can search and publish.
+    /// The node knows its neighbours (the nodes with the closest ids), and can search and publish.
     Joined,
     /// None of the contacts in the routing table responds any more. The node rejoins automatically.
     Alone,

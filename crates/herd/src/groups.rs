@@ -1,4 +1,4 @@
-//! Serverless group chat: the followers of a group store and relay its messages.
+//! Serverless group chat: the nodes that follow a group (its *followers*) store and relay its messages.
 
 mod agent;
 mod clients;

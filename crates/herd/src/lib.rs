@@ -1,5 +1,5 @@
-//! Herd: group chat without a server. [`groups`] is the agent, [`dht`] is its distributed hash table, and
-//! [`original`] serves clients of the 2012 protocol.
+//! Herd: group chat without a server. [`groups`] implements a chat node, [`dht`] is its distributed hash
+//! table, and [`original`] serves the clients of the original Herd, its predecessor from 2012.
 
 pub mod bench;
 pub mod chaos;

@@ -1,8 +1,8 @@
 //! The protocol of the original Herd (2012, Peter Halliday). It is implemented here so that the original's
 //! programs work with ovid unmodified.
 //!
-//! **Roles.** In the original, managers track which nodes follow each group, and nodes exchange messages.
-//! Clients talk to both.
+//! **Roles.** In the original, servers called *managers* track which nodes follow each group, and nodes
+//! exchange messages. Clients talk to both.
 //!
 //! **Ports.** Both ports carry JSON, with one request per connection. Data after the first request is
 //! ignored, and an invalid request closes the connection.
@@ -11,8 +11,8 @@
 //! - On a node's [`control`] port (TCP 8888), requests and responses end with an empty line.
 //!
 //! **State.** A manager keeps the addresses that clients register with it, and publishes them in the
-//! [`dht`](crate::dht). Any manager can therefore answer for any group, and a crashed manager's followers
-//! remain known to the others.
+//! [`dht`](crate::dht). Any manager can therefore answer for any group, and the addresses that were
+//! registered with a crashed manager remain known to the others.
 //!
 //! **Differences.** An address expires unless it is registered again, whereas the original kept it forever.
 //! JSON must be UTF-8 without lone surrogates.

@@ -11,14 +11,15 @@
 //!   left the group.
 //! - *called*: the recipient of a direct message follows the conversation, if the two users share a group.
 //! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
-//! - *members*: a message in a private group cannot be read by a user who was never a member, or whom its
-//!   author knew to be removed. Every other user who is a member at the end of the run can read it. Its
-//!   plaintext is not on any disk.
+//! - *members*: a message in a private group cannot be read by a user who was never a member, or by a user
+//!   whom its author knew to be removed. Every other user who is a member at the end of the run can read it.
+//!   Its plaintext is not on any disk.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
-//! A message does not have to reach all followers if its author is not allowed to write to the group at the
-//! end of the run. Followers that received such a message earlier keep it if the author was only muted. If
-//! the author was removed, they delete it, and readmitting the author does not restore it.
+//! As an exception to *kept*, a message does not have to reach all followers if its author is not allowed to
+//! write to the group at the end of the run. Followers that received such a message earlier keep it if the
+//! author was only muted. If the author was removed, they delete it, and readmitting the author does not
+//! restore it.
 
 mod checkers;
 mod journal;
@@ -156,7 +157,8 @@ impl<A> People<A> {
 /// The name of all private groups.
 const DEN: &str = "den";
 
-/// Mixed into the seed for the clocks. It is arbitrary, but far from any likely seed.
+/// Mixed into the seed so that the clocks get their own random stream. The value is arbitrary, but far from
+/// any likely seed.
 const CLOCKS: u64 = 0x6865_7264_636C_6F63;
 
 fn seed_of(person: u32) -> [u8; 32] {
@@ -238,8 +240,8 @@ impl<A: HasHerd + 'static> Service for People<A> {
         Delay::uniform_ms(0, 300)
     }
 
-    /// The time allowed for convergence. A crashed user counts as online for up to a minute, and only then is
-    /// notified of a direct conversation again.
+    /// The time allowed for convergence. It is long because a crashed user counts as online for up to a
+    /// minute, and is notified of a direct conversation again only after that.
     fn patience(&self) -> Duration {
         Duration::from_secs(120)
     }

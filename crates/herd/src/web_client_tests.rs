@@ -1,5 +1,5 @@
-//! Tests the web interface against a Herd node, which has a service bot, accepts invitations and must search
-//! for channels.
+//! Tests the web interface against a Herd node. The tests cover what is special about Herd: it has a service
+//! bot that runs commands, channels can be joined by invitation, and listing the channels needs a search.
 
 use std::time::Duration;
 

@@ -26,12 +26,12 @@ pub(super) struct Client {
     pub(super) nick: Option<Arc<str>>,
     pub(super) account: Option<Arc<str>>,
     pub(super) sasl: Sasl,
-    /// Received lines that wait for an earlier request, and their total size.
+    /// The received lines that are queued until an earlier request has completed, and their total size.
     pub(super) lines: VecDeque<Vec<u8>>,
     pub(super) lines_bytes: usize,
     /// The remaining requests of the current command.
     pub(super) requests: VecDeque<Request>,
-    /// Whether the service is still executing a request.
+    /// Whether the chat service is still executing a request of this client.
     pub(super) waits: bool,
     /// Whether error replies are suppressed, because the current command is a `NOTICE`.
     pub(super) is_quiet: bool,
@@ -42,8 +42,8 @@ pub(super) struct Client {
     /// The nicknames on the `MONITOR` list, keyed by their case-folded form.
     pub(super) monitored: BTreeMap<String, String>,
     /// `unconfirmed` holds, for each conversation, the id of the last message whose delivery the client has
-    /// not confirmed. `pending_confirmation` holds the token of the `PING` that is waiting for that
-    /// confirmation, and the ids of the messages that it covers.
+    /// not confirmed. The server asks for confirmation by sending a `PING`. `pending_confirmation` holds the
+    /// token of the unanswered `PING`, and the ids of the messages that its `PONG` will confirm.
     unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
     pub(super) pending_confirmation: Option<(String, Vec<Arc<str>>)>,
     pings: u64,
@@ -279,8 +279,8 @@ impl Client {
         }
     }
 
-    /// Sends a `PING` whose `PONG` confirms delivery of the messages sent so far, unless one is already
-    /// pending.
+    /// Sends a `PING` whose `PONG` confirms delivery of the messages sent so far. Does nothing if such a
+    /// `PING` is already pending.
     pub(super) fn request_confirmation(&mut self, rules: &Rules) {
         if self.pending_confirmation.is_none() && !self.unconfirmed.is_empty() && self.entered() {
             let ids = std::mem::take(&mut self.unconfirmed).into_values().collect();

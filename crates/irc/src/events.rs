@@ -8,7 +8,8 @@ use super::service::{Event, Kind, Moment, Person, Rules, Said, Service, Stamp};
 use crate::wire::{Reply, time_of};
 
 impl Client {
-    /// Sends an event to this client. `answers` says whether it is the reply to the client's current command.
+    /// Sends an event to this client. `answers` says whether the event is the reply to the client's current
+    /// command.
     pub(super) fn event(&mut self, at: Moment, event: &Event, answers: bool, service: &dyn Service) {
         if !self.understands(event) {
             return;

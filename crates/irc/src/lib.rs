@@ -14,7 +14,7 @@
 //!   disconnected.
 //!
 //! **Sources.** RFC 2812, modern.ircdocs.horse and ircv3.net. Where they differ, the test suite
-//! `progval/irctest` decides.
+//! `progval/irctest` is authoritative.
 
 mod caps;
 mod client;
@@ -113,8 +113,8 @@ impl Irc {
                         client.take_line(line.strip_suffix(b"\r").unwrap_or(line), any_page);
                     }
                 }
-                // Queue an overlong placeholder line, so that the error is reported after the replies to
-                // earlier lines.
+                // Queue an overlong placeholder line instead of reporting the error now, so that the error
+                // follows the replies to earlier lines.
                 Cut::TooLong => client.hold(vec![b'x'; wire::LINE_BYTES_MAX + 1]),
             }
         }
@@ -130,8 +130,8 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Whether the client has so much pending output that the host will send a `Drained` event once it is
-    /// written.
+    /// Whether the client has so much pending output that the server will send a `Drained` event once that
+    /// output has been written to the socket.
     pub fn is_draining(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
     }
@@ -257,7 +257,7 @@ impl Irc {
         outputs
     }
 
-    /// Runs a client's queued commands until a request is deferred.
+    /// Runs a client's queued commands until the service defers a request.
     fn advance(&mut self, at: Moment, conn: Conn, service: &mut dyn Service) {
         self.touched.insert(conn);
         loop {

@@ -34,7 +34,7 @@ pub(super) struct Network {
     accounts: BTreeMap<String, Account>,
     /// The account of each logged-in connection.
     logged_in: BTreeMap<Conn, Arc<str>>,
-    /// The password hashes and checks in progress, by token.
+    /// The password hashes and checks in progress, by the token that identifies the background computation.
     checks: BTreeMap<u64, Check>,
     tokens: u64,
     works: Vec<(u64, Work)>,
@@ -54,7 +54,7 @@ struct User {
     is_invisible: bool,
     /// The channels to which the user is invited.
     invited: BTreeSet<String>,
-    /// The read markers of a user without an account.
+    /// The read markers (how far the user has read each conversation) of a user without an account.
     read: BTreeMap<String, u64>,
 }
 
@@ -68,7 +68,8 @@ struct Channel {
     flags: BTreeSet<char>,
     key: Option<String>,
     limit: Option<usize>,
-    /// The masks of the list modes `b`, `e` and `I`, each with who set it and when.
+    /// The masks of the list modes `b` (bans), `e` (ban exceptions) and `I` (invite exceptions), each with
+    /// who set it and when.
     lists: BTreeMap<char, Vec<(String, Arc<str>, u64)>>,
     history: History,
 }

@@ -81,7 +81,7 @@ impl Client {
 
     pub(super) fn whois(&mut self, at: Moment, line: &Line<'_>, service: &dyn Service) {
         let rules = service.rules();
-        // With two parameters, the first names a server.
+        // With two parameters, the first names a server and is ignored.
         let Some(nicks) = line.params.get(1).or(line.params.first()) else {
             return self.numeric(rules, 431, &[], "No nickname given");
         };

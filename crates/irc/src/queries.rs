@@ -1,4 +1,4 @@
-//! Queries about channels and the server.
+//! Answers an IRC client's queries about channels and the server.
 
 use super::caps::Cap;
 use super::client::Client;
@@ -152,7 +152,8 @@ pub(super) struct Counts {
     pub(super) channels: usize,
 }
 
-/// Whether a channel meets a condition of `LIST` (`ELIST=CMNTU`). Times are in minutes before now.
+/// Whether a channel meets a condition of `LIST`, in the syntax that `ELIST=CMNTU` advertises. Times are in
+/// minutes before now.
 fn is_listed(channel: &Channel, condition: &str, now_ms: u64) -> bool {
     let minutes = |since_ms: u64| now_ms.saturating_sub(since_ms) / 60_000;
     let compare = |condition: &str, value: u64| {

@@ -77,7 +77,7 @@ impl Client {
             host: self.peer.ip().to_canonical().to_string(),
             password: password.clone(),
         };
-        // If the nickname is rejected, the client must send another one.
+        // Clear the requested nickname, so that the client has to send another one if this one is rejected.
         *wanted = None;
         if std::mem::take(&mut self.sasl) != Sasl::Idle {
             self.numeric(rules, 906, &[], "SASL authentication aborted");
@@ -250,5 +250,6 @@ fn is_host_letter(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_' | '-')
 }
 
-/// A line has at most 15 parameters, two of which are the nickname and the trailing text.
+/// The maximum number of tokens per `RPL_ISUPPORT` line. A line has at most 15 parameters, two of which are
+/// the nickname and the trailing text.
 const ISUPPORT_WORDS_MAX: usize = 13;

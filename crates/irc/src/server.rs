@@ -1,5 +1,5 @@
 //! The `irc` agent: a small standalone IRC server for classrooms, demos and tests. It keeps all state in
-//! memory. `ovid chat` offers the same interface with persistent state.
+//! memory. For an IRC server with persistent state, see `ovid chat`.
 
 use std::net::SocketAddr;
 use std::time::Duration;

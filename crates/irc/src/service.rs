@@ -28,7 +28,7 @@ pub trait Service {
     /// The user with this nickname, if visible to the client.
     fn find(&self, client: Conn, nick: &str) -> Option<Arc<Person>>;
 
-    /// The users that a search by mask may return.
+    /// The users that a search by mask (a wildcard pattern, as in `WHO`) may return.
     fn people(&self, client: Conn) -> Vec<Arc<Person>>;
 
     /// The channel with this name, if visible to the client.
@@ -74,7 +74,8 @@ pub trait Service {
         Vec::new()
     }
 
-    /// The read marker of the client's user in a conversation, in Unix milliseconds.
+    /// The time up to which the client's user has read a conversation (the read marker), in Unix
+    /// milliseconds.
     fn read_upto(&self, _client: Conn, _target: &str) -> Option<u64> {
         None
     }
@@ -99,8 +100,8 @@ pub trait Service {
         Ok(())
     }
 
-    /// Executes a request. If this returns [`Progress::Later`], the host must pass the results to
-    /// [`Irc::finish`](super::Irc::finish).
+    /// Executes a request. If this returns [`Progress::Later`], the agent that embeds the front end must
+    /// later pass the results to [`Irc::finish`](super::Irc::finish).
     fn request(&mut self, at: Moment, client: Conn, request: Request, events: &mut Events) -> Progress;
 
     /// Called when a client has quit or its connection has closed.
@@ -160,7 +161,7 @@ pub struct Rules {
     /// Whether the service wants delivery confirmations ([`Request::Arrived`]).
     pub confirms: bool,
     /// Whether WebSocket connections from any origin are allowed. Keep this off if clients need no password,
-    /// or any web page could act on behalf of its visitor.
+    /// because any web page could otherwise act on behalf of its visitor.
     pub any_page: bool,
     /// Whether a logged-in user can switch to another account.
     pub changes_account: bool,
@@ -358,12 +359,12 @@ pub struct HistoryRequest {
 /// `Around`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The latest messages, optionally only those after a reference.
+    /// The latest messages, optionally only those after a given message or time.
     Latest(Option<Place>),
     Before(Place),
     After(Place),
     Around(Place),
-    /// The messages from the first reference towards the second.
+    /// The messages between two references (message ids or times), starting from the first.
     Between(Place, Place),
 }
 
@@ -538,7 +539,7 @@ impl Events {
     }
 }
 
-/// The first connection number for web sessions. Hosts use smaller numbers for real connections.
+/// The first connection number for web sessions. Real connections have smaller numbers.
 pub const WEB_CLIENTS_FROM: Conn = Conn(1 << 63);
 
 /// Output for web sessions, which is forwarded to [`WebFrontEnd`](crate::web_client::WebFrontEnd).

@@ -14,16 +14,16 @@
 //!   and `web.deadline()`
 //! - after each input: `web.take_output(at, &mut irc, &mut service)`, passing each result to `out.outside`
 //!
-//! The last call replaces [`Irc::take_output`], since it returns the output of both front ends. The agent
-//! calls [`Irc::deliver`], [`Irc::finish`] and [`Irc::hang_up`] only on `irc`, which forwards whatever
-//! concerns web sessions. [`Service::admission`] determines whether users must log in.
+//! The agent does not call [`Irc::take_output`] itself, since `web.take_output` returns the output of both
+//! front ends. The agent calls [`Irc::deliver`], [`Irc::finish`] and [`Irc::hang_up`] only on `irc`, which
+//! forwards whatever concerns web sessions. [`Service::admission`] determines whether users must log in.
 //!
 //! **Invariants.**
 //! - A session's requests that change state take effect, and are answered, in the order of their arrival.
 //! - An event stream that reconnects receives the events that it missed, or is told to reload everything.
 //! - Posting is idempotent: a message that is resent with the same id is posted once.
-//! - All state that a client can create on the server is bounded. The host closes streams that are not being
-//!   read.
+//! - All state that a client can create on the server is bounded. The HTTP server closes streams that are not
+//!   being read.
 //! - Only the holder of a token can use its session. [`HttpSettings::admit`] rejects requests from other
 //!   sites.
 
@@ -75,7 +75,8 @@ const STREAMS_MAX: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The heartbeat interval of event streams, which lets a browser detect a dead server.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Large enough for a message of the maximum length with every character escaped.
+/// The maximum size of a request body. It is large enough for a message of the maximum length with every
+/// character escaped.
 const BODY_BYTES_MAX: usize = 512 * 1024;
 
 impl WebFrontEnd {
@@ -317,7 +318,7 @@ impl WebFrontEnd {
         Ok(None)
     }
 
-    /// Queues a job for a session.
+    /// Queues a job (the work for one HTTP request) for a session.
     fn add(
         &mut self,
         at: Moment,
@@ -377,7 +378,8 @@ impl WebFrontEnd {
                     session.note_posted(id, response.clone());
                 }
             }
-            // No client has received the token, so the session is unusable.
+            // The login failed or the client has gone, so nobody receives the token and the session is
+            // unusable.
             Answer::Session { .. } if has_left || !is_done => {
                 self.end(at, conn, "The login was not completed", service);
             }
@@ -437,7 +439,8 @@ impl WebFrontEnd {
                 {
                     session.nick = Some(nick.clone());
                 }
-                // If the channel was joined by invitation, only this event has its name.
+                // Keep this event for the response, because if the channel was joined by invitation, only
+                // this event has the channel's name.
                 if requester == Some(conn)
                     && let (Event::Joined { .. }, Some(job)) = (&event, &mut session.current)
                     && let Answer::Joined(_) = job.answer
@@ -447,7 +450,8 @@ impl WebFrontEnd {
                 let bytes = stream_event.clone().map(|event| session.push(event));
                 send(session, bytes, &mut self.output);
             }
-            // IRC clients may monitor a user without sharing a channel.
+            // Forward changes to a user even if they have no IRC recipient, because IRC clients may monitor a
+            // user without sharing a channel.
             if !others.is_empty() || matches!(event, Event::Away(_) | Event::Account(_) | Event::Realname(_))
             {
                 self.forwarded.send(others, event);

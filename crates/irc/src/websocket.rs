@@ -53,7 +53,8 @@ impl WebSocket {
     }
 
     /// Handles one line of the upgrade request, and writes the response after the last line. Returns `false`
-    /// if the request is not a WebSocket handshake, or if it is cross-origin and `any_page` is not set.
+    /// if the request is not a WebSocket handshake, or if it is cross-origin and `any_page`, which allows all
+    /// origins, is not set.
     pub(super) fn header(&mut self, line: &[u8], any_page: bool, out: &mut Vec<u8>) -> bool {
         let Some(headers) = &mut self.headers else { return false };
         if !line.is_empty() {
@@ -178,8 +179,8 @@ impl Headers {
 
 type Frame = (u8, Vec<u8>, usize);
 
-/// Decodes the first frame into its first byte, payload and total length. Returns `None` if it is incomplete.
-/// Fails if it is too long, or is not masked as client frames must be.
+/// Decodes the first frame into its first byte, payload and total length. Returns `None` if the frame is
+/// incomplete. Fails if it is too long or is unmasked, since clients must mask their frames.
 fn frame(bytes: &[u8]) -> Result<Option<Frame>, ()> {
     let &[head, second, ..] = bytes else { return Ok(None) };
     if second & 0x80 == 0 {

@@ -49,7 +49,8 @@ impl<'a> Line<'a> {
         let text = |bytes| std::str::from_utf8(bytes).map_err(|_| LineError::NotUtf8);
         let (tags, mut rest) = (text(tags)?, text(rest)?.trim_start_matches(' '));
         if rest.starts_with(':') {
-            // Ignore any source that the client sends, since the connection identifies it.
+            // Ignore any source prefix that the client sends, since the connection already identifies the
+            // client.
             rest = rest.split_once(' ').map_or("", |(_, rest)| rest.trim_start_matches(' '));
         }
         let (command, mut rest) = rest.split_once(' ').unwrap_or((rest, ""));
@@ -101,7 +102,8 @@ impl Reply {
         Self { tags: String::new(), rest }
     }
 
-    /// Adds a middle parameter. Characters that are not allowed there are replaced.
+    /// Adds a middle parameter, meaning any parameter other than the trailing one. Characters that are not
+    /// allowed there are replaced.
     #[must_use]
     pub fn param(mut self, word: &str) -> Self {
         self.rest.push(' ');
@@ -169,7 +171,8 @@ fn middle(word: &str) -> Cow<'_, str> {
     }
     let word = word.replace(is_bad, "_");
     Cow::Owned(match word.strip_prefix(':') {
-        // A leading colon is not allowed. With a zero in front, an address such as `::1` stays valid.
+        // A leading colon is not allowed, so put a zero in front. An IPv6 address such as `::1` then keeps
+        // its meaning.
         Some(_) => format!("0{word}"),
         None => word,
     })

@@ -1,11 +1,12 @@
 //! The checkers: one function per Maelstrom workload, which takes a history and returns a verdict.
 //!
-//! A checker sees only the history. It has no access to the network, a clock or files. It returns `Invalid`
-//! only if no correct service could have produced the history, and `Unknown` if the history is inconclusive.
-//! Each violation is reported as a *finding*, which names the incorrect reply and the operations that prove
-//! it incorrect.
+//! A history is the list of client requests and their replies, and a checker sees nothing else. It has no
+//! access to the network, a clock or files. It returns `Invalid` only if no correct service could have
+//! produced the history, and `Unknown` if the history is inconclusive. Each violation is reported as a
+//! *finding*, which names the incorrect reply and the operations that prove it incorrect.
 //!
-//! If Maelstrom's own checker would wrongly accept or reject the same history, the finding says so.
+//! These checkers are independent of those in Maelstrom, Jepsen's workbench for toy distributed systems. If
+//! Maelstrom's own checker would wrongly accept or reject the same history, the finding says so.
 
 mod counter;
 mod echo;

@@ -70,7 +70,7 @@ fn test(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Validity> {
     let ended = host.run(&mut run, &mut store, stop);
     let work = host::processor_time();
     store.end_progress();
-    // Dropping the host kills the nodes.
+    // Dropping `host`, which owns the processes, kills the nodes.
     drop(host);
     ended?;
     if stop.load(Ordering::Relaxed) {

@@ -143,7 +143,7 @@ pub enum TransactionKind {
     ListAppend,
 }
 
-/// A consistency model for transactions, ordered from weakest to strongest.
+/// A consistency model for transactions. The variants are ordered from weakest to strongest.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Model {
@@ -171,7 +171,7 @@ pub enum RegisterAnswer {
     /// `None` if the node replied that the key does not exist.
     Read(Option<i64>),
     Written,
-    /// A successful cas. If the key is unset or has a different value, the outcome is `Outcome::Failed`
-    /// instead.
+    /// A successful compare-and-swap. If the key is unset or has a different value, the outcome is
+    /// `Outcome::Failed` instead.
     Swapped,
 }

@@ -5,7 +5,8 @@
 //! and provides the [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the
 //! [`checkers`] verify the [`history`].
 //!
-//! The root package has scenarios for `ovid sim` in which ovid's own agents serve these workloads.
+//! The `ovid` package at the root of the workspace has scenarios for `ovid sim` in which ovid's own agents
+//! serve these workloads.
 //!
 //! **Invariants.** Only [`cli`] starts processes, opens files or reads a clock. A run is deterministic, given
 //! the seed and the content and timing of the nodes' output.

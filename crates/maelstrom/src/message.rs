@@ -117,7 +117,8 @@ impl Message {
     /// The raw text of the body, truncated for display in a trace.
     pub fn text(&self) -> String {
         // Search the line for the key `"body":`, since parsing would cost more than forwarding the message.
-        // The key cannot occur in the name of a sender or recipient.
+        // The search cannot match too early, because that text cannot occur in the name of a sender or
+        // recipient.
         let start = memchr::memmem::find(&self.line, BODY).map_or(0, |start| start + BODY.len());
         let body = self.line[start..].strip_suffix(b"}").unwrap_or(&self.line[start..]);
         if body.len() <= TEXT_BYTES_MAX {

@@ -92,8 +92,8 @@ fn wait(mean: Duration, rng: &mut Rng) -> Duration {
     rng.duration(Duration::ZERO, mean * 2)
 }
 
-/// Picks a random partition. It isolates one node, a third or half of the nodes, or forms a ring in which
-/// each node reaches only its nearest neighbours.
+/// Picks a random partition. It isolates one node, a third of the nodes or half of them, or it forms a ring
+/// in which each node reaches only its nearest neighbours.
 fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
     let mut nodes = present.to_vec();
     rng.shuffle(&mut nodes);
@@ -112,7 +112,8 @@ fn partition(present: &[u32], rng: &mut Rng) -> Vec<Cut> {
     vec![Cut { from: from.clone(), to: to.clone() }, Cut { from: to, to: from }]
 }
 
-/// Jepsen's majorities ring: each node reaches a majority, including itself, and no two majorities are equal.
+/// Jepsen's "majorities ring" partition: each node reaches a majority, including itself, and no two nodes
+/// reach the same majority.
 fn ring(nodes: &[u32]) -> Vec<Cut> {
     let reach = (nodes.len() / 2).div_ceil(2);
     let distance = |one: usize, other: usize| one.abs_diff(other).min(nodes.len() - one.abs_diff(other));

@@ -76,7 +76,7 @@ pub struct Network {
     pub counts: Counts,
 }
 
-/// Messages from any of `from` to any of `to` are lost.
+/// A one-way partition: messages from any node in `from` to any node in `to` are lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cut {
     pub from: BTreeSet<u32>,

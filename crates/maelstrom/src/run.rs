@@ -1,7 +1,8 @@
 //! One run of a workload against a set of nodes, as a sans-io state machine.
 //!
-//! A run has no processes, sockets or clock. Its host passes in the time and the nodes' output lines, and
-//! carries out the [`Output`]s. The nodes can therefore be real processes or agents in simulated time.
+//! A run has no processes, sockets or clock. Its *host*, the code that drives it, passes in the time and the
+//! nodes' output lines, and carries out the [`Output`]s. The nodes can therefore be real processes or agents
+//! in simulated time.
 
 mod clients;
 mod delivery;
@@ -108,7 +109,7 @@ pub struct Run {
     paused: BTreeSet<u32>,
     /// Messages held back for nodes that have not yet answered `init`.
     early: BTreeMap<u32, Vec<Message>>,
-    /// The highest node number so far. Node names are never reused.
+    /// The highest node number so far. A new node gets the next number, because node names are never reused.
     newest: u32,
     outputs: Vec<Output>,
     is_interrupted: bool,

@@ -4,7 +4,7 @@
 //! - `lin-kv` is linearizable and always returns the latest state.
 //! - `seq-kv` is sequentially consistent. A caller may read any state that is no older than the last one it
 //!   saw. Updates are applied to the latest state.
-//! - `lww-kv` has two replicas that merge at random times. The last write wins.
+//! - `lww-kv` has two replicas that merge their states at random times. The last write wins.
 //! - `lin-tso` returns increasing timestamps, starting at 0.
 
 mod eventual;

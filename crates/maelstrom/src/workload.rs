@@ -32,8 +32,8 @@ use super::message::Body;
 /// A client of one node. It has at most one request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The number in the client's name. After a request whose outcome is unknown, a new client with a new
-    /// name replaces this one.
+    /// The number in the client's name. After a request whose outcome is unknown, this client is replaced by
+    /// a new one with a new name.
     pub name: u32,
     /// The client's slot among the concurrent clients, starting at 0.
     pub place: u32,
@@ -88,7 +88,8 @@ pub trait Workload {
         None
     }
 
-    /// Whether the request is read-only. A read that times out cannot take effect later.
+    /// Whether the request is read-only. If such a request times out, it counts as failed rather than
+    /// indeterminate, because it cannot take effect later.
     fn is_read(&self, call: &Self::Call) -> bool;
 
     /// The client's request timeout.
@@ -260,7 +261,8 @@ impl<W: Workload> Load for Recorder<W> {
             tally.ok += u64::from(is_ok);
             tally.refused += u64::from(is_refusal && !is_ok);
         }
-        // A read that timed out has no effect, but its reply may still arrive.
+        // A read that timed out has no effect, but its client must be replaced too, because the reply may
+        // still arrive.
         let is_unsure = matches!(outcome, Outcome::Unsure(_)) || matches!(reply, Reply::Timeout);
         let ended = &mut self.history[operation];
         ended.ended_ns = Some(now.as_nanos());

@@ -1,4 +1,4 @@
-//! Records the messages that users wrote and the messages that they saw.
+//! The evidence of a chaos run: the messages that users wrote and the messages that they saw.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -22,8 +22,8 @@ pub struct Post {
     pub accepted: Option<Duration>,
 }
 
-/// The messages that a node's web client page showed, in order, from the time the page was opened until the
-/// node stopped or the run ended.
+/// The messages that a node's web client showed on one open page, in order. The list covers the time from
+/// opening the page until the node stopped or the run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     pub member: usize,

@@ -14,10 +14,12 @@ pub struct Findings {
     /// The number of messages that nodes accepted, and how many of them were replies.
     pub accepted: u64,
     pub answers: u64,
-    /// The number of deliveries to web pages, and their latency: median, 99th percentile and maximum.
+    /// The number of deliveries to web pages (the users' open web clients), and their latency: median, 99th
+    /// percentile and maximum.
     pub shown: u64,
     pub delays: [Duration; 3],
-    /// Accepted messages that were lost because all nodes that had them were wiped.
+    /// The number of accepted messages that were lost because the disks of all nodes that had them were
+    /// wiped.
     pub wiped: u64,
     /// How often a page showed a reply before its parent (the message that it replies to), because no node
     /// that had the parent was reachable in time.
@@ -251,7 +253,7 @@ impl Checked<'_> {
         let mut orders: BTreeMap<usize, BTreeMap<u64, usize>> = BTreeMap::new();
         for listing in self.last {
             let places = listing.messages.iter().copied().zip(0..);
-            // The longest list has all messages, unless something is missing.
+            // Use the longest final list as the reference order, since it is the most complete.
             let order = orders.entry(listing.group).or_default();
             if listing.messages.len() > order.len() {
                 *order = places.collect();

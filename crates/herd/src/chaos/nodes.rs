@@ -25,8 +25,9 @@ use crate::groups::node::CommandError;
 
 /// Starts `ovid herd` nodes.
 ///
-/// The users' keys are kept outside the data directories. A user therefore keeps their identity after a wipe,
-/// and the other nodes have to restore every message that the user wrote or may read.
+/// The users' keys are kept outside the data directories. A user therefore keeps their identity after a
+/// node's data directory is wiped, and the other nodes have to restore every message that the user wrote or
+/// may read.
 #[derive(Debug)]
 pub struct Nodes {
     keys: PathBuf,
@@ -88,7 +89,8 @@ impl Node {
         Self { hosts: Arc::clone(hosts), member, invitations: Arc::clone(invitations) }
     }
 
-    /// Moves the calling thread onto the node's host, so that the thread's requests come from that host.
+    /// Moves the calling thread into the network namespace of the node's host, so that the thread's requests
+    /// come from that host.
     pub fn enter(&self) -> anyhow::Result<()> {
         self.hosts.enter(self.member)
     }
@@ -110,8 +112,9 @@ impl Node {
         serde_json::from_slice(&answer).map_err(|error| HttpError::NoAnswer(anyhow!(error)))
     }
 
-    /// Reads the latest messages of a group. If the node has lost its data, this makes it follow the group
-    /// again. That is not necessary for direct conversations, which the node restores by itself.
+    /// Reads the latest messages of a group. If the node has lost its data and no longer knows the group,
+    /// this method tells it to follow the group again. Direct conversations do not need that, because the
+    /// node restores them by itself.
     pub fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
         let name = group.name_for(self.member);
         match self.command(&format!("log {name} {count}")) {
@@ -171,8 +174,8 @@ fn is_unknown(why: &str) -> bool {
     [CommandError::NotFollowed, CommandError::NobodyKnown].iter().any(|error| error.to_string() == why)
 }
 
-/// Whether the error is temporary. A wiped node may reject messages until it has learned again which users
-/// exist and who is a member.
+/// Whether the error is temporary. A node whose data was wiped may reject messages until it has relearned
+/// which users exist and who is a member of each private group.
 pub fn is_for_now(kind: Kind, why: &str) -> bool {
     match kind {
         Kind::Open => false,

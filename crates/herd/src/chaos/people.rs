@@ -81,7 +81,7 @@ impl Person {
                 Err(HttpError::Refused { text, .. }) if is_for_now(group.kind, &text) => {
                     self.shared.ledger.counts().unsent += 1;
                 }
-                // Faults never justify rejecting a valid message.
+                // Apart from the temporary errors above, faults never justify rejecting a valid message.
                 Err(HttpError::Refused { status, text }) => bail!(
                     "{} rejected a message to {} with status {status}: {text}",
                     name_of(self.member),

@@ -1,5 +1,5 @@
 //! `ovid herd manager`: runs a manager for the original Herd, the predecessor of `ovid herd` from 2012.
-//! Nodes register with a manager, and clients query it to find them.
+//! A manager is a directory server: nodes register with it, and clients query it to find nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

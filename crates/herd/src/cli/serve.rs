@@ -183,7 +183,7 @@ fn listening(args: &ServeArgs, join: &[SocketAddr]) -> anyhow::Result<SocketAddr
     Ok((ip, PORT_DEFAULT).into())
 }
 
-/// Fails if a port is in use.
+/// Fails if one of the ports that the node needs is in use.
 fn check_ports(args: &ServeArgs, at: SocketAddr) -> anyhow::Result<()> {
     let in_use = |at: SocketAddr, option: &str| format!("{at} cannot be used: choose another {option}");
     TcpListener::bind(at).with_context(|| in_use(at, "--listen"))?;

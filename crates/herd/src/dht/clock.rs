@@ -5,8 +5,8 @@
 //! the sender's time, and the receiver corrects its own clock by the median offset of its peers.
 //!
 //! A local network may have only two or three machines, and they all have to agree. In that case the node's
-//! own clock counts as one of the samples. If there are only two clocks, the earlier one wins, unless it is
-//! so far in the past that it cannot be right.
+//! own clock counts as one of the samples. If there are only two clocks, both nodes use the one that shows
+//! the earlier time, unless that time is so far in the past that it cannot be right.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -19,16 +19,16 @@ use super::ranges::{Scope, may_share_owner, scope};
 #[derive(Debug)]
 pub(super) struct Clock {
     calendar: Calendar,
-    /// How many seconds each peer's clock is ahead of the local clock. Each address range contributes one
-    /// sample.
+    /// How many seconds each peer's clock is ahead of the local clock. Each address range (a /24 or /48
+    /// prefix) contributes at most one sample, because its peers may have the same owner.
     ahead_s: VecDeque<(SocketAddr, i64)>,
 }
 
 const SAMPLES_MAX: usize = 15;
-/// The minimum number of samples if any peer is on the Internet. With fewer, a few malicious nodes could
-/// control the clock.
+/// The number of samples required before the clock is corrected, if any peer is on the Internet. With fewer,
+/// a few malicious nodes could control the clock.
 const SAMPLES_MIN: usize = 5;
-/// Smaller offsets are harmless and are not corrected.
+/// Offsets up to this size are harmless and are not corrected.
 const TOLERATED: Duration = Duration::from_secs(60);
 
 impl Clock {

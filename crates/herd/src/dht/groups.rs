@@ -1,4 +1,4 @@
-//! The directory of all groups, spread over many keys to avoid a hot spot.
+//! The directory of all chat groups, spread over many keys to avoid a hot spot.
 //!
 //! **Structure.** The directory is a prefix hash tree (Ramabhadran, Ratnasamy, Hellerstein and Shenker,
 //! 2004). Each tree node is a DHT key that covers the names whose hashes start with a given prefix, and the
@@ -7,8 +7,8 @@
 //! records.
 //!
 //! **Inner nodes.** A reader needs to know whether a key has children. For that purpose, the first
-//! [`PROMOTED_NAMES`] names of each key are also published at its parent, together with the depth of their
-//! leaf. These are ordinary records that expire, so inner nodes need no maintenance.
+//! [`PROMOTED_NAMES`] names of each key, in hash order, are also published at its parent, together with the
+//! depth of their leaf. These are ordinary records that expire, so inner nodes need no maintenance.
 //!
 //! **Load.** Few publishers write to inner nodes, including the root. A new publisher finds its leaf by
 //! starting at a guessed depth and halving that depth while the key there is empty. Reading the whole
@@ -49,7 +49,7 @@ struct Listing {
     leaf: u8,
     step: Step,
     due: Time,
-    /// Whether the name has been published, or need not be because other nodes list it.
+    /// Whether the name has been published, or does not need publishing because other nodes list it.
     is_placed: bool,
     /// The key and slot of each published record, by depth.
     records: BTreeMap<u8, (Id, u8)>,
@@ -109,7 +109,7 @@ impl Dht {
         if self.groups.listings.len() >= LISTINGS_MAX {
             return Err(DhtError::TooManyValues);
         }
-        // Start at the depth that this node's other listings have found.
+        // Start at the greatest leaf depth among this node's other listings.
         let leaf = self.groups.listings.values().map(|listing| listing.leaf).max().unwrap_or(FIRST_GUESS);
         let new = || Listing {
             place: hash_of(name),
@@ -253,8 +253,9 @@ impl Dht {
         let rank = names.range(..place).count();
         let record = listing.records.get(&prefix.depth).copied();
         let value: Bytes = [&[leaf], name.as_bytes()].concat().into();
-        // A leaf keeps one slot in reserve. Names that get no slot move to deeper keys, and readers descend
-        // only if one of those names also has a record here.
+        // At a leaf, this node leaves one of its record slots unused. Names that get no slot move to deeper
+        // keys, and readers descend only if one of those names also has a record here, so that record needs
+        // the spare slot.
         let slots = if prefix.depth == leaf { SLOTS - 1 } else { SLOTS };
         let place = record.or_else(|| {
             let is_needed = others < PUBLISHERS;
@@ -370,7 +371,7 @@ fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry>
 }
 
 /// Decodes a value into its leaf depth and name. Ignores names that do not match the key's prefix: anyone can
-/// publish at any key, and eight such names would look like a split.
+/// publish at any key, and `PROMOTED_NAMES` such names would look like a split.
 fn entry_of(value: &[u8], at: Prefix) -> Option<(u8, &str)> {
     let (leaf, name) = value.split_first()?;
     let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty())?;

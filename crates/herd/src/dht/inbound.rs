@@ -68,8 +68,8 @@ impl Dht {
             && self.requests.len() < CHECKS_MAX
             && let Some(key) = self.store.copied_to(now, short_id)
         {
-            // A node that looks up its own id has just started and has lost its records. The request may be
-            // spoofed, so verify that first.
+            // A node that looks up its own id has just started and has lost its records. The lookup may be
+            // spoofed, so before sending the records again, ask the node whether it still has one of them.
             self.send_request(now, requester, Rpc::FindValue { key, skip: 0 }, Purpose::Recheck);
         }
         if self.table.wants(requester) && self.requests.len() < CHECKS_MAX {
@@ -113,8 +113,8 @@ impl Dht {
     }
 
     fn store_record(&mut self, now: Time, by: ShortId, key: Id, record: Record) -> Outcome {
-        // Reject the record if enough closer nodes are known. The threshold is 2k rather than k, because
-        // routing tables differ between nodes.
+        // Reject the record if enough closer nodes are known. The threshold is twice the replication factor,
+        // because routing tables differ between nodes.
         let copies = self.settings.copies;
         let own = self.key.id().distance(key);
         let closest = self.table.closest(key, 2 * copies);
@@ -127,7 +127,7 @@ impl Dht {
         let Some(remaining) = record.remaining(key, self.clock.unix_ms(now), self.checker) else {
             return Outcome::Invalid;
         };
-        // The sender sends the record to all of the closest nodes, so assume that they have it.
+        // The sender stores the record on all of the closest nodes, so assume that they have it.
         let others = closest.iter().take(copies).map(|node| node.short_id).filter(|short_id| *short_id != by);
         let holders = others.chain([by]).collect();
         self.store.insert(key, record, now + remaining, holders)

@@ -2,7 +2,8 @@
 //! therefore cannot choose an id, and creating many nodes is expensive.
 //!
 //! Source: Baumgart and Mies, "S/Kademlia: A Practicable Approach Towards Secure Key-Based Routing", ICPADS
-//! 2007, section 4.1. This is the static puzzle: the hash of the id must start with a number of zero bits.
+//! 2007, section 4.1. This module implements the paper's static puzzle: the hash of the id must start with a
+//! fixed number of zero bits.
 
 use std::fmt;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! An iterative lookup: queries nodes closer and closer to a target until the closest ones have responded.
 //!
 //! The lookup runs over disjoint paths (S/Kademlia, section 4.4), so a malicious node that returns only its
-//! accomplices misleads only one path. Each path queries one node at a time, and adds another if a response
-//! is slow. Together, the paths provide the concurrency of Kademlia's parallel lookup (section 2.3).
+//! accomplices misleads only one path. Each path queries one node at a time, and queries an additional node
+//! if a response is slow. Together, the paths provide the concurrency of Kademlia's parallel lookup (section
+//! 2.3).
 //!
 //! A path is done when each of the closest nodes that it knows has responded, either on this path or on
 //! another.
@@ -54,7 +55,7 @@ enum State {
 }
 
 impl Lookup {
-    /// Distributes `seeds`, which are ordered by distance, round-robin over the paths.
+    /// Distributes the starting nodes `seeds`, which are ordered by distance, round-robin over the paths.
     pub(super) fn new(target: Id, paths: usize, width: usize, seeds: &[Node]) -> Self {
         let mut lookup = Self {
             target,
@@ -117,7 +118,7 @@ impl Lookup {
         })
     }
 
-    /// Records a node's response, and adds the nodes that it returned to its path.
+    /// Records a node's response, and adds the nodes listed in the response to the same path.
     pub(super) fn answered(&mut self, path: usize, node: Node, named: &[Node]) {
         self.mark(path, node, State::Responded);
         let distance = node.short_id.to_id().distance(self.target);

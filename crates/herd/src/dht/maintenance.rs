@@ -75,7 +75,7 @@ impl Maintenance {
 }
 
 impl Dht {
-    /// Whether the node knows its neighbours.
+    /// Whether the node knows its neighbours, the nodes whose ids are closest to its own.
     pub fn has_joined(&self) -> bool {
         self.maintenance.state == State::Joined
     }
@@ -89,7 +89,7 @@ impl Dht {
             self.events.push_back(DhtEvent::Alone);
         }
         if self.maintenance.bootstrap_pending == 0 {
-            // Another node may have contacted this one in the meantime.
+            // Try to join, since another node may have contacted this one in the meantime.
             self.join(now);
         }
         if now >= self.maintenance.bootstrap_at {
@@ -185,7 +185,7 @@ impl Dht {
         self.maintenance.bootstrap_at = now + BOOTSTRAP_INTERVAL;
         self.events.push_back(DhtEvent::Joined);
         // Kademlia, section 2.3: refresh all buckets farther away than the closest neighbour. One request per
-        // bucket is enough, because a response lists k nodes.
+        // bucket is enough, because a response lists as many nodes as a bucket holds.
         for bucket in self.table.buckets_to_fill() {
             self.fill(now, bucket);
         }
@@ -203,7 +203,7 @@ impl Dht {
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {
     known: Option<SocketAddr>,
-    /// The most recent observations. Each address range has one vote.
+    /// The most recent observations. All peers in one address range (a /24 or /48 prefix) share one vote.
     votes: VecDeque<(SocketAddr, SocketAddr)>,
 }
 

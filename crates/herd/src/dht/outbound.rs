@@ -100,8 +100,8 @@ impl Dht {
             self.admit(now, id, from);
             return;
         }
-        // Trust the reported time and address only after the id check, since anyone can make this node query
-        // an invented id.
+        // Trust the reported time and address only after the id check. Otherwise one attacker could report
+        // them many times, by making this node query invented ids.
         if self.clock.learn(now, from, proof.unix_s) {
             self.publish_again(now);
         }
@@ -158,7 +158,7 @@ impl Dht {
             && may_name(by.address, named.address)
     }
 
-    /// Offers a node to the routing table after it has proved its id at this address.
+    /// Offers a node to the routing table. The node must have proved its id at this address.
     fn admit(&mut self, now: Time, id: Id, address: SocketAddr) {
         if self.table.answered(now, id, address) == Admission::New {
             self.store.forget_copies_at(id.short_id());

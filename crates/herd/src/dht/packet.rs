@@ -17,7 +17,8 @@ use super::record::Record;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Packet {
     Request(Request),
-    /// A response to a node that has already verified the sender's id at this address.
+    /// An unsigned response. It is sent to a requester that has already verified the responder's id at this
+    /// address.
     Response {
         nonce: u64,
         reply: Reply,

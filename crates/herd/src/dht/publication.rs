@@ -1,5 +1,5 @@
-//! Publishes this node's values. Each value is republished before its record expires, and sooner under high
-//! churn.
+//! Publishes this node's values in the DHT. Each value is republished before its record expires, and sooner
+//! under high churn.
 
 use std::time::Duration;
 
@@ -101,8 +101,8 @@ impl Dht {
         self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
-    /// Republishes all values after a clock correction. Other nodes reject records with a wrong timestamp, or
-    /// expire them early.
+    /// Republishes all values after a clock correction, because other nodes reject records with a wrong
+    /// timestamp or expire them early.
     pub(super) fn publish_again(&mut self, now: Time) {
         for publication in self.publications.values_mut() {
             publication.state = State::Due(now);
@@ -184,7 +184,8 @@ impl Dht {
         let is_last = *pending == 0;
         match outcome {
             Some(Outcome::Kept) => publication.holders.extend(by),
-            // A malicious node could report a timestamp that would make other nodes reject the next record.
+            // Adopt the reported timestamp only if it is plausible. A malicious node could report one that
+            // would make other nodes reject the next record.
             Some(Outcome::Outdated { published_ms }) if is_plausible(published_ms, unix_ms) => {
                 publication.published_ms = publication.published_ms.max(published_ms);
             }
@@ -199,8 +200,8 @@ impl Dht {
         let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         let copies = publication.holders.len();
         let (key, slot) = key_slot;
-        // A node that holds the previous version never rejects an update as full, so a rejected withdrawal
-        // needs no retry.
+        // A node that holds the previous version never answers an update with `Full`. Nodes that reject a
+        // withdrawal in this way therefore do not hold the value, and no retry is needed.
         let is_refused = copies == 0
             && matches!(publication.state, State::Storing { asked, refused, .. } if refused * 2 > asked);
         if publication.value.is_empty() && (copies > 0 || is_refused) {

@@ -22,7 +22,7 @@ pub(super) enum Scope {
     Internet,
 }
 
-/// The number of contacts in each range.
+/// The number of routing table contacts in each range.
 #[derive(Debug, Default)]
 pub(super) struct RangeCounts(BTreeMap<Range, usize>);
 

@@ -1,9 +1,9 @@
 //! Replicates records to nodes that have become one of the closest to a key.
 //!
-//! Kademlia replicates each record hourly, but with sessions of minutes the closest nodes are gone by then.
-//! Instead, a node scans its records whenever its neighbours change, and sends each record to those closest
-//! nodes that lack it. Only the two nodes closest to the key do this (Kademlia, section 2.5). One would not
-//! be enough, since it may be malicious.
+//! Kademlia replicates each record hourly, but if nodes stay for only minutes, its holders are gone by then.
+//! Instead, a node scans its records whenever its neighbours (the nodes with the closest ids) change, and
+//! sends each record to those closest nodes that lack it. Only the two nodes closest to the key do this
+//! (Kademlia, section 2.5). One would not be enough, since it may be malicious.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

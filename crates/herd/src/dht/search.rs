@@ -1,8 +1,8 @@
 //! Drives the lookups in progress, including searches for values.
 //!
 //! A search reports values as they arrive, and continues until the application stops it or no node is left to
-//! query. A malicious node therefore cannot end a search by returning its own values. The first lookup is
-//! followed by a second one, with more paths and different starting nodes.
+//! query. A malicious node therefore cannot end a search by returning its own values. A search's first lookup
+//! is followed by a second one, with more paths and different starting nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -21,7 +21,7 @@ use super::{Dht, DhtError, DhtEvent, DhtSettings, Found, Search};
 pub(super) struct Running {
     lookup: Lookup,
     goal: LookupGoal,
-    /// The number of pending follow-up requests for more values.
+    /// The number of pending follow-up requests, which fetch the values that did not fit into a response.
     open: usize,
 }
 
@@ -29,8 +29,8 @@ pub(super) struct Running {
 #[derive(Debug)]
 pub(super) enum LookupGoal {
     Join,
-    /// Finds the nodes that should store a record. In the second lookup, `first` holds the result of the
-    /// first.
+    /// Finds the nodes that should store a record. If the result is implausible, a second lookup follows, in
+    /// which `first` holds the result of the first.
     Publish {
         key: Id,
         slot: u8,
@@ -64,7 +64,7 @@ const WAITING_MAX: usize = 1_024;
 const SECOND_PATHS: usize = 8;
 /// The maximum number of values that a search reports.
 const VALUES_MAX: usize = 4_096;
-/// An id that shares this many leading bits with a node has the same closest nodes.
+/// An id that shares this many leading bits with a node's id has the same closest nodes as that node.
 const NEIGHBOUR_BITS: u32 = 120;
 /// The maximum number of records that one search repairs.
 const REPAIRED_MAX: usize = 3;
@@ -272,7 +272,8 @@ impl Dht {
     ) -> bool {
         let has_more = skip < held.min(KEY_RECORDS_MAX);
         if has_more {
-            // If the response had no records, the first record did not fit.
+            // If the response had no records, the first one was too large for it, and this request asks for
+            // it again.
             self.send_request(now, node, Rpc::FindValue { key, skip }, Purpose::More { lookup, skip });
         }
         has_more

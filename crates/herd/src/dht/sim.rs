@@ -1,13 +1,13 @@
-//! The `dht` scenario: users of DHT nodes publish and withdraw values and list groups, while the simulator
-//! injects faults.
+//! The `dht` scenario: users of DHT nodes publish values, withdraw them, and add groups to the group
+//! directory, while the simulator injects faults.
 //!
 //! Every node repeatedly searches all keys and reads the group directory. The checked properties are:
 //! - *authentic*: a search finds only values that their publisher published under that key.
 //! - *current*: once a value is replaced or withdrawn, or its publisher crashes, searches stop finding it
-//!   within its lifetime.
+//!   within the value's lifetime.
 //! - *found*: within 90 s of simulated time after the last fault, every node's searches find exactly the
 //!   values that live nodes publish.
-//! - *listed*: within the same time, every node reads all groups that live nodes list.
+//! - *listed*: within the same time, every node finds in the directory all groups that live nodes have added.
 //!
 //! Checksums replace signatures, since computing one signature takes as long as all other work in a
 //! simulation step. `--wire` uses real signatures.

@@ -138,7 +138,7 @@ impl Store {
         }
     }
 
-    /// Records that replicating a key to `node` failed.
+    /// Notes that `node` lacks the records of `key`, because replicating them failed.
     pub(super) fn forget_copy(&mut self, key: Id, node: ShortId) {
         self.kept_mut(key).for_each(|kept| kept.copies.retain(|copy| *copy != node));
     }
@@ -154,7 +154,7 @@ impl Store {
         copied.min_by_key(|key| key.distance(node.to_id()))
     }
 
-    /// Records that a node has restarted and lost all its records.
+    /// Notes that a node has restarted and lost all its records.
     pub(super) fn forget_copies_at(&mut self, node: ShortId) {
         for kept in self.keys.values_mut().flatten() {
             kept.copies.retain(|copy| *copy != node);

@@ -46,7 +46,7 @@ struct Bucket {
 #[derive(Debug)]
 pub(super) struct RoutingTable {
     own: Id,
-    /// Kademlia's k.
+    /// Kademlia's k: the maximum number of contacts per bucket.
     bucket_size: usize,
     buckets: Vec<Bucket>,
     ranges: RangeCounts,
@@ -70,7 +70,8 @@ const CHECK_MAX: Duration = Duration::from_secs(900);
 const RETRY_BACKOFF: Duration = Duration::from_secs(4);
 /// A contact is dropped after this many consecutive timeouts, even if it has no replacement.
 const TIMEOUTS_MAX: u8 = 6;
-/// The number of nearest buckets, in which a node aims to know (nearly) all nodes.
+/// How many of the buckets nearest to this node's id count as *near*. In those buckets, a node aims to know
+/// almost all existing nodes.
 const NEAR_BUCKETS: usize = 5;
 const RANGE_BUCKET_MAX: usize = 2;
 const RANGE_TABLE_MAX: usize = 10;
@@ -99,7 +100,7 @@ impl RoutingTable {
         self.find(node.short_id).filter(|contact| contact.address == node.address).map(|contact| contact.id)
     }
 
-    /// Whether this id is a contact at a different address.
+    /// Whether the table has a contact with this node's id but a different address.
     pub(super) fn has_moved(&self, node: Node) -> bool {
         self.find(node.short_id).is_some_and(|contact| contact.address != node.address)
     }
@@ -171,7 +172,7 @@ impl RoutingTable {
         Admission::New
     }
 
-    /// Records that a request to a node timed out.
+    /// Notes that a request to a node timed out.
     pub(super) fn silent(&mut self, now: Time, node: Node) {
         let bucket = self.bucket(node.short_id);
         bucket.replacements.retain(|replacement| *replacement != node);

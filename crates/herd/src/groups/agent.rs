@@ -202,7 +202,7 @@ impl Herd {
         &self.node
     }
 
-    /// Calls `watcher` with every event that clients are notified of.
+    /// Registers `watcher`, which is then called with every event that clients are notified of.
     pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));
     }

@@ -2,11 +2,11 @@
 //!
 //! - All clients of a node belong to the same user. A message sent from one client also appears in the
 //!   others, as a message from that user.
-//! - A new client immediately joins the channels of all groups that the node follows. It receives, once each,
-//!   the messages that the user has not seen in any client ([`read_state`]). A message counts as seen once a
-//!   client has confirmed receiving it.
-//! - Closing a client changes nothing. `PART` unfollows a group, except that it only hides a private group in
-//!   that client, because rejoining would need a new invitation.
+//! - A new client immediately joins the channels of all groups that the node follows. It then receives each
+//!   message that the user has not seen in any client, exactly once ([`read_state`]). A message counts as
+//!   seen once a client has confirmed receiving it.
+//! - Closing a client does not unfollow any group, but `PART` does. A private group is the exception: `PART`
+//!   only hides it in that client, because rejoining would need a new invitation.
 //! - Clients receive changes in the order in which the node reports them. A client may therefore not know a
 //!   user's latest nickname yet. [`State::people`] holds the nicknames that the clients have been told so
 //!   far.
@@ -47,7 +47,8 @@ use crate::dht::Search;
 
 const PORT: PortId = PortId(17);
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
-/// The key prefix under which read markers are stored.
+/// The key prefix under which read markers are stored. A read marker records which messages of a group the
+/// user has seen.
 const STORED: &str = "seen/";
 
 pub(super) struct Clients {
@@ -112,12 +113,13 @@ struct Session {
     missed: BTreeSet<(Place, GroupId)>,
     /// Messages that have been sent but not yet confirmed.
     sent: BTreeMap<GroupId, VecDeque<Place>>,
-    /// For a web client, the messages that were unseen when it connected. It fetches them itself, so they are
-    /// never pushed.
+    /// For a web client, the messages that were unseen when it connected. The client fetches them itself, so
+    /// they are never pushed to it.
     listed: BTreeSet<(Place, GroupId)>,
 }
 
-/// Borrows the node and the client state to act as the clients' [`ovid_irc::Service`] during one input.
+/// Borrows the node and the client state for the duration of one input, and acts as the clients'
+/// [`ovid_irc::Service`].
 struct Chat<'a> {
     node: &'a mut Node,
     state: &'a mut State,
@@ -220,7 +222,7 @@ impl Clients {
         let mut chat = Chat { node, state: &mut self.state, now };
         let mut events = Events::default();
         let writer = chat.on_event(event, &mut events);
-        // Changes caused by a request are part of its response.
+        // If a client's request caused these changes, they are sent as part of the response to that request.
         let requester =
             if events.is_empty() { writer } else { writer.or_else(|| chat.state.waiting.pop_front()) };
         match requester {
@@ -262,7 +264,7 @@ impl Clients {
 }
 
 impl Session {
-    /// Records that a message was sent and awaits confirmation.
+    /// Notes that a message was sent and awaits confirmation.
     fn expect(&mut self, group: GroupId, place: Place) {
         let sent = self.sent.entry(group).or_default();
         sent.push_back(place);
@@ -318,7 +320,7 @@ impl Chat<'_> {
         let (me, unix_ms) = (self.node.me().identity.id(), self.unix_ms());
         for (id, group) in self.node.groups() {
             let mark = former.get(&stored_name(id)).and_then(|mark| Reader::new(mark).read_all().ok());
-            // Without a stored marker, no client has connected yet, so all messages count as backlog.
+            // If no marker is stored, no client has connected yet, so all messages count as backlog.
             let mark = mark.unwrap_or_else(|| read_state::ReadMarker::new(unix_ms));
             let messages = group.follower().history().range(Unbounded, Unbounded);
             let others = messages.filter(|message| message.id.stream.author != me);

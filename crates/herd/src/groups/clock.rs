@@ -1,9 +1,9 @@
 //! Wall-clock time, corrected by the neighbours' clocks if the local clock is wrong.
 //!
-//! Messages carry timestamps and followers drop old messages, so a node with a wrong clock would lose what it
+//! Messages carry timestamps and nodes drop old messages, so a node with a wrong clock would lose what it
 //! writes. A node therefore uses the median of its own clock and those of its neighbours. With two clocks,
-//! both nodes pick the earlier time. Machines without a battery-backed clock start in 1970, so times from
-//! before this program existed are ignored.
+//! both nodes pick the earlier time. Machines without a battery-backed clock start in 1970, so clocks that
+//! show a time from before this program existed are ignored.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ pub struct Clock {
 
 /// The maximum number of neighbour clocks that are tracked.
 const OTHERS_MAX: usize = 31;
-/// Smaller differences are harmless and are not corrected.
+/// Differences up to this size are harmless and are not corrected.
 const TOLERANCE_MS: u64 = 30_000;
 
 impl Clock {

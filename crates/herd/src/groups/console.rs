@@ -68,7 +68,8 @@ pub enum Outcome {
 const LOG_DEFAULT: usize = 50;
 
 impl Node {
-    /// Runs one command. If it writes a message, the message's event carries the token `writer`.
+    /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, by
+    /// which the caller recognizes it.
     pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {

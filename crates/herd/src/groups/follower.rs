@@ -47,8 +47,8 @@ pub struct Me {
     pub start: u64,
     pub nick: String,
     pub away: Option<String>,
-    /// One *call token* for each user with whom this user wants to open a direct conversation. Only those two
-    /// users can compute the token.
+    /// One *call token* for each user with whom the local user wants to open a direct conversation. Only the
+    /// two users of that conversation can compute the token.
     pub calls: Vec<u64>,
 }
 
@@ -224,7 +224,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Introduces the user to a private group, as its founder or as the holder of an invitation.
+    /// Makes the user a member of a private group, either as its founder or as the holder of an invitation.
     pub fn introduce(
         &mut self,
         at: Moment,
@@ -237,10 +237,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Handles a clock correction by signing the user's messages again if their timestamp is impossibly
-    /// early. If `is_sure` is set, meaning that the correction is trusted, does the same for messages and
-    /// settings that are dated in the future. The caller must persist the returned messages and then call
-    /// [`Follower::publish`] for each.
+    /// Handles a clock correction. Signs again, with the corrected time, those of the user's messages whose
+    /// timestamp is impossibly early. If `is_sure` is set, meaning that the correction is trusted, also signs
+    /// again the messages and settings that are dated in the future. The caller must persist the returned
+    /// messages and then call [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
@@ -262,7 +262,8 @@ impl Follower {
 
     fn sign(&mut self, at: Moment, me: &Me, body: Bytes) -> Message {
         let (mut after, mut time_ms) = self.history.heads(at.unix_ms);
-        // The previous message may not be stored yet, in which case it is not in the history.
+        // Add this node's previous message as a predecessor explicitly if it is not in the history, which
+        // happens while it is still being persisted.
         if let Some(last) = self.last_own.filter(|last| self.history.get(last.id).is_none()) {
             after.truncate(AFTER_MAX - 1);
             after.push(last);
@@ -284,7 +285,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// Records that a local message could not be persisted, so that the next message does not list it as a
+    /// Notes that a local message could not be persisted, so that the next message does not list it as a
     /// predecessor.
     pub fn not_written(&mut self, id: MessageId) {
         self.last_own.take_if(|last| last.id == id);

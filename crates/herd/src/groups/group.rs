@@ -1,17 +1,17 @@
-//! A group's identity: its name and who may follow it.
+//! A chat group's identity: its name and who may follow it.
 //!
 //! - **Open**, such as `mercury`: anyone may follow and write, and there are no moderators.
 //! - **Founded**, such as `mercury.k3f5w2m7q4xb`: public, but moderated by its creator, the founder. The
 //!   suffix is a hash of the founder's key and the base name. No one else can claim to be the founder, and
 //!   two users can create groups with the same base name. Forging a group with the same full name takes about
 //!   2⁶⁰ key attempts.
-//! - **Private**: the id is derived from a random salt, so only invited users know it.
+//! - **Private**: the group's id is derived from a secret random salt, so only invited users know the id.
 //! - **Direct**: a conversation between two users, who both derive the same id and secret from their keys.
 //!
-//! **Names.** The same name can have several encodings, such as `é` or `e` plus a combining accent. Names are
-//! therefore normalised to NFKC and lower case, so `#Café` and `#café` are the same group. A name consists of
-//! letters and digits of any script, `-` and `_`, which makes it safe as an IRC channel, a URL segment and a
-//! shell word.
+//! **Names.** The same name can have several encodings: `é` can be one character, or `e` plus a combining
+//! accent. Names are therefore normalised to NFKC and lower case, so `#Café` and `#café` are the same group.
+//! A name consists of letters and digits of any script, `-` and `_`, which makes it safe as an IRC channel, a
+//! URL segment and a shell word.
 
 mod invitation;
 

@@ -4,9 +4,9 @@
 //! **Rules.**
 //! - A message is shown once, and only after its predecessors, the messages that its author had seen. Until
 //!   then it waits.
-//! - Once a follower has every message that one of its neighbours has, it treats predecessors that are still
-//!   missing as lost, and shows the waiting messages ([`History::release`]). If that never happens, it shows
-//!   them after a timeout.
+//! - Once a follower has every message that some neighbouring follower has, it treats predecessors that are
+//!   still missing as lost, and shows the waiting messages ([`History::release`]). If that never happens, it
+//!   shows them after a timeout.
 //! - Followers keep the most recent messages, limited by count, size and age. No author may use more than
 //!   half of the capacity. All followers order messages identically, so followers with the same limits keep
 //!   the same messages.
@@ -44,7 +44,7 @@ pub struct History {
     group: GroupId,
     limits: Limits,
     held: BTreeMap<MessageId, Held>,
-    /// The positions of the shown messages, and of all messages.
+    /// The positions (in the group's message order) of the shown messages, and of all messages.
     shown: BTreeSet<Place>,
     all: BTreeSet<Place>,
     bytes: usize,
@@ -94,8 +94,8 @@ pub enum Refused {
 /// Describes which messages a follower has and which it has evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// The runs are sorted. A neighbour that sends unsorted runs merely receives too many or too few
-    /// messages.
+    /// The messages that the follower has, as sorted runs. The order is not validated, because a neighbour
+    /// that sends unsorted runs merely receives too many or too few messages.
     pub runs: Vec<Run>,
     /// The follower does not want messages up to this position.
     pub horizon: Option<Place>,
@@ -103,7 +103,8 @@ pub struct Inventory {
     pub horizons: BTreeMap<PersonId, Place>,
 }
 
-/// A range of consecutive message numbers in one stream.
+/// A range of consecutive message numbers in one stream (the messages that one node has written since it
+/// started).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run {
     pub stream: Stream,
@@ -284,8 +285,8 @@ impl History {
         }
     }
 
-    /// Evicts an author's oldest messages until they use at most half of the limits. This must run before
-    /// `trim`, or the order of arrival would decide which messages stay.
+    /// Evicts an author's oldest messages until the remaining ones use at most half of the limits. This must
+    /// run before `trim`, or the order of arrival would decide which messages stay.
     fn trim_author(&mut self, id: PersonId) {
         let Limits { messages, bytes, .. } = self.limits;
         let too_many =
@@ -350,7 +351,7 @@ impl History {
             }
         }
         self.to_drop.push(place.id);
-        // The message may have been evicted as soon as it arrived.
+        // Cancel the pending display, in case the message is evicted as soon as it arrived.
         self.to_show.retain(|message| message.id != place.id);
         // Messages that waited for the evicted message can be shown now.
         for waiting in self.take_ready(place.id) {
@@ -414,8 +415,8 @@ impl History {
 
 /// Queries.
 impl History {
-    /// The predecessors of the next message, and its minimum timestamp. Skips messages that are dated in the
-    /// future, because other followers would reject a message that refers to one.
+    /// The predecessors and the minimum timestamp for the next message that this node writes. Skips messages
+    /// that are dated in the future, because other followers would reject a message that refers to one.
     pub fn heads(&self, unix_ms: u64) -> (Vec<Place>, u64) {
         let is_possible = |head: &&Place| head.time_ms <= unix_ms + AHEAD_MS_MAX;
         let heads: Vec<Place> =
@@ -498,7 +499,7 @@ impl History {
         runs
     }
 
-    /// Describes the stored messages and the eviction horizons.
+    /// Describes which messages are stored, and up to which positions messages have been evicted.
     pub fn inventory(&self) -> Inventory {
         let horizons = self.authors.iter().filter_map(|(id, author)| Some((*id, author.horizon?)));
         Inventory { runs: self.runs(), horizon: self.horizon, horizons: horizons.collect() }

@@ -4,20 +4,21 @@
 //!
 //! **Private groups** rotate their key whenever a user may have lost access. Each key belongs to an *epoch*
 //! of the group's policy, and the epoch changes with every removal, closed invitation and change of
-//! moderators. A writer uses a key of the current epoch that a current member created, and creates one if
-//! none exists. The new key enters the history ahead of the text, encrypted once for each member. If several
-//! keys qualify, every writer picks the one with the greatest id.
+//! moderators. A writer uses a key that belongs to the current epoch and whose creator is still a member. It
+//! creates a key if none exists. The new key is sent as a message just before the text, encrypted once for
+//! each member. If several keys qualify, every writer picks the one with the greatest id.
 //!
 //! **Guarantees and limits.**
 //! - A removed user cannot read messages whose authors knew of the removal.
 //! - A key that a removed user created is not used, even if it arrives after the removal.
-//! - Newcomers can read the history, and get its keys from any follower. A key is given only to members, and
-//!   never to a user who was removed when the key was created. A readmitted user therefore cannot read the
-//!   messages from their absence.
-//! - Keys are kept as long as the messages that use them. An attacker who steals a member's disk can read its
-//!   messages.
-//! - Settings, requests and presence are encrypted with a key derived from the group's salt ([`Envelope`]).
-//!   Anyone who was ever invited can read them, as long as some follower sends them.
+//! - Newcomers can read the history, and get its keys from any node that follows the group (a follower). A
+//!   key is given only to members, and never to a user whose removal was in effect when the key was created.
+//!   A readmitted user therefore cannot read the messages from their absence.
+//! - Keys are kept as long as the messages that use them. An attacker who steals a member's disk can read the
+//!   messages on it.
+//! - Settings, requests and presence are encrypted with a key derived from the secret salt in the group's
+//!   invitations ([`Envelope`]). Anyone who was ever invited can read them, as long as some follower sends
+//!   them.
 //!
 //! **The members' copies of a group key** are encrypted with an ephemeral X25519 key, not with the writer's
 //! own key. The writer's secret key alone therefore cannot open other members' copies, and no two group keys
@@ -44,8 +45,8 @@ use super::message::{BODY_BYTES_MAX, Content};
 use super::person::{Identity, PersonId};
 use super::policy::{GroupPolicy, Role};
 
-/// A user's keys for one group. The encoding contains the secret keys, so only the user may have access to a
-/// file that holds it.
+/// A user's keys for one group. The encoded keyring contains the secret keys, so a file that holds it must be
+/// readable only by the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Keyring {
     group: GroupRef,
@@ -112,7 +113,8 @@ encoded! {
     }
 }
 
-/// The maximum number of keys. The oldest key is evicted, and requested again if a message needs it.
+/// The maximum number of keys. Beyond it, the oldest key is evicted, and is requested again if a message
+/// needs it.
 const KEYS_MAX: usize = 1_000;
 /// The bytes that encryption and framing add to a text.
 const TEXT_OVERHEAD: usize = 1 + size_of::<KeyId>() + OVERHEAD;

@@ -56,8 +56,9 @@ impl Lan {
         Some(Announcement { magic: MAGIC, address: self.own, is_new }.encoded().into())
     }
 
-    /// Returns the address of the announcing node. Ignores an address that differs from the datagram's source
-    /// IP, such as a loopback address, which is useless to other machines.
+    /// Handles an announcement and returns the address in it. Ignores an address whose IP differs from the
+    /// datagram's source IP. For example, a node may announce a loopback address, which is useless to other
+    /// machines.
     pub fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
         let announcement: Announcement = Reader::copying(bytes).read_all().ok()?;
         let address = announcement.address;

@@ -2,8 +2,8 @@
 //! group.
 //!
 //! **Numbering.** A node numbers the messages that it writes to a group, and starts a new [`Stream`] of
-//! numbers on each restart. A user can therefore use one key on several machines, and a crash never causes a
-//! number to be reused. A few ranges of numbers are enough to describe which messages a node has.
+//! numbers on each restart. A user can therefore use the same identity on several machines, and a crash never
+//! causes a number to be reused. A few ranges of numbers are enough to describe which messages a node has.
 //!
 //! **Order.** A message lists the latest messages that its author had seen, and its timestamp is later than
 //! theirs. Ordering by timestamp therefore never puts a reply before its parent, even if a clock is wrong.
@@ -158,7 +158,7 @@ impl fmt::Debug for MessageId {
     }
 }
 
-/// A parsed message id, which has only a prefix of the author's key.
+/// A message id that was parsed from its printed form, which contains only a prefix of the author's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageName {
     pub mark: String,

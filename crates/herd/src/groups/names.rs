@@ -1,5 +1,6 @@
 //! Display names. Anyone can choose any nickname, so each node assigns a nickname to the first user it sees
-//! with it. Later users get a prefix of their key appended, as in `ann^k3f5w2m7`.
+//! with it. Later users with that nickname are shown with the start of their public key appended, as in
+//! `ann^k3f5w2m7`.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +36,8 @@ pub fn is_nick(text: &str) -> bool {
 }
 
 impl Names {
-    /// Records the nickname that a user had at `time_ms`. Old messages may arrive late.
+    /// Records the nickname that a user had at `time_ms`. The timestamp matters because an old message with a
+    /// former nickname may arrive late.
     pub fn note(&mut self, person: PersonId, nick: &str, time_ms: u64) {
         let nick = if is_nick(nick) { nick } else { SOMEBODY };
         let folded = nick.to_ascii_lowercase();

@@ -57,7 +57,7 @@ pub struct NodeSettings {
     pub puzzle_bits: u32,
 }
 
-/// The identity and host resources that a node is created with.
+/// The identity of a new node, and the resources that it gets from its host, the server that runs it.
 pub struct NodeSetup {
     pub identity: Identity,
     pub nick: String,
@@ -99,11 +99,12 @@ pub struct Node {
     has_chosen_nick: bool,
     /// For each group that this node has left since it started, the number of messages that it wrote there.
     left: BTreeMap<GroupId, u64>,
-    /// When messages with wrong timestamps are rewritten next, and the messages that have been rewritten.
+    /// When messages with wrong timestamps are next rewritten with the corrected time, and the messages that
+    /// have been rewritten.
     redate_at: Option<Time>,
     redated: BTreeSet<(GroupId, MessageId)>,
-    /// The messages that must be written to disk before they are sent, indexed by a storage token that counts
-    /// up.
+    /// The messages that must be written to disk before they are sent, indexed by a sequence number, the
+    /// storage token.
     unsent: BTreeMap<u64, (GroupId, Message)>,
     /// The writer token of each local message that has not been shown yet. A client passes this token to
     /// `write`, and recognizes the resulting event by it.
@@ -112,7 +113,7 @@ pub struct Node {
     /// record.
     next_token: u64,
     last_token: u64,
-    /// When to retry after the log reported that it is busy.
+    /// When to retry writing after the durable log reported that it is busy.
     store_at: Option<Time>,
     /// When the call tokens, which invite other users to a direct conversation, are recomputed next.
     call_at: Time,
@@ -322,7 +323,8 @@ impl Node {
             self.announce(now);
             let ids: Vec<GroupId> = self.groups.keys().copied().collect();
             for id in ids {
-                // Ignore errors, since only private groups have a member list with nicknames.
+                // Update the nickname in the group's member list. Ignore errors, since only private groups
+                // have such a list.
                 let _ = self.introduce(now, id, None);
             }
         }
@@ -350,7 +352,8 @@ impl fmt::Debug for Node {
     }
 }
 
-/// The node's DHT key. It is stored, because solving the puzzle takes a while.
+/// The node's DHT key. It is stored across restarts, because generating one requires solving a proof-of-work
+/// puzzle, which takes a while.
 fn dht_key(stored: Option<&Bytes>, secret: [u8; 32], puzzle_bits: u32) -> NodeKey {
     let kept = stored.and_then(|seed| seed.as_ref().try_into().ok()).map(NodeKey::of_seed);
     kept.unwrap_or_else(|| NodeKey::find_with(Scheme::Ed25519, puzzle_bits, secret))

@@ -1,5 +1,6 @@
-//! Makes a node compatible with the original Herd (2012). The node serves the original's control port for its
-//! clients, and registers with its managers, the servers that track who follows each group.
+//! Makes a node compatible with the original Herd (2012). The node serves a control port for the original
+//! Herd's clients, and registers with the original Herd's managers, the servers that track who follows each
+//! group.
 
 use std::net::SocketAddr;
 
@@ -117,6 +118,6 @@ impl control::Node for Groups<'_> {
     }
 }
 
-/// The writer token, which normally identifies the client that waits for a write. This value is used when no
-/// client waits.
+/// The writer token for a write that no client waits for. A writer token normally identifies the waiting
+/// client.
 const NOBODY: u64 = 0;

@@ -16,7 +16,7 @@ pub enum Packet {
     Presence(Presence),
     /// Starts an anti-entropy round with a neighbour.
     Compare {
-        /// The fingerprints of the messages and of the settings.
+        /// The fingerprints (hashes) of the sender's messages and of its settings.
         messages: u64,
         settings: u64,
         /// The sender's uncorrected Unix time.
@@ -29,7 +29,7 @@ pub enum Packet {
     Same {
         is_settled: bool,
     },
-    /// Requests the messages that are not in this inventory.
+    /// Requests the messages that are not in this inventory, which lists the messages that the sender has.
     Want(Inventory),
     /// The reply to `Want`: messages that the receiver lacks, oldest first.
     Missed {

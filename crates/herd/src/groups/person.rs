@@ -1,5 +1,5 @@
-//! User identities. A user is a key pair, kept in a file. Anyone who has the key can act as that user, on any
-//! machine.
+//! User identities. A user's identity is a key pair, kept in a file. Anyone who has the secret key can act as
+//! that user, on any machine.
 
 use std::fmt;
 use std::str::FromStr;

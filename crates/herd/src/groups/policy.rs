@@ -5,21 +5,21 @@
 //! each author and register, only the latest setting is kept, ordered by time and then by hash. The group's
 //! nodes (its followers) therefore converge even if settings arrive in any order or more than once.
 //!
-//! **Permissions.** The founder appoints moderators, and both may set all other registers. A setting is valid
-//! only while its author is *currently* the founder or a moderator. Dismissing a moderator therefore undoes
-//! their settings, and a false timestamp gains nothing. Among valid settings, the latest wins. The founder
-//! and the moderators cannot be muted or removed.
+//! **Permissions.** Only the founder appoints moderators. The founder and the moderators may set all other
+//! registers. A setting is valid only while its author is *currently* the founder or a moderator. Dismissing
+//! a moderator therefore undoes their settings, and a false timestamp gains nothing. Among valid settings,
+//! the latest wins. The founder and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
 //! a moderator would revoke the memberships that depend on it. To keep those members in the group, whoever
 //! makes such a change also adds them explicitly. Only a user who joined concurrently with the change needs a
-//! new invitation. Removing a user closes all invitations, since that user may know them.
+//! new invitation. Removing a user closes all invitations, since that user may have copies of them.
 //!
 //! **Limits.** For each author and kind of register, only a limited number of the most recent settings are
 //! kept. A similar limit applies to the users who joined through one invitation. The retained settings do not
 //! depend on the order of arrival, and an author who reaches a limit loses only their own settings. An
-//! unauthorized setting waits in a small pool, because the setting that authorizes its author may arrive
+//! unauthorized setting is kept in a small pool, because the setting that authorizes its author may arrive
 //! later. If the pool evicts it too early, anti-entropy detects the difference and the followers exchange
 //! their settings again.
 
@@ -112,8 +112,8 @@ pub enum Refused {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub tag: [u8; 16],
-    /// The most recently removed users. A follower must not give them the key, even if it has not yet
-    /// received their removal.
+    /// The most recently removed users. A follower must not give them this epoch's key, even if it has not
+    /// yet received their removal.
     pub removed: Vec<Mark>,
 }
 
@@ -176,8 +176,8 @@ impl GroupPolicy {
         Changes { is_news: self.fingerprint() != before, list }
     }
 
-    /// Signs again, with the current time, the settings that `me` created while the local clock was ahead.
-    /// Other followers have rejected the originals.
+    /// Takes the settings that `me` created while the local clock was ahead, and signs them again with the
+    /// current time. Other followers have rejected the originals.
     pub fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
@@ -195,10 +195,10 @@ impl GroupPolicy {
 
     /// All settings, including those that are not valid, for storage and anti-entropy.
     ///
-    /// Some become valid later: a newcomer's introduction, for example, needs the founder's settings. An
-    /// invalid setting can also supersede an older one by the same author that is still valid on another
-    /// follower, as when a member uses a closed invitation. The followers converge only if they exchange such
-    /// settings too.
+    /// Some become valid later: a newcomer's membership setting, for example, is invalid until the founder's
+    /// settings arrive. An invalid setting can also supersede an older one by the same author that is still
+    /// valid on another follower, as when a member uses a closed invitation. The followers converge only if
+    /// they exchange such settings too.
     pub fn all_settings(&self) -> impl Iterator<Item = &Setting> {
         self.settings.values().map(|stored| &stored.setting)
     }
@@ -253,7 +253,7 @@ impl GroupPolicy {
         self.view.is_removed(person)
     }
 
-    /// The members of a private group whose keys are known.
+    /// The members of a private group, provided that their encryption keys are known.
     pub fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
     }
@@ -335,8 +335,8 @@ impl GroupPolicy {
         self.settings.len() < before
     }
 
-    /// The limit that applies to a setting. Members' settings about themselves usually need none, since each
-    /// member has only one.
+    /// The limit that applies to a setting. Members' settings about themselves usually need no limit, since
+    /// each member has only one such setting.
     fn quota(&self, register: Register, author: PersonId) -> Option<Quota> {
         if self.view.may_set(author, register) {
             return Some(Quota::Leader(author, register.kind()));

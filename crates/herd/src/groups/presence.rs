@@ -1,5 +1,5 @@
-//! Tracks which users are online. Each node broadcasts a signed presence for its user and renews it before it
-//! expires. The larger the group, the longer the renewal period.
+//! Tracks which users are online. Each node broadcasts a *presence*, a signed announcement that its user is
+//! online, and renews it before it expires. The larger the group, the longer the renewal period.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use super::person::{BoxKey, Identity, PersonId, Signature};
 /// A node's signed announcement that its user is online or leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presence {
-    /// The user and the incarnation of the announcing node.
+    /// The user, and the incarnation of the announcing node (a number that differs on each start).
     pub from: Stream,
     pub nick: String,
     pub box_key: BoxKey,
     /// The away message, if the user is away.
     pub away: Option<String>,
-    /// One call token for each user with whom this user wants a direct conversation. Only those two users can
-    /// compute the token.
+    /// The user's requests for direct conversations, with one *call token* per conversation. Only the two
+    /// users of a conversation can compute its token.
     pub calls: Vec<u64>,
     pub time_ms: u64,
     /// How long the presence is valid, in milliseconds. Zero means that the user is leaving.

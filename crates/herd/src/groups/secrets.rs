@@ -1,5 +1,5 @@
 //! Random bytes for keys. The agent is a deterministic state machine without an entropy source, so the bytes
-//! are derived from a 32-byte secret that the host supplies at each start.
+//! are derived from a 32-byte secret that the server supplies each time it starts the agent.
 
 use std::fmt;
 

@@ -28,8 +28,8 @@ pub struct HerdManager {
     rng: Rng,
     /// `None` until `Input::Start`, because creating the manager needs the current time.
     manager: Option<Manager>,
-    /// `None` until the first input after the start. Solving the key puzzle takes a while, and clients can
-    /// already connect in the meantime.
+    /// `None` until the first input after the start. Creating the DHT node is deferred because generating its
+    /// key takes a while (a proof-of-work puzzle), and clients can already connect in the meantime.
     table: Option<Dht>,
     /// When to retry opening the DHT port.
     listen_at: Option<Time>,

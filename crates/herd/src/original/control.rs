@@ -7,7 +7,7 @@
 //!   the group.
 //! - `{"update_local_data": "GROUP<===>TEXT"}`: `true`. If the node does not follow the group, it closes the
 //!   connection instead.
-//! - `{"get_seeds": ANYTHING}`: the addresses of other followers.
+//! - `{"get_seeds": ANYTHING}`: the addresses of other followers, meaning nodes that follow the same groups.
 //! - Any other object: `{"null": null}`.
 
 use std::net::SocketAddr;
@@ -19,7 +19,8 @@ use serde_json::{Map, Value, json};
 use super::clients::{ClientEvent, Clients};
 use super::json;
 
-/// The operations that the original's clients and managers need from a node.
+/// The operations that the original Herd's clients and managers need from a node. A manager is a server that
+/// tracks which nodes follow each group.
 pub trait Node {
     /// Follows a group, and returns whether that succeeded.
     fn follow(&mut self, group: &str) -> bool;
@@ -57,7 +58,8 @@ impl Control {
         Self { clients: Clients::new(port, at, b"\n\n") }
     }
 
-    /// Returns whether the event concerns this port. `seeds` are the addresses that managers returned.
+    /// Handles a network event, and returns whether it concerns this port. `seeds` are the addresses of other
+    /// followers that managers returned.
     pub fn network(
         &mut self,
         now: Time,

@@ -1,8 +1,8 @@
 //! The manager of the original Herd's protocol (2012). A manager tracks which nodes follow each group.
 //!
 //! The requests and their responses:
-//! - `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` registers a follower. The
-//!   connection closes without a response.
+//! - `{"command": "ping", "data": {"ip": ADDRESS, "groups": [GROUP, ..]}}` registers the node at `ADDRESS` as
+//!   a follower of these groups. The connection closes without a response.
 //! - `{"command": "groups"}` returns `{"command": "groups", "data": {"groups": [GROUP, ..]}}`, ordered by
 //!   each group's first ping. An empty list is `null`.
 //! - `{"command": "init", "data": {"groups": [GROUP, ..]}}` returns `{"command": "init", "data": {"groups":
@@ -11,7 +11,8 @@
 //!   the managers' DHT addresses, this manager's first.
 //!
 //! **State.** The manager publishes registrations in the DHT ([`followers`]) and searches the DHT to answer
-//! queries ([`query`]). The DHT node belongs to the agent, which may also use it for other purposes.
+//! queries ([`query`]). The DHT node belongs to the agent that embeds the manager, and that agent may also
+//! use it for other purposes.
 //!
 //! **Invariant.** By the time the connection of a `ping` closes, the follower is visible to other managers,
 //! unless none of them could be reached in time. A manager crash therefore loses no registration.
@@ -48,7 +49,7 @@ pub struct Manager {
     pings: BTreeMap<Conn, Ping>,
     queries: BTreeMap<Conn, Query>,
     first_pings: FirstPings,
-    /// Queries wait until this time for the DHT node to join.
+    /// Queries wait at most until this time for the DHT node to join the DHT.
     begins_at: Option<Time>,
 }
 
@@ -92,7 +93,7 @@ impl Manager {
         }
     }
 
-    /// Returns whether the event concerns this port.
+    /// Handles a network event, and returns whether it concerns this port.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, table: &mut Dht) -> bool {
         match self.clients.network(now, event) {
             ClientEvent::Foreign => return false,
@@ -185,7 +186,7 @@ impl Manager {
         own.into_iter().chain(others).map(|address| address.to_string()).collect()
     }
 
-    /// Returns whether the event belongs to one of this manager's searches.
+    /// Handles an event of the DHT, and returns whether it belongs to one of this manager's searches.
     pub fn table_event(&mut self, now: Time, event: &DhtEvent, table: &mut Dht) -> bool {
         match event {
             DhtEvent::Published { key, slot, .. } => {

@@ -2,8 +2,8 @@
 //! original Herd (2012) do.
 //!
 //! Every [`PERIOD`], the node sends its address and groups to a manager (`ping`), then asks a manager for the
-//! followers of those groups (`init`). Both managers are chosen at random, so a dead manager costs at most
-//! one round. Each request uses its own connection.
+//! followers of those groups (`init`). Both managers are chosen at random, so choosing a dead manager costs
+//! only one round. Each request uses its own connection.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -49,7 +49,8 @@ enum Kind {
 
 /// How often a node registers.
 pub const PERIOD: Duration = Duration::from_secs(5);
-/// The token of connections to managers. The agent must not use it for other connections.
+/// The token that identifies connection attempts to managers. The agent must not use it for other
+/// connections.
 pub const TOKEN: u64 = u64::from_be_bytes(*b"herd2012");
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -67,7 +68,7 @@ impl Registration {
         &self.seeds
     }
 
-    /// Returns whether the event concerns a connection to a manager.
+    /// Handles a network event, and returns whether it concerns a connection to a manager.
     pub fn network(&mut self, now: Time, event: &NetworkEvent<'_>, node: &mut impl Node) -> bool {
         match *event {
             NetworkEvent::Opened { conn, by: Opening::Dialled(TOKEN), .. } => self.opened(now, conn, node),

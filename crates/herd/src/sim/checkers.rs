@@ -1,4 +1,5 @@
-//! The checkers that verify what nodes show to their users. [`followers`] checks the nodes' final state.
+//! The checkers of the `herd` scenario that verify which messages nodes show to their users. The checkers in
+//! [`followers`] verify the nodes' final state.
 
 mod followers;
 mod members;
@@ -104,7 +105,8 @@ pub(super) struct Order {
     /// For each node, the messages that it must no longer show, each with a successor that it has already
     /// shown.
     passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
-    /// The users who were muted or removed at some point. Not every follower has their messages.
+    /// The users who were muted or removed at some point. Their messages are exempt from the check, because
+    /// not every node has them.
     restricted: BTreeSet<(GroupId, PersonId)>,
 }
 
@@ -124,8 +126,8 @@ impl Order {
             return Err(format!("node {peer} shows message {} after {later}, which follows it", message.id));
         }
         let first_shown = *self.first_shown.entry((group, message.id)).or_insert(now);
-        // Skip the first time that a message is shown. That happens on the author's node, which may still
-        // lack the key of a predecessor.
+        // Skip the first time that any node shows the message. That happens on the author's node, which may
+        // still lack the decryption key of a predecessor.
         if (first_shown + Duration::from_nanos(1)..first_shown + PREDECESSOR_TIMEOUT).contains(&now) {
             passed.extend(message.after.iter().map(|before| ((group, before.id), message.id)));
         }
@@ -166,7 +168,8 @@ impl<A: HasHerd> Checker<A> for Order {
     }
 }
 
-/// Fails if a follower's order differs from the first follower's, or puts a reply before its parent.
+/// Fails if a node that follows the group orders its messages differently from the first such node, or puts a
+/// reply before its parent.
 fn same_order(followers: &Followers<'_>) -> Result<(), String> {
     let mut first: Option<BTreeMap<MessageId, usize>> = None;
     for (peer, group) in followers {

@@ -1,4 +1,5 @@
-//! An ordered record of what nodes have shown to their users. Each checker has its own read position.
+//! An ordered record of what nodes have shown to their users. The simulation's checkers read it, each at its
+//! own position.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};

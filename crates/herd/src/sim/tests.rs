@@ -8,8 +8,8 @@ use crate::groups::node::NodeEvent;
 
 #[test]
 fn correct_nodes_pass_all_checkers_under_all_faults() {
-    // With seed 895, the only node that has a key loses its disk, and the others keep writing until the key
-    // is recovered.
+    // Seed 895 covers a special case: the only node that has a group's encryption key loses its disk, and the
+    // others keep writing until the key is recovered.
     for seed in [1, 2, 895] {
         let plan = Plan { seed, ..HerdScenario.default_plan() };
         assert_eq!(HerdScenario.run(&plan, None).violation, None, "{plan:?}");
@@ -134,7 +134,7 @@ impl Agent for Broken {
     }
 }
 
-/// The checkers that catch the bug, for up to four seeds. The runs are executed lazily.
+/// For each of four seeds, the checker that catches the bug, if any does. The runs are executed lazily.
 fn caught(host: Host<Broken>, faults: &[Fault]) -> impl Iterator<Item = &'static str> {
     let violations = (1..=4).filter_map(move |seed| {
         let faults = faults.iter().copied().collect();
@@ -193,8 +193,8 @@ fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
     text
 }
 
-/// Ben is removed from a private group and readmitted. Given a false record of the removals, the checker must
-/// report the correct nodes as faulty.
+/// Ben is removed from a private group and readmitted. The nodes behave correctly, so the test feeds the
+/// checker a false record of the removals, and the checker must then report a violation.
 #[test]
 fn the_members_checker_detects_too_much_and_too_little_access() {
     let plan = Plan { servers: 2, faults: BTreeSet::new(), ..HerdScenario.default_plan() };

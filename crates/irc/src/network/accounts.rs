@@ -1,4 +1,4 @@
-//! Password-protected accounts.
+//! The password-protected accounts of the in-memory IRC server.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::wire::fold;
 pub(super) struct Account {
     name: Arc<str>,
     hash: String,
-    /// The account's read markers, by conversation.
+    /// The account's read markers, by conversation: the time up to which the user has read it.
     pub(super) read: BTreeMap<String, u64>,
 }
 

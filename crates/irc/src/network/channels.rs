@@ -1,4 +1,5 @@
-//! Joining and leaving channels, and the operator commands.
+//! The in-memory IRC server's commands for joining and leaving channels, and its commands for channel
+//! operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -201,9 +202,9 @@ impl Channel {
         is_full.then_some((471, "Cannot join channel (+l)"))
     }
 
-    /// Whether a mask in the list mode `list` matches the user. A mask with the prefix `a:` matches an
-    /// account. A mask with the prefix `m:` restricts only sending messages, so it applies only if `speaks`
-    /// is set.
+    /// Whether a mask in the channel's list `list`, such as the ban list `b`, matches the user. A mask with
+    /// the prefix `a:` matches an account. A mask with the prefix `m:` restricts only the sending of
+    /// messages, so it applies only if `speaks` is set.
     pub(super) fn is_listed(&self, list: char, who: &Person, speaks: Option<()>) -> bool {
         let source = who.source();
         let names = |mask: &str| match mask.split_once(':') {

@@ -1,4 +1,4 @@
-//! Message delivery and history.
+//! Message delivery and history in the in-memory IRC server.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,8 +19,8 @@ pub(super) struct Item {
     pub(super) event: Event,
 }
 
-/// The number of messages kept per conversation. It is only as many as fit into one `CHATHISTORY` response,
-/// because a single client can fill the histories of many channels.
+/// The number of messages kept per conversation, which is as many as fit into one `CHATHISTORY` response. The
+/// number is small to limit memory use, because a single client can fill the histories of many channels.
 const HISTORY_MAX: usize = 100;
 /// The maximum number of private conversations with a history.
 const PRIVATE_MAX: usize = 1000;
@@ -207,7 +207,7 @@ impl Channel {
 }
 
 impl History {
-    /// Counts the messages after `upto_ms` that were not sent by `own`.
+    /// Counts the messages after `upto_ms` that were not sent by the user with the nickname `own`.
     pub(super) fn after(&self, upto_ms: u64, own: &str) -> u64 {
         let is_new = |item: &&Item| {
             item.stamp.time_ms > upto_ms

@@ -1,4 +1,4 @@
-//! Channel modes and user modes.
+//! Channel modes and user modes in the in-memory IRC server.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use super::{Channel, Network, Status};
 use crate::service::{Event, Events, ModeChange, Moment};
 use crate::wire::fold;
 
-/// The list modes, each with the numerics for an entry and for the end of the list.
+/// The list modes (bans, ban exceptions and invite exceptions), each with the numeric reply codes for an
+/// entry and for the end of the list.
 const LISTS: [(char, u16, u16); 3] = [('b', 367, 368), ('e', 348, 349), ('I', 346, 347)];
 const LIST_MAX: usize = 100;
 const KEY_BYTES_MAX: usize = 32;

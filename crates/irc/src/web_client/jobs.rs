@@ -1,5 +1,5 @@
-//! A *job* holds the requests to the chat service that one HTTP request needs, and builds the HTTP response
-//! from their results.
+//! A *job* holds the chat service requests that are needed to serve one HTTP request, and builds the HTTP
+//! response from their results.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -59,7 +59,8 @@ impl Job {
         Self { exchange, requests: requests.into(), replies: Vec::new(), answer }
     }
 
-    /// Advances the job after the replies to the last request have arrived. `nick` is the client's nickname.
+    /// Advances the job after the replies to its most recent request have arrived. `nick` is the client's
+    /// nickname.
     pub(super) fn step(&mut self, at: Moment, client: Conn, nick: &str, service: &dyn Service) -> Step {
         let error = self.replies.iter().find_map(error);
         match (&mut self.answer, error) {

@@ -17,7 +17,7 @@ pub(super) struct Search {
     words: Vec<String>,
     limit: usize,
     is_in_all: bool,
-    /// The conversations to scan, each with the id of the message before which to continue.
+    /// The conversations that remain to be scanned, each with the id of the oldest message scanned so far.
     ahead: VecDeque<(String, Option<String>)>,
     reading: Option<String>,
     found: Vec<MessageView>,
@@ -69,7 +69,7 @@ impl Search {
         self.is_in_all
     }
 
-    /// Handles the replies to the last request and returns the next step.
+    /// Handles the replies to the most recent request and returns the next step.
     pub(super) fn step(&mut self, at: Moment, replies: Vec<Event>) -> Step {
         for event in replies {
             match event {
@@ -113,7 +113,7 @@ impl Search {
 
     fn scan_page(&mut self, items: &[Event]) {
         let all = messages(items);
-        // Queue the next page last, so that the conversations are scanned round-robin.
+        // Queue this conversation's next page at the back, so that the conversations are scanned round-robin.
         if let (Some(target), true) = (self.reading.take(), items.len() >= PAGE_SIZE)
             && let Some(first) = all.iter().find_map(|message| message.id.clone())
         {

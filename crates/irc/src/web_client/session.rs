@@ -14,7 +14,7 @@ pub(super) struct Session {
     pub(super) conn: Conn,
     /// The nickname, once the login has completed.
     pub(super) nick: Option<Arc<str>>,
-    /// The jobs that wait for the current one.
+    /// The jobs (one per HTTP request) that are queued behind the current job.
     pub(super) jobs: VecDeque<Job>,
     pub(super) current: Option<Job>,
     /// Whether the service is still executing a request of this session.
@@ -51,7 +51,8 @@ impl Session {
         }
     }
 
-    /// Adds an event to the replay buffer, and returns it with its id for the open streams.
+    /// Adds an event to the replay buffer. Returns the event with its id prepended, ready to be sent to the
+    /// open streams.
     pub(super) fn push(&mut self, event: Bytes) -> Bytes {
         self.last += 1;
         let bytes = self.with_id(self.last, &event);

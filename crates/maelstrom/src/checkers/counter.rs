@@ -8,7 +8,8 @@ use serde_json::Value;
 use super::{MAELSTROM_ACCEPTS, Report, list};
 use crate::history::{CounterCall, Finding, Operation, Outcome, Verdict};
 
-/// The widest range of possible sums that the checker enumerates.
+/// The largest difference between the highest and the lowest possible sum for which the checker enumerates
+/// the sums.
 const SPREAD_MAX: u64 = 1 << 27;
 
 /// Checks the final reads. Each must equal the sum of all acknowledged additions plus some subset of the
@@ -103,8 +104,9 @@ impl Sums {
         let words = usize::try_from(spread / 64 + 1).expect("below the limit");
         let mut possible = vec![0; words];
         possible[0] = 1;
-        // Starting from the lowest sum, omitting a negative addition has the same effect as including a
-        // positive one. A delta that occurs 13 times is applied in batches of 1, 2, 4 and 6, whose subsets
+        // The set starts at the lowest sum, which includes all negative additions. Omitting one of those
+        // raises the sum just as including a positive one does, so only the magnitudes matter. To save work,
+        // a delta that occurs 13 times, for example, is applied in batches of 1, 2, 4 and 6, whose subsets
         // yield every count up to 13.
         for (delta, count) in indeterminate {
             let (mut left, mut batch) = (*count, 1);

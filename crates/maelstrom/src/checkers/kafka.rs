@@ -93,7 +93,7 @@ struct Known {
 }
 
 impl Log {
-    /// Records that the operation at `index` observed `message` at `offset` of `key`.
+    /// Notes that the operation at `index` observed `message` at `offset` of `key`.
     fn learn(
         &mut self,
         report: &mut Report,

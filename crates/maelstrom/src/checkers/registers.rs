@@ -1,7 +1,7 @@
 //! The checker for the `lin-kv` workload: the operations on each key must be linearizable.
 //!
-//! The search in [`ovid_sim::linear`] is bounded. If the search for one key exceeds the bound, the result is
-//! unknown.
+//! The search for a valid order of the operations, in [`ovid_sim::linear`], is bounded. If the search for one
+//! key exceeds the bound, the result is unknown.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,8 @@ const WORK_MAX_PER_CALL: u64 = 20;
 type RegisterOperation = Operation<RegisterCall, RegisterAnswer>;
 
 /// Checks that the operations on each key can be ordered so that each takes effect between its request and
-/// its reply. An indeterminate operation may take effect at any time after its request, or never.
+/// its reply. An indeterminate operation (one whose outcome the client never learned) may take effect at any
+/// time after its request, or never.
 pub fn registers(history: &[RegisterOperation]) -> Verdict {
     let mut report = Report::default();
     let mut keys: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
@@ -152,8 +153,8 @@ fn describe_nonlinearizable(
         .filter(|other| wrote(**other).is_some_and(|value| ReadResult::Value(value) == found))
         .copied()
         .collect();
-    // Look for the typical stale read: another write falls between the last write of the value and this
-    // request.
+    // Look for the typical stale read: another write falls between the last write of the observed value and
+    // this request.
     let written_ns = writers.iter().map(|writer| history[*writer].completed_ns()).max().unwrap_or_default();
     let newer = others.iter().rfind(|other| {
         let other = &history[**other];

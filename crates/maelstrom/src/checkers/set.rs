@@ -2,8 +2,8 @@
 //! value exactly once.
 //!
 //! A value is *known* once a node has acknowledged it or a read has returned it. A known value is *lost* if
-//! it is missing from the final read of a node. A value that is missing only temporarily is *stale*, which
-//! both workloads allow.
+//! it is missing from a node's final read, which is sent after the faults have ended. A value that is missing
+//! only temporarily is *stale*, which both workloads allow.
 
 use std::collections::BTreeMap;
 
@@ -164,8 +164,9 @@ impl<'a> Elements<'a> {
         let mut present = vec![usize::MAX; self.all.len()];
         let is_seen = |element: &usize| self.all[*element].seen_by.is_some();
         let mut left: Vec<usize> = (0..self.all.len()).filter(is_seen).collect();
-        // Scan the reads backwards: the first read that misses an element determines its latency. The cost of
-        // a read is thus bounded by its length plus the number of undecided elements.
+        // Scan the reads backwards, so that the first read found to miss an element determines its latency.
+        // The cost of each read is thus bounded by its length plus the number of elements whose latency is
+        // still undetermined.
         for read in reads.iter().rev() {
             for found in read.values.iter().filter_map(|value| self.find(value)) {
                 present[found] = read.index;
@@ -222,7 +223,8 @@ impl<'a> Elements<'a> {
                 format!(" The read lacks {count} known values in total; the others are {}.", list(&others))
             }
         };
-        // Maelstrom checks only the one read that started last, whichever node served it.
+        // Maelstrom's own checker looks only at the read that started last, whichever node served it, so it
+        // misses a loss on any other node.
         let elsewhere = match element.seen_by {
             Some(seen) if seen > read.index => {
                 format!(" A later read from another node has it. {MAELSTROM_ACCEPTS}")

@@ -7,8 +7,8 @@
 //! are visible in a single read ([`reads`]).
 //!
 //! An indeterminate transaction (one whose outcome the client never learned) counts as committed if another
-//! transaction read one of its writes. This does not apply to `read-uncommitted`, where it may still have
-//! been rolled back.
+//! transaction read one of its writes. This does not apply to `read-uncommitted`, where a transaction whose
+//! write was read may still have been rolled back.
 //!
 //! Sources: Adya, "Weak Consistency" (1999), defines the anomalies G0 to G2 and the levels that forbid them.
 //! Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020),

@@ -1,5 +1,5 @@
-//! Runs the nodes of a workload as processes. A single thread reads and writes all pipes, so forwarding a
-//! message between nodes never has to wake another thread.
+//! The *host*, which runs the nodes of a workload as processes. A single thread reads and writes all pipes,
+//! so forwarding a message between nodes never has to wake another thread.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;

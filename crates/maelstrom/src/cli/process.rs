@@ -170,12 +170,12 @@ impl Process {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        // This fails if the whole group has just exited.
+        // Ignore the error that occurs if the whole process group has just exited.
         let _ = kill_process_group(self.group, signal);
     }
 
-    /// Describes how the process exited after closing its output, including the last lines of its standard
-    /// error.
+    /// Describes how the process exited, after it has closed its output. The description includes the last
+    /// lines of its standard error.
     pub(super) fn end(mut self, buffer: &mut [u8]) -> String {
         while self.errors.is_some() && self.copy_errors(buffer).is_ok() {}
         let status = match self.child.try_wait() {
@@ -221,7 +221,8 @@ fn last_lines(log: &mut File) -> io::Result<String> {
     log.read_to_end(&mut end)?;
     let text = ovid_agent::text::printable_bytes(&end, "\n");
     let lines: Vec<&str> = text.trim_end().lines().collect();
-    // Some languages print the error above a long stack trace, and others print it below.
+    // Some languages print the error above a long stack trace, and others print it below. So start at the
+    // last line that begins such a trace, and show the end of the log if there is none.
     let is_head =
         |line: &&str| ["panic:", "fatal error:", "thread '"].iter().any(|head| line.starts_with(head));
     let first = lines.iter().rposition(is_head).unwrap_or(lines.len().saturating_sub(LOG_LINES_SHOWN));

@@ -31,7 +31,8 @@ impl Report {
         let mut report = Self {
             title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
             validity,
-            // If the run was aborted, findings about missing final reads add no information.
+            // If the run was aborted, findings about missing final reads add no information, so drop the
+            // findings unless the history is invalid.
             findings: if run.trouble().is_some() && validity != Validity::Invalid {
                 Vec::new()
             } else {
@@ -61,7 +62,7 @@ impl Report {
     }
 
     /// Requires at least one success per request type. Otherwise a program that rejects every request would
-    /// be valid.
+    /// be judged valid.
     fn check_successes(&mut self, run: &Run) {
         if run.trouble().is_some() || run.is_interrupted() {
             return;

@@ -44,8 +44,8 @@ impl Store {
         let folder = new_folder(&runs)?;
         fs::create_dir(folder.join("node-logs"))?;
         let latest = args.store.join("latest");
-        // Replace the symlink of a previous run. Any other file is left alone, and this run then gets no
-        // link.
+        // Replace the `latest` symlink of a previous run. If `latest` is not a symlink, it is left alone and
+        // this run gets no link.
         if latest.is_symlink() {
             fs::remove_file(&latest)?;
         }
@@ -87,7 +87,7 @@ impl Store {
         let requests = run.load().times();
         let faults = self.faults.all();
         fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
-        // Remove the working directories that are empty, as most are.
+        // Remove the nodes' working directories if they are empty, as most are.
         for node in fs::read_dir(self.folder.join("nodes")).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(node.path());
         }

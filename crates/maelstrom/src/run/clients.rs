@@ -45,7 +45,8 @@ enum State {
 }
 
 impl Slot {
-    /// Clients of a killed node wait until it has restarted.
+    /// Whether the client can send a request: it must be idle and its node must be running. Clients of a
+    /// killed node therefore wait until it has restarted.
     fn can_send(&self, nodes: &Nodes) -> bool {
         matches!(self.state, State::Free { .. }) && nodes.is_running(self.client.node)
     }
@@ -240,7 +241,8 @@ impl Run {
         }
     }
 
-    /// Puts a new client into a slot, because the previous client's last request may still be answered.
+    /// Replaces a slot's client with one that has a new name, because the previous client's last request may
+    /// still be answered.
     fn replace(&mut self, place: usize) {
         let name = self.clients.next_name();
         self.clients.slots[place].client.name = name;

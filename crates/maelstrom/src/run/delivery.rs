@@ -15,7 +15,7 @@ use crate::workload::Answered;
 impl Run {
     pub(super) fn read_line(&mut self, now: Time, node: u32, line: &[u8]) {
         if !self.nodes.is_running(node) {
-            // The node wrote this line before it was killed.
+            // Ignore the line, which the node wrote before it was killed.
             return;
         }
         let head = match read_head(line) {
@@ -77,9 +77,9 @@ impl Run {
             if !self.nodes.is_running(node) {
                 return self.note_loss(now, &message, "the node does not run");
             }
-            // Hold messages back until the node is initialized, since its peers may have started earlier.
-            // Replies from services are not held back, because a node may wait for them before it answers
-            // `init`.
+            // Hold messages back until the node is initialized, since its peers may have started earlier. The
+            // exceptions are the setup requests themselves and replies from services, because a node may wait
+            // for such a reply before it answers `init`.
             let is_awaited = matches!(message.from, Party::Service(_))
                 || message.from == Party::Client(self.clients.first);
             if self.nodes.is_uninitialized(node) && !is_awaited {

@@ -12,7 +12,7 @@ use crate::message::{Body, body};
 
 pub struct Kafka {
     writes_per_key: u64,
-    /// The active keys, each with its next message.
+    /// The active keys (those that clients currently write to), each with the next message to send to it.
     keys: Vec<(u64, u64)>,
     next_key: u64,
     consumers: BTreeMap<u32, Consumer>,
@@ -108,8 +108,9 @@ impl Workload for Kafka {
             }
             (KafkaCall::ListCommitted { keys }, KafkaAnswer::Offsets(committed)) => {
                 let former = self.consumers.remove(&client.name).unwrap_or_default().offsets;
-                // Many nodes return 0 if nothing was committed. As in Maelstrom, polling therefore resumes at
-                // the committed offset rather than after it.
+                // As in Maelstrom, polling resumes at the committed offset rather than after it. Many nodes
+                // return 0 if nothing was committed, so resuming after that offset would skip the first
+                // message.
                 let next = |key: &String| {
                     (key.clone(), former.get(key).or_else(|| committed.get(key)).copied().unwrap_or(0))
                 };
@@ -134,7 +135,8 @@ impl Workload for Kafka {
         // Poll only known keys, because nodes may reject a poll of a key that was never written.
         let unread: Vec<&String> =
             self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
-        // Some nodes are slow per key, so each client polls a different small batch of keys.
+        // Some nodes take a long time for each key in a poll, so each client polls a different small batch of
+        // keys.
         let turn = client.place as usize + consumer.last_polls;
         let first = (turn * LAST_KEYS).checked_rem(unread.len())?;
         let keys = unread.iter().cycle().skip(first).take(LAST_KEYS.min(unread.len()));

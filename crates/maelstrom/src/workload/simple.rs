@@ -52,7 +52,8 @@ impl Workload for UniqueIds {
 
     fn answer(&self, (): &(), reply: &Answered<'_>) -> Result<Value, String> {
         let id = field(reply, "id", "any value", |id| Some(id.clone()))?;
-        // A number wider than 64 bits, such as a UUID, would be rounded, so distinct IDs could compare equal.
+        // Read a number wider than 64 bits, such as a UUID, from the raw line. As a float it would be
+        // rounded, and distinct IDs could then compare equal.
         Ok(if id.is_f64() { whole_id(reply.line).map_or(id, |digits| digits.to_string().into()) } else { id })
     }
 

@@ -10,7 +10,7 @@ use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The number of active keys.
+    /// The number of active keys, meaning the keys that are in use at a time.
     pub keys: usize,
     /// The maximum number of steps per transaction.
     pub steps_max: u64,
@@ -22,7 +22,7 @@ pub struct Transactions {
     kind: TransactionKind,
     model: Model,
     limits: Limits,
-    /// The active keys, each with its next value.
+    /// The active keys, each with the next value to write to it.
     keys: Vec<(u64, u64)>,
     next_key: u64,
 }
@@ -35,7 +35,7 @@ impl Transactions {
     }
 
     fn step(&mut self, rng: &mut Rng) -> Step {
-        // Keys are chosen exponentially: each is used about half as often as the one before it.
+        // Keys follow an exponential distribution: each is used about half as often as the one before it.
         let place = (rng.number() | 1 << 63).trailing_zeros() as usize % self.keys.len();
         let (key, value) = self.keys[place];
         if rng.below(2) == 0 {

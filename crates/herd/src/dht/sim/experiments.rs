@@ -23,7 +23,7 @@ struct Churn {
     hostile: u32,
 }
 
-/// The median session lengths, in seconds.
+/// The median session lengths (how long a node stays online), in seconds.
 const SESSIONS_S: [u64; 3] = [84, 600, 3_600];
 const SEARCH_INTERVAL: Duration = Duration::from_secs(60);
 const WARM_UP: Duration = Duration::from_secs(120);

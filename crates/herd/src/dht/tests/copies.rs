@@ -1,4 +1,4 @@
-//! Tests when nodes replicate records, and how many they send.
+//! Tests when nodes replicate records, and how many records they send.
 
 use std::time::Duration;
 

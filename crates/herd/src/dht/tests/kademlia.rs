@@ -15,7 +15,8 @@ fn at(seconds: u64) -> Time {
     Time::ZERO + Duration::from_secs(seconds)
 }
 
-/// Returns a table with a full bucket, and the bucket's three contacts plus a fourth node.
+/// Returns a table with a full bucket, and four nodes: the bucket's three contacts and one that is not in the
+/// table.
 fn full_bucket() -> (RoutingTable, Vec<(Id, Node)>) {
     let (own, mut rng) = (Id::of("test", b"own"), Rng::new(1));
     let mut table = RoutingTable::new(own, 3);

@@ -174,7 +174,7 @@ impl Network {
     }
 }
 
-/// Gives each node its own address range.
+/// The address of a node. Each node is in its own /24 prefix.
 pub(super) fn address(number: usize) -> SocketAddr {
     let [high, low] = u16::try_from(number).expect("few").to_be_bytes();
     SocketAddr::from(([50, high, low, 1], 7_946))

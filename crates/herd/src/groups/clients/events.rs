@@ -55,8 +55,9 @@ impl Chat<'_> {
 
     fn followed(&mut self, id: GroupId, events: &mut Events) {
         let Some(group) = self.node.group(id) else { return };
-        // No direct message counts as backlog (old history that is mostly skipped), because the other user
-        // may have been writing for a while before this node joined the conversation.
+        // In a direct conversation, do not treat any message as backlog (old history, most of which is
+        // skipped). The other user may have been writing for a while before this node joined the
+        // conversation.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
         self.state.read_states.insert(id, ReadState::new(since_ms));
@@ -167,7 +168,8 @@ impl Chat<'_> {
             if is_arriving {
                 self.catch_up(conn, id);
             }
-            // A client that is further behind catches up in batches, as fast as it reads.
+            // Send the messages now only if they fit into one batch. A client that is further behind catches
+            // up in batches, as fast as it reads.
             let session = self.state.sessions.get(&conn);
             if session.is_some_and(|session| session.missed.len() <= MISSED_BATCH) {
                 self.send_missed(conn, events);
@@ -203,7 +205,8 @@ impl Chat<'_> {
             HerdKind::Notice => Kind::Notice,
             HerdKind::Action => Kind::Action,
         };
-        // Strip the CTCP delimiter. Clients would execute the text between two delimiters as a command.
+        // Strip the delimiter of CTCP, IRC's client-to-client protocol. Clients would execute the text
+        // between two delimiters as a command.
         let mut text = content.text.replace('\u{1}', "");
         if group.other(self.me()).is_some() && text.contains(INVITATION_PREFIX) {
             text = with_short_invitations(&text, &self.person(author).nick);
@@ -321,7 +324,7 @@ impl Chat<'_> {
         let (nick, away) = std::mem::replace(&mut self.state.own, new);
         if nick != self.state.own.0 {
             events.send(all.iter().copied(), Event::Nick { who, nick: Arc::clone(&self.state.own.0) });
-            // Another user may have been displayed under this nickname.
+            // Another user may have been displayed under this nickname, so update the display names.
             let people: BTreeSet<PersonId> = self.state.people.keys().copied().collect();
             for person in people {
                 self.show_name(person, events);
@@ -374,7 +377,7 @@ impl Chat<'_> {
                     self.readmitted(id, *person, events);
                 }
             }
-            // New members appear when they come online.
+            // Nothing to report, because new members appear when they come online.
             Change::Member { .. } => {}
         }
     }

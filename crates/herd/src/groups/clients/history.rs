@@ -133,7 +133,7 @@ impl Chat<'_> {
         self.state.touched.insert(id);
     }
 
-    /// Records that a client has received these messages and all that were sent before them.
+    /// Notes that a client has received these messages and all that were sent before them.
     pub(super) fn confirmed(&mut self, client: Conn, ids: &[Arc<str>]) {
         let Some(session) = self.state.sessions.get_mut(&client) else { return };
         for name in ids.iter().filter_map(|id| id.parse::<MessageName>().ok()) {
@@ -153,7 +153,7 @@ impl Chat<'_> {
     }
 }
 
-/// The smallest position with this timestamp.
+/// The smallest possible position of a message with this timestamp.
 fn first_at(time_ms: u64) -> Place {
     let stream = Stream { author: PersonId([0; 32]), start: 0 };
     Place { time_ms, id: MessageId { stream, number: 0 } }

@@ -41,7 +41,8 @@ impl Chat<'_> {
             realname: Arc::clone(&nick),
             nick,
             host: id.mark().into(),
-            // Omitted, because clients would print the whole key each time the user joins.
+            // The account would be the user's public key. It is omitted, because clients would print the
+            // whole key each time the user joins.
             account: None,
             away,
             is_bot: false,
@@ -157,7 +158,7 @@ pub(super) fn mask_of(person: PersonId) -> String {
     format!("*!*@{}", person.mark())
 }
 
-/// The nickname without its key suffix.
+/// The nickname without its suffix, such as `^k3f5w2m7`, which distinguishes users with the same nickname.
 fn username(nick: &str) -> Arc<str> {
     nick.split('^').next().unwrap_or_default().into()
 }

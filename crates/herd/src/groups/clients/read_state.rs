@@ -21,8 +21,8 @@ pub(super) struct ReadState {
     last_seen: Option<Place>,
     /// When the user started following the group. Older messages are backlog.
     since_ms: u64,
-    /// Set while the backlog is arriving. Holds the time at which the backlog counts as complete if nothing
-    /// more arrives, and the latest time to which that deadline can be postponed.
+    /// Set while the backlog is arriving. Holds two times: when the backlog counts as complete if nothing
+    /// more arrives, and the limit up to which that deadline can be postponed.
     arrival: Option<(Time, Time)>,
     has_changed: bool,
 }
@@ -32,7 +32,7 @@ pub(super) struct ReadState {
 pub(super) struct ReadMarker {
     since_ms: u64,
     last_seen: Option<Place>,
-    /// The unseen messages before `last_seen`.
+    /// The unseen messages that precede `last_seen`.
     missed: Vec<Place>,
 }
 
@@ -60,7 +60,8 @@ impl ReadState {
         Self { unseen: BTreeSet::new(), last_seen: None, since_ms, arrival: None, has_changed: true }
     }
 
-    /// Restores the state after a restart. `messages` are the messages of other users.
+    /// Restores the state after a restart. `messages` are the positions of the stored messages that other
+    /// users wrote.
     pub(super) fn restore(mark: &ReadMarker, messages: impl Iterator<Item = Place>) -> Self {
         let is_unseen = |place: &Place| Some(*place) > mark.last_seen || mark.missed.contains(place);
         let mut read_state = Self {

@@ -1,4 +1,5 @@
-//! Translates errors to IRC numerics, and runs the commands of the `herd` service bot.
+//! Translates errors to IRC numerics (numeric reply codes), and runs the commands that users send to the
+//! `herd` service bot.
 
 use std::sync::Arc;
 

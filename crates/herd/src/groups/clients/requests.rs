@@ -48,7 +48,8 @@ impl Chat<'_> {
         if let Err((about, error)) = result {
             refuse(&about, &error, events);
         }
-        // The resulting changes arrive as node events, which are part of the response.
+        // The request stays pending, because its effects arrive later as node events and are part of its
+        // response.
         self.state.waiting.push_back(client);
         Progress::Later
     }
@@ -93,7 +94,8 @@ impl Chat<'_> {
         }
         if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
             let is_free = self.nick_error(&entry.nick).is_none();
-            // Always rename, because the default nickname may be that of the service bot.
+            // Rename even if the requested nickname is unavailable, because the default nickname may be that
+            // of the service bot.
             let nick = if is_free { entry.nick.clone() } else { format!("{SERVICE}_") };
             let _ = self.node.rename(self.now, &nick);
             self.follow_own_changes(events);

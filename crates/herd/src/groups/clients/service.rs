@@ -1,4 +1,5 @@
-//! Implements [`Service`], which answers the clients' queries.
+//! Implements the IRC front end's [`Service`] trait for a Herd node, to answer the queries of IRC and web
+//! clients.
 
 use std::sync::Arc;
 

@@ -276,7 +276,7 @@ fn a_nickname_belongs_to_the_first_user_who_takes_it() {
     let (mut lab, ann, bob) = Lab::in_mercury();
     assert!(lab.ask(bob, "NICK Ann")[0].contains(" 433 bob Ann :"));
     assert!(lab.ask(bob, "NICK herd")[0].contains(" 433 "));
-    // This node does not know the first Ann yet.
+    // A second user takes the nickname `ann`, on a node that does not know the first Ann yet.
     let eve = lab.client(2, "ann");
     lab.say(eve, "JOIN #mercury");
     lab.run(5_000);
@@ -296,7 +296,7 @@ fn a_nickname_belongs_to_the_first_user_who_takes_it() {
     let renamed = |line: &String| line.starts_with(&format!(":{name}!")) && line.ends_with(" NICK eve");
     assert_eq!(lines.iter().filter(|line| line.contains(" NICK ")).count(), 1, "{lines:?}");
     assert!(lines.iter().any(renamed), "{lines:?}");
-    // A second client gets the user's nickname, and renaming it affects both clients.
+    // A user's second client gets the user's existing nickname, and a nickname change affects both clients.
     let other = lab.connect(0);
     let greeting = lab.ask(other, "PASS x\nNICK zoe\nUSER u 0 * :u");
     assert!(greeting[0].starts_with(":herd.node 001 ann "), "{greeting:?}");

@@ -1,4 +1,5 @@
-//! A follower's encryption and key requests in a private group. Public groups are not encrypted.
+//! Encryption and key requests for a follower (one node's state in one group). They apply only to private
+//! groups and direct conversations, since public groups are not encrypted.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -77,7 +78,8 @@ impl Encryption {
         }
     }
 
-    /// Returns `None` if the bytes are not a valid packet, or the sender was never invited.
+    /// Decrypts and decodes a packet. Returns `None` if the bytes are not a valid packet, or if the sender
+    /// could not encrypt it for this group because it was never invited.
     pub(super) fn read_packet(&self, bytes: &Bytes) -> Option<Packet> {
         match &self.envelope {
             Some(envelope) => Reader::copying(&envelope.open(bytes)?).read_all().ok(),
@@ -115,8 +117,8 @@ impl Encryption {
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
         let waits_until = at.now + KEY_TIMEOUT;
         for message in history.range(Unbounded, Unbounded) {
-            // An older message may already have been shown after a timeout. Recent messages restart their
-            // wait.
+            // A message that is older than the key timeout may already have been shown, so it does not wait
+            // for a predecessor's key again. A more recent message restarts its wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
             let is_behind = self.unread.is_behind(message, age < KEY_TIMEOUT);
             match self.keys.read(message.id.stream.author, &message.body) {
@@ -135,7 +137,7 @@ impl Encryption {
         self.request_at = (!self.unread.is_unlocked()).then_some(at.now);
     }
 
-    /// Records that a message needs a missing key.
+    /// Notes that a message needs a missing key.
     fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
         self.unread.lock(Arc::clone(message), key, now + KEY_TIMEOUT);
         // Request a newly missing key soon. The request must not inherit the backoff that has built up for
@@ -173,7 +175,7 @@ impl Follower {
         self.encryption.keys.read(message.id.stream.author, &message.body).content()
     }
 
-    /// Decrypts the messages that the history has cleared for display, and emits their events.
+    /// Decrypts the messages that the history has released for display, and emits their events.
     pub(super) fn settle(&mut self, at: Moment, me: &Me) {
         let mut has_learned = false;
         while let Some(message) = self.history.next_shown() {

@@ -1,4 +1,5 @@
-//! Anti-entropy: neighbours compare their histories and send each other the missing messages.
+//! Anti-entropy: neighbouring nodes in a group compare their message histories and send each other the
+//! missing messages. One such comparison is a *round*.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -32,9 +33,10 @@ pub(super) struct Repair {
 struct Round {
     neighbour: SocketAddr,
     until: Time,
-    /// The local history's fingerprint at the start of the round.
+    /// The local history's fingerprint (a hash of its message ids) at the start of the round.
     messages: u64,
-    /// The neighbour's inventory, which it sends if the fingerprints differ.
+    /// The neighbour's inventory (the list of messages that it has), which it sends if the fingerprints
+    /// differ.
     inventory: Option<Inventory>,
 }
 
@@ -42,7 +44,8 @@ struct Round {
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limits of one repair packet. Verifying a signature takes about 0.1 ms and blocks the node.
+/// The limits of one repair packet. They are needed because verifying each message's signature takes about
+/// 0.1 ms and blocks the node.
 const MESSAGES_MAX: usize = 200;
 const BYTES_MAX: usize = 256 * 1024;
 
@@ -178,9 +181,8 @@ impl Follower {
             }
             Packet::Same { is_settled } => {
                 let Some(asked) = self.repair.asked(from) else { return };
-                // Release the messages that wait for a predecessor only if the history has not changed during
-                // the round. A message that arrived in the meantime may depend on one that is still in
-                // flight.
+                // Stop waiting for missing predecessors only if the history has not changed during the round.
+                // A message that arrived in the meantime may depend on one that is still in flight.
                 if is_settled && asked.messages == self.history.fingerprint() {
                     self.history.release();
                 }
@@ -235,8 +237,8 @@ impl Follower {
         }
         let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_some()) else { return };
         if is_all || new == 0 {
-            // This node now has all of the neighbour's messages. Any of them that the neighbour has shown can
-            // be shown here too, without waiting for missing predecessors.
+            // This node now has all of the neighbour's messages. Any that the neighbour has shown to its user
+            // can be shown here too, without waiting for missing predecessors.
             if let Some(inventory) = asked.inventory.take().filter(|_| is_all && is_settled) {
                 self.history.release_all_in(&inventory);
             }

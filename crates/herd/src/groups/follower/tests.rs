@@ -1,4 +1,4 @@
-//! Tests followers on a network that loses many broadcasts.
+//! Tests followers (each is one node's state in a group) on a network that loses many broadcasts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Holds back messages whose key is missing, and the messages that depend on them.
+//! Holds back messages whose decryption key is missing, and the messages that depend on them.
 //!
 //! A reply must not be shown before its parent, so the successors of an undecryptable message wait for its
 //! key. The wait has a timeout, because this user may never receive some keys. Each message's timeout starts
@@ -27,7 +27,8 @@ pub(super) struct Unread {
 struct Locked {
     message: Arc<Message>,
     key: KeyId,
-    /// Once decrypted, the message waits until this time for the keys of its predecessors.
+    /// If the message is decrypted but a predecessor's key is still missing, the message waits until this
+    /// time.
     waits_until: Time,
 }
 
@@ -47,15 +48,15 @@ pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
 const UNREAD_MAX: usize = 10_000;
 
 impl Unread {
-    /// Records that a message needs a missing key.
+    /// Notes that a message needs a missing key.
     pub(super) fn lock(&mut self, message: Arc<Message>, key: KeyId, waits_until: Time) {
         if self.locked.len() < UNREAD_MAX {
             self.locked.insert(message.place(), Locked { message, key, waits_until });
         }
     }
 
-    /// Whether a message must wait for a predecessor. It waits for a missing key only if `waits_for_keys` is
-    /// set.
+    /// Whether a message must wait for a predecessor. It always waits for a predecessor that is held back,
+    /// but it waits for a locked predecessor only if `waits_for_keys` is set.
     pub(super) fn is_behind(&self, message: &Message, waits_for_keys: bool) -> bool {
         let holds_up =
             |place| self.behind.contains_key(place) || (waits_for_keys && self.locked.contains_key(place));

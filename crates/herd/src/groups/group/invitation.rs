@@ -17,7 +17,7 @@ pub struct Invitation {
     group: GroupRef,
     /// The seed of the key pair with which newcomers prove that they have the invitation.
     pub seed: GroupSecret,
-    /// The addresses of some followers of the group.
+    /// The addresses of some nodes that follow the group.
     pub nodes: Vec<SocketAddr>,
 }
 

@@ -34,8 +34,8 @@ const WANTED_MAX: usize = 100;
 const ANSWER_KEYS_MAX: usize = 16;
 
 impl Keyring {
-    /// Builds a request to any follower for the keys in `wanted`, or for all keys if the list is empty.
-    /// Returns `None` in a public group, which has no keys.
+    /// Builds a request, which any node in the group can answer, for the keys in `wanted`, or for all keys if
+    /// the list is empty. Returns `None` in a public group, which has no keys.
     pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
@@ -75,7 +75,8 @@ impl Keyring {
     }
 
     /// Adds the keys from a response and returns the new ones. The sender does not matter, because each key
-    /// is signed by its creator. A full keyring skips the keys, so that responses cannot evict existing ones.
+    /// is signed by its creator. If the keyring is full, the received keys are ignored, so that responses
+    /// cannot evict existing keys.
     pub fn take_answer(&mut self, me: &Identity, answer: &[u8]) -> Vec<KeyId> {
         let Ok(Response { ephemeral, sealed }) = Reader::copying(answer).read_all() else {
             return Vec::new();

@@ -9,8 +9,8 @@ use crate::groups::message::GroupId;
 use crate::groups::person::{BoxKey, Identity, PersonId, Signature, to_base32};
 use crate::groups::policy::{Epoch, Mark, Member};
 
-/// Identifies a key. It is a hash of the key, its creator and its epoch, so no other key can be passed off
-/// under this id.
+/// Identifies a key. It is a hash of the key, its creator and its epoch (the period between two revocations
+/// of access), so no other key can be passed off under this id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyId(pub [u8; 16]);
 
@@ -58,8 +58,8 @@ impl GroupKey {
             && self.creator.has_signed(&signed(group, self.id), &self.signature)
     }
 
-    /// Encrypts the key for each member, split into as many messages as necessary. The ephemeral key is
-    /// derived from `fresh`.
+    /// Encrypts one copy of the key for each member, and splits the copies into as many messages as
+    /// necessary. The ephemeral key is derived from `fresh`.
     pub(super) fn sealed_for<'m>(
         &self,
         members: impl Iterator<Item = (&'m PersonId, &'m Member)>,

@@ -3,8 +3,8 @@
 //! **Nonces.** ChaCha20-Poly1305 must never reuse a nonce with the same key, and machines that share a key
 //! cannot share a counter. Each plaintext is therefore encrypted with its own subkey, derived from the secret
 //! and a 24-byte salt that precedes the ciphertext. The salt is a keyed hash of fresh random bytes and the
-//! plaintext. Even if a machine's random bytes repeat, as after restoring a snapshot, the salt repeats only
-//! for the same plaintext.
+//! plaintext. Even if a machine's random bytes repeat, for example after the machine is restored from a
+//! snapshot, the salt repeats only for the same plaintext.
 
 use std::fmt;
 

@@ -1,7 +1,9 @@
-//! Peer discovery: multicast finds nodes on the local network, and the DHT finds the followers of a group.
+//! Peer discovery: multicast finds nodes on the local network, and the DHT finds the nodes that follow a
+//! group (its followers).
 //!
 //! Each follower publishes its address under the group's key. A node searches the DHT as soon as it follows a
-//! group, and then periodically, because its part of the overlay may have been cut off.
+//! group, and then periodically, because its part of the group's broadcast overlay may have been cut off from
+//! the rest.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -213,8 +213,9 @@ impl Node {
         }
     }
 
-    /// Adds the DHT's corrected time as a clock sample, since it is based on more clocks than the neighbours
-    /// provide. With only its neighbours' clocks, each node might choose a different time.
+    /// Adds the DHT's corrected time as a clock sample, since the DHT compares more clocks than those of this
+    /// node's neighbours in its groups. If each node used only its neighbours' clocks, different nodes might
+    /// choose different times.
     fn sample_dht_time(&mut self, now: Time) {
         if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
             self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
@@ -265,7 +266,7 @@ impl Node {
 
 /// How long a node compares clocks before it trusts the result.
 const CLOCKS_PERIOD: Duration = Duration::from_secs(15);
-/// How often the node checks which users have not joined their direct conversation yet.
+/// How often the node checks whether the other user of each direct conversation has joined it yet.
 const CALL_PERIOD: Duration = Duration::from_secs(20);
 /// The maximum number of direct conversations that other users can open with this user.
 const CALLERS_MAX: usize = 500;

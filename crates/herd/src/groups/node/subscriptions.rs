@@ -54,8 +54,8 @@ impl Node {
     fn follow_invitation(&mut self, now: Time, invitation: &Invitation) -> Result<GroupId, CommandError> {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
         self.introduce(now, id, Some(invitation))?;
-        // Persist the user's membership setting explicitly, because it triggers no event until the founder's
-        // settings have arrived.
+        // Persist the user's membership setting explicitly. Settings are normally persisted in response to an
+        // event, but this one triggers no event until the founder's settings have arrived.
         self.store_settings(id);
         Ok(id)
     }

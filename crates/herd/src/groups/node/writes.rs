@@ -43,7 +43,7 @@ impl Node {
         Ok(written)
     }
 
-    /// Broadcasts messages to a group as soon as they are persisted.
+    /// Persists messages, and broadcasts each to the group as soon as it is durable.
     fn send(&mut self, now: Time, id: GroupId, messages: Vec<Message>) {
         let at = self.at(now);
         for message in messages {
@@ -102,7 +102,8 @@ impl Node {
             }
         }
         if is_mine {
-            // This may be the first message of a direct conversation.
+            // This may be the first message of a direct conversation, in which case the other user must be
+            // notified.
             self.call_others(now);
         }
     }

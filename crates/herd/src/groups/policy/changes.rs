@@ -140,7 +140,7 @@ impl GroupPolicy {
         }
     }
 
-    /// Expands a change into itself and the changes that it requires.
+    /// Returns the change together with the other changes that it requires.
     fn with_implied_changes(&self, change: PolicyChange) -> Vec<PolicyChange> {
         match change {
             PolicyChange::Removed { person, yes: true } => {
@@ -187,7 +187,8 @@ impl GroupPolicy {
         .collect()
     }
 
-    /// Signs a change with a timestamp later than that of every valid setting for its register.
+    /// Signs a change with a timestamp later than that of every valid setting for the same register (the
+    /// piece of state that the change writes).
     pub(super) fn sign(&self, me: &Identity, now_ms: u64, change: PolicyChange) -> Setting {
         let register = change.register();
         let before = self.settings.range((register, PersonId([0; 32]))..=(register, PersonId([255; 32])));
@@ -214,9 +215,9 @@ impl Draft<'_> {
         Ok(())
     }
 
-    /// Makes room for a new setting. At the limit, adding one evicts the author's oldest setting of the same
-    /// kind. This therefore signs again, oldest first, the settings that are still in effect, until the
-    /// oldest remaining one can be evicted safely.
+    /// Makes room for a new setting. If the author is at the limit, adding a setting evicts their oldest
+    /// setting of the same kind, even if that one is still in effect. To prevent this, the oldest settings
+    /// are signed again with a new timestamp, until the oldest remaining one is no longer in effect.
     fn make_room(&mut self, register: Register) -> Result<(), PolicyError> {
         let is_mine = |other: Register, author| author == self.me.id() && other.kind() == register.kind();
         let mine = self.policy.settings.iter().filter(|((other, author), _)| is_mine(*other, *author));

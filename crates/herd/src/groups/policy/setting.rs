@@ -57,7 +57,8 @@ pub struct Ticket {
 
 /// The piece of state that a setting writes. Only each author's latest setting for a register is kept.
 ///
-/// Each register depends only on those declared before it, so settings are evaluated and sent in this order.
+/// Each kind of register depends only on the variants that are declared before it, so settings are evaluated
+/// and sent in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Register {
     Moderator(PersonId),

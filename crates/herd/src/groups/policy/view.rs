@@ -1,4 +1,4 @@
-//! The state derived from a group's settings. It depends on nothing else, so followers with the same settings
+//! The state derived from a group's settings. It depends on nothing else, so nodes with the same settings
 //! have the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ impl View {
         self.founder == Some(person) || self.moderators.contains(&person)
     }
 
-    /// Whether the author's role permits writing this register.
+    /// Whether the author's role permits writing this register (one piece of state, such as the topic).
     pub(super) fn may_set(&self, author: PersonId, register: Register) -> bool {
         match register {
             Register::Moderator(_) => self.founder == Some(author),

@@ -1,4 +1,5 @@
-//! The followers that have registered with this manager, and their DHT records.
+//! The followers that have registered with this manager, and their DHT records. A follower is a node that
+//! follows a group, and a manager is a server that tracks followers.
 //!
 //! The DHT allows a publisher only a few values (slots) per key, so each value packs the addresses of many
 //! followers. An address never moves to another slot, and a value is updated only when its addresses change.
@@ -60,7 +61,7 @@ struct Follower {
 
 /// How long a registration lasts. Nodes register every 5 s, each time with a random manager.
 pub(super) const FOLLOWER_LIFETIME: Duration = Duration::from_secs(60);
-/// How long the followers of a crashed manager remain in the DHT.
+/// How long a manager's registrations remain in the DHT after it crashes.
 const RECORD_LIFETIME: Duration = Duration::from_secs(120);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(5);
 const GROUPS_MAX: usize = 4_096;

@@ -1,4 +1,5 @@
-//! A client query that is answered from the DHT: the names of all groups, or the followers of given groups.
+//! A query that a client of the original Herd sends to a manager, and that is answered from the DHT. It
+//! requests either the names of all groups, or the followers of given groups (the nodes that follow them).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,8 +35,8 @@ enum Subject {
 /// When each group was first registered, as far as this manager knows.
 pub(super) type FirstPings = BTreeMap<String, u64>;
 
-/// The timeout of a query for followers. Results arrive one by one, and most have arrived by then. Only
-/// queries to dead nodes take longer.
+/// The timeout of a query for followers. Results arrive one by one, and most arrive within this time. Only
+/// DHT requests to dead nodes take longer.
 const FOLLOWERS_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// The timeout of a query for group names. The original client gives up after 10 s.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
@@ -85,7 +86,7 @@ impl Query {
         }
     }
 
-    /// Returns whether the event belongs to this query.
+    /// Handles an event of the DHT, and returns whether it belongs to this query.
     pub(super) fn table_event(
         &mut self,
         now: Time,

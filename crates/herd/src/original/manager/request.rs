@@ -1,4 +1,5 @@
-//! Parses manager requests and builds their responses.
+//! Parses the requests to a manager (the original Herd's server that tracks which nodes follow each group)
+//! and builds the responses.
 
 use serde_json::{Map, Value, json};
 

@@ -1,4 +1,4 @@
-//! Tests each request of a node's control port.
+//! Tests each request that clients of the original Herd (2012) can send to a node's control port.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Tests managers in the simulator: each request that they accept, and what survives a crash.
+//! Tests managers in the simulator: each request that they accept, and what survives a crash. In the protocol
+//! of the original Herd (2012), a manager is a server that tracks which nodes follow each group.
 
 use std::time::Duration;
 

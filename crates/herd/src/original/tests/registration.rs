@@ -1,4 +1,5 @@
-//! Tests how a node registers with managers of the original Herd.
+//! Tests how a node registers with managers. In the original Herd, the predecessor of `ovid herd` from 2012,
+//! a manager is a server that tracks which nodes follow each group.
 
 use std::time::Duration;
 
@@ -37,7 +38,8 @@ impl Host {
         assert!(self.registration.network(self.now, event, &mut self.node), "{event:?}");
     }
 
-    /// Plays the manager for one connection: sends `answer`, closes, and returns the node's request.
+    /// Acts as the manager for one connection: sends `answer`, closes the connection, and returns the node's
+    /// request.
     fn request(&mut self, answer: &str) -> String {
         let Some(NetworkRequest::Connect { token: TOKEN, to, .. }) = self.registration.next_request() else {
             panic!("it does not connect")
@@ -75,7 +77,7 @@ fn a_node_registers_and_fetches_followers_every_5_s() {
     host.wait();
     assert_eq!(host.now, Time::ZERO + PERIOD * 2);
     host.request("");
-    // The seeds stay if the manager knows none.
+    // If the manager returns no followers, the node keeps the addresses that it already knows (its `seeds`).
     host.request(r#"{"data": {"groups": []}, "command": "init"}"#);
     assert_eq!(host.registration.seeds(), ["127.0.0.8:8338"]);
 }
@@ -85,6 +87,8 @@ fn an_unreachable_hung_or_malformed_manager_is_tolerated() {
     let mut host = Host::new();
     host.wait();
     assert!(matches!(host.registration.next_request(), Some(NetworkRequest::Connect { .. })));
+    // Connecting needs no timer, because the server that runs the node reports whether the attempt
+    // succeeded.
     assert_eq!(host.registration.deadline(), None, "the host reports the result");
     host.event(&NetworkEvent::Unreachable { token: TOKEN, why: "connection refused" });
     for answer in ["[]", "{", r#"{"data": {"groups": {"a": 1}}}"#, r#"{"data": {"groups": [5, {"a": [5]}]}}"#]

@@ -1,4 +1,5 @@
-//! Feeds arbitrary bytes to the manager port and the control port.
+//! Feeds arbitrary bytes to the two ports of the original Herd's protocol (2012): a manager's port and a
+//! node's control port.
 
 use std::collections::VecDeque;
 
@@ -15,7 +16,7 @@ use crate::original::manager::Manager;
 
 pub(super) const PORT: PortId = PortId(3);
 
-/// The events of one client connection that delivers these reads.
+/// The events of one client connection on which each element of `reads` arrives as a separate read.
 fn events(reads: &[Vec<u8>]) -> Vec<NetworkEvent<'_>> {
     let (conn, by, peer) = (Conn(1), Opening::Accepted(PORT), ([127, 0, 0, 1], 9).into());
     let mut events = vec![NetworkEvent::Opened { conn, by, peer }];

@@ -40,8 +40,8 @@ pub(in crate::sim) struct Kept {
     /// correction.
     answered: BTreeMap<(Peer, GroupId), BTreeSet<String>>,
     healed_at: Option<Time>,
-    /// When each node started following each group. A node may be drawn into a direct conversation after the
-    /// last fault, and its time limit starts then.
+    /// When each node started following each group. A node may join a direct conversation only after the
+    /// last fault, in which case its time limit starts when it joins.
     followed_at: BTreeMap<(Peer, GroupId), Time>,
     /// The violation that remained when the time limit expired.
     late: Option<String>,
@@ -99,8 +99,8 @@ impl<A: HasHerd> Checker<A> for Kept {
     }
 
     fn check(&mut self, world: &World<A>) -> Result<(), String> {
-        // Message ids are unique only within a group. A response immediately follows its message, so match
-        // them within one step.
+        // Match each response to its message within one step. That works because the response immediately
+        // follows the message, and it is necessary because message ids are unique only within a group.
         let mut written = Vec::new();
         for entry in self.journal.new_entries() {
             match entry {

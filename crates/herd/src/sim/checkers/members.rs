@@ -21,8 +21,8 @@ pub(in crate::sim) struct Members {
     journal: Reader,
     ids: Vec<PersonId>,
     secrets: BTreeMap<String, Secret>,
-    /// The users whom some other user has ever considered a member. Their own view does not count, because a
-    /// user with a closed invitation wrongly believes they are a member.
+    /// The users whom some other user has ever considered a member. A user's own view does not count, because
+    /// a user with a closed invitation wrongly believes they are a member.
     admitted: BTreeSet<(GroupId, PersonId)>,
 }
 
@@ -31,7 +31,7 @@ impl Members {
         Self { journal: Reader::new(journal), ids, secrets: BTreeMap::new(), admitted: BTreeSet::new() }
     }
 
-    /// Fails if this node's user must not be able to read the text.
+    /// Fails if this node's user is not allowed to read the text.
     fn check_reader(&self, peer: Peer, text: &str) -> Result<(), String> {
         let (person, secret) = (self.ids[peer.index()], self.secrets.get(text));
         let Some(secret) = secret.filter(|secret| secret.author != person) else { return Ok(()) };

@@ -205,7 +205,7 @@ async function openName(name) {
     if (person) name = person.nick;
   }
   remark("");
-  // Rejoining the open channel does not change the URL, so no `hashchange` event fires.
+  // Rejoining the open channel does not change the URL and fires no `hashchange` event, so navigate directly.
   if (location.hash === addressOf(name)) await followAddress();
   else location.hash = addressOf(name);
 }
@@ -281,7 +281,7 @@ const listeners = {
   message(message) {
     const conversation = conversationOf(placeOf(message));
     const own = isOwn(message.from);
-    // The event for the user's own message can arrive before the response to its POST.
+    // Remove the pending copy of the user's own message, since this event can arrive before the POST's response.
     const sent = own && conversation.outbox.find(({ text, error }) => text.trimEnd() === message.text && !error);
     if (sent) drop(conversation, sent);
     addMessage(conversation, message);
@@ -311,7 +311,7 @@ const listeners = {
     renameConversation(from, to);
     if (chat.open?.name === to) {
       history.replaceState(null, "", addressOf(to));
-      // Both names may have had a conversation, and the two have now been merged.
+      // If both names had a conversation, the two have now been merged, so open the merged one.
       if (chat.open !== conversationOf(to)) followAddress();
     }
     changed();
@@ -433,7 +433,7 @@ function listen() {
   });
   window.addEventListener("pagehide", () => {
     keepDraft();
-    // Before login, saving would overwrite the unsent messages that were stored earlier.
+    // Save only when logged in. Before login, saving would overwrite the unsent messages that were stored earlier.
     if (chat.own) keepUnsent();
   });
   document.addEventListener("keydown", onKey);

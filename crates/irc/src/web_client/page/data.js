@@ -64,7 +64,7 @@ function keepUnsent() {
   sessionStorage.setItem("unsent", JSON.stringify(unsent));
 }
 
-/** Restores the saved messages. The server may already have them, so the user decides whether to resend. */
+/** Restores the saved unsent messages. The server may already have them, so the user decides whether to resend. */
 function restoreUnsent() {
   for (const { name, draft, outbox } of JSON.parse(sessionStorage.getItem("unsent") ?? "[]")) {
     for (const message of outbox) message.error ||= "The server has not answered.";

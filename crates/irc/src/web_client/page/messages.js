@@ -40,7 +40,7 @@ function showRow(row, { message, isFirst }, { again, remove, place }) {
   const isWaiting = Boolean(message.key);
   row.className = `${message.kind}${isFirst ? " first" : ""}${isWaiting ? " pending" : ""}`;
   const head = row.querySelector(".head");
-  // Screen readers get the sender of each message.
+  // Hide a repeated heading only visually, so that screen readers still get the sender of each message.
   head.classList.toggle("unseen", !isFirst);
   const face = row.querySelector(".face");
   if (isFirst && !face) row.prepend(faceOf(message.from));

@@ -1,9 +1,9 @@
 //! Checks the committed offsets of the `kafka` workload, from which a new consumer resumes.
 //!
 //! Several clients commit offsets for the same key, and a lagging client may move the offset backwards. A
-//! returned offset is therefore too low only if it is below every commit that could have been the latest. It
-//! is too high if no client had committed an offset that high, in which case the consumer would miss
-//! messages.
+//! committed offset that a node returns is therefore too low only if it is below every commit that could have
+//! been the latest. It is too high if no client had committed an offset that high, in which case the consumer
+//! would miss messages.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,13 @@ use crate::history::{KafkaAnswer, KafkaCall, Operation, Outcome};
 struct Commits {
     /// All commits, sorted by completion time.
     all: Vec<Commit>,
-    /// For each index into `all`, the lowest offset from that index on, and the history index of its commit.
+    /// For each index into `all`, the lowest offset among the commits from that index on, and the history
+    /// index of the commit with that offset.
     lowest_from: Vec<(u64, usize)>,
     /// For each index into `all`, the latest start time of the commits up to that index.
     begun_until: Vec<u64>,
-    /// The start times of the commits in ascending order, each with the highest offset so far.
+    /// The start times of the commits in ascending order, each with the highest offset among the commits
+    /// started by then.
     highest_begun: Vec<(u64, u64)>,
 }
 
@@ -79,7 +81,7 @@ fn check_answer(
             finding(what, [index, by])
         });
     }
-    // Many servers return 0 before the first commit, which is harmless.
+    // Allow 0 even without a commit. Many servers return it before the first commit, which is harmless.
     let highest = commits.map_or(0, |commits| commits.highest_possible(operation.completed_ns()));
     if let Some(returned) = returned.filter(|returned| *returned > highest) {
         report.violation("never committed", || {
@@ -128,7 +130,8 @@ impl Commits {
     /// definitely completed.
     fn lowest_possible(&self, now_ns: u64) -> Option<(u64, usize)> {
         let over = self.all.partition_point(|commit| commit.completed_ns < now_ns);
-        // A commit is superseded once another commit has both started and completed after it.
+        // A commit is superseded once another commit, which started after the first had completed, has
+        // completed too.
         let replaced_ns = self.begun_until[over.checked_sub(1)?];
         let first = self.all.partition_point(|commit| commit.completed_ns < replaced_ns);
         self.lowest_from.get(first).copied()

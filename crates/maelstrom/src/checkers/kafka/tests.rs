@@ -142,7 +142,8 @@ fn committed_offsets_do_not_go_back() {
          committed. Maelstrom would accept this."
     );
     expect(&with(&[commit(1, 6, 1), listed(7, None)]), &["committed offset went back"]);
-    // A lagging client may move the offset backwards. The server may also keep the higher offset.
+    // A lagging client may commit a lower offset. The server may then either move the offset backwards or
+    // keep the higher one.
     for told in [1, 2] {
         expect(&with(&[commit(1, 6, 2), commit(2, 8, 1), listed(9, Some(told))]), &[]);
     }

@@ -64,7 +64,8 @@ fn a_lost_value() {
 
 #[test]
 fn a_value_that_only_one_node_misses() {
-    // Maelstrom checks only the read that started last.
+    // Maelstrom's own checker looks only at the read that started last, so it accepts the first history but
+    // not the second.
     let history = [add(1, 7, 5), read(0, &[], 1000), read(1, &[7], 1001)];
     let verdict = expect(&history, Validity::Invalid, Some("lost"));
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");

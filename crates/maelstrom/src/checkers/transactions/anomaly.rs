@@ -77,10 +77,10 @@ impl Anomaly {
         }
     }
 
-    /// Whether `model` forbids this anomaly. This follows Adya's isolation levels and, for the anomaly
-    /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this also forbids
-    /// `internal` under repeatable read, since that level is named after the guarantee that a second read of
-    /// a key returns the same value.
+    /// Whether `model` forbids this anomaly. The rules follow Adya's isolation levels and, for the anomaly
+    /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this function also
+    /// forbids `internal` under repeatable read, since that level is named after the guarantee that a second
+    /// read of a key returns the same value.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
             Self::GarbageRead | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,

@@ -17,7 +17,8 @@ fn views(model: Model) -> Vec<View> {
     if model != Model::ReadUncommitted {
         views.push(view(true, ReadWrite::Ignored));
     }
-    // Snapshot isolation allows a cycle that contains two adjacent anti-dependencies.
+    // Snapshot isolation allows a cycle that contains two adjacent anti-dependencies (read-write edges), so
+    // this view covers only the cycles without such a pair.
     if !matches!(model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView) {
         views.push(view(true, ReadWrite::Nonadjacent));
     }
@@ -104,8 +105,8 @@ fn describe<F: ReadResult>(
     kind: Anomaly,
     view: View,
 ) -> Finding {
-    // A dependency may pass through relays, which are helper nodes of the graph. It ends at the transaction
-    // where the next dependency starts.
+    // A dependency may pass through relays, which are helper nodes of the graph, so its first edge need not
+    // point at a transaction. Its real target is the transaction where the next dependency starts.
     let steps: Vec<&Edge> = cycle.iter().filter(|edge| edge.dependency != Dependency::FromRelay).collect();
     let mut numbers: Vec<usize> = Vec::new();
     let mut sentences = Vec::new();

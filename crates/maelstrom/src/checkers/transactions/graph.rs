@@ -1,8 +1,8 @@
 //! The dependency graph of transactions, and cycle detection.
 //!
-//! A node is a transaction or a *relay*. When many transactions precede many others, all the edges pass
-//! through one relay instead of connecting every pair. The size of the graph and the search time are
-//! therefore linear in the length of the history.
+//! A node is either a transaction or a helper node called a *relay*. When many transactions precede many
+//! others, all the edges pass through one relay instead of connecting every pair. The size of the graph and
+//! the search time are therefore linear in the length of the history.
 
 use std::collections::VecDeque;
 
@@ -110,8 +110,8 @@ impl Builder {
         let few = readers.len().min(writers.len()) <= 4;
         let is_both = |writer: &&usize| readers.binary_search(writer).is_ok();
         // A transaction does not precede itself, so the relay must not lead to a writer that is also a
-        // reader. Such writers get direct edges instead. If there is more than one of them, the history has a
-        // lost update, which is detected without the graph, so edges to two of them are enough.
+        // reader. Such writers get direct edges instead, but at most two of them do. That is enough because,
+        // if there is more than one, the history has a lost update, which is detected without the graph.
         let direct: Vec<usize> =
             if few { writers.to_vec() } else { writers.iter().filter(is_both).take(2).copied().collect() };
         for reader in readers {
@@ -173,7 +173,7 @@ pub(super) struct Graph {
     transactions: usize,
     /// Sorted by source node.
     edges: Vec<Edge>,
-    /// The index of each node's first edge, followed by a sentinel.
+    /// For each node, the index in `edges` of its first edge. A final entry holds the total number of edges.
     first: Vec<usize>,
 }
 

@@ -1,4 +1,5 @@
-//! Infers the version order for txn-list-append, where a read reveals the order of all earlier appends.
+//! Infers the version order (the order in which each key's values were written) for the `txn-list-append`
+//! workload, where a read reveals the order of all earlier appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +25,7 @@ struct List<'a> {
 pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
     let mut lists: BTreeMap<u64, List> = BTreeMap::new();
     // At the weakest isolation levels, another transaction's append may still be ordered before the reader's
-    // own uncommitted appends, so the position of those is not final.
+    // own uncommitted appends. The position of the reader's own appends is therefore not final.
     let may_move =
         matches!(check.model, Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView);
     for (number, transaction) in check.transactions.iter().enumerate() {
@@ -89,7 +90,8 @@ fn check_against_longest(
     if longest.starts_with(values) {
         return;
     }
-    // A value may disappear from later reads if its transaction was rolled back.
+    // A value may disappear from later reads if its transaction was rolled back. So if the two reads agree on
+    // all committed values, the anomaly is an aborted read rather than an incompatible order.
     let transactions = check.transactions;
     let is_sure = |value: &&u64| {
         let writer = writers.of(key, **value);

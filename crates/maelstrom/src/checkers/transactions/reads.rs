@@ -22,7 +22,8 @@ pub(super) struct Writer {
 }
 
 impl Writers {
-    /// Indexes the writers. An indeterminate transaction is marked as `Seen` if one of its writes was read.
+    /// Indexes the writers. An indeterminate transaction (one whose outcome the client never learned) is
+    /// marked as `Seen` if one of its writes was read.
     pub(super) fn new<F: ReadResult>(transactions: &mut [Transaction<F>]) -> Self {
         let mut writers: BTreeMap<u64, Written> = BTreeMap::new();
         for (number, transaction) in transactions.iter().enumerate() {
@@ -199,8 +200,8 @@ fn check_internal<F: ReadResult>(
     }
 }
 
-/// Checks monotonic atomic view: once a transaction has observed one write of another transaction, it must
-/// observe all the others.
+/// Checks the isolation level *monotonic atomic view*: once a transaction has observed one write of another
+/// transaction, it must observe all other writes of that transaction.
 fn check_atomic_view<F: ReadResult>(check: &mut Check<F>, writers: &Writers, number: usize) {
     let transactions = check.transactions;
     let reader = &transactions[number];

@@ -1,10 +1,11 @@
-//! Infers the version order for txn-rw-register, where reads do not reveal it directly. The rules are:
+//! Infers the version order (the order in which each key's values were written) for the `txn-rw-register`
+//! workload, where reads do not reveal it directly. The rules are:
 //!
 //! - Every key is initially unset.
 //! - A transaction that reads a key and then writes it overwrites the value that it read.
 //! - Under real-time order, the value that one transaction observed is older than a different value observed
-//!   by a transaction that started after the first one completed. Maelstrom does not use this rule, so it
-//!   misses stale reads.
+//!   by a transaction that started after the first one completed. Maelstrom's own checker does not use this
+//!   rule, so it misses stale reads.
 
 mod real_time;
 
@@ -100,9 +101,9 @@ fn add_reads(
 }
 
 /// Detects a dirty write (G0): a write of another transaction that falls between two writes of the
-/// transaction `number`. That is the case if the transaction wrote a value, read a newer value from another
-/// transaction, and wrote again. The value that it read is provably newer if either of the two transactions
-/// had read the first value beforehand.
+/// transaction `number`. That is the case if this transaction wrote a value A, then read a newer value B that
+/// another transaction wrote, and then wrote again. B is provably newer than A if this transaction read A
+/// back before it read B, or if the other transaction read A before it wrote B.
 fn find_dirty_writes(check: &mut Check<Option<u64>>, writers: &Writers, number: usize) {
     let transactions = check.transactions;
     let transaction = &transactions[number];

@@ -17,7 +17,7 @@ pub(super) trait ReadResult: Clone + Ord + Sized {
     /// The expected result of a read after a write of `value`, given the expectation `before` that write.
     fn after_write(before: Option<Expected<Self>>, value: u64) -> Expected<Self>;
     fn ends_with(&self, end: &Self) -> bool;
-    /// Whether this state of the key precedes the write of `value` by `writer`.
+    /// Whether this result shows the key as it was before `writer` wrote `value`.
     fn misses(&self, writer: &Transaction<Self>, key: u64, value: u64) -> bool;
     /// Formats the result for a finding.
     fn text(&self) -> String;
@@ -114,7 +114,8 @@ pub(super) enum Access<F> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Status {
     Committed,
-    /// The transaction is indeterminate, and none of its writes were read.
+    /// The transaction is indeterminate (the client never learned its outcome), and none of its writes were
+    /// read.
     Unsure,
     /// The transaction is indeterminate, but one of its writes was read.
     Seen,
@@ -127,7 +128,7 @@ pub(super) struct Transaction<F> {
     pub(super) status: Status,
     pub(super) begun_ns: u64,
     pub(super) completed_ns: u64,
-    /// Contains only the writes if there was no reply.
+    /// The reads and writes. If there was no reply, only the writes are included.
     pub(super) steps: Vec<Access<F>>,
     client: u32,
     node: u32,

@@ -4,7 +4,7 @@
 //! - `wx1` writes 1 to x, and `ax1` appends 1 to x.
 //! - `rx12` reads the list `[1, 2]`, and `rx` reads an empty list.
 //! - On a register, `rx1` reads 1, and `rx_` reads no value.
-//! - A leading `!` marks a failed transaction, and `?` an indeterminate one.
+//! - A leading `!` marks a failed transaction, and `?` an indeterminate one, whose outcome is unknown.
 
 mod lists;
 mod registers;

@@ -21,7 +21,7 @@ use crate::dht::{Adversary, Dht, DhtEvent, DhtInput, DhtSettings, Search, Work};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
     pub(crate) nodes: u32,
-    /// The median session length.
+    /// The median session length: how long a node stays online.
     pub(crate) session: Duration,
     pub(crate) hostile: Probability,
     /// The mean time between a node's searches.
@@ -88,8 +88,8 @@ const TRAVEL_MS: std::ops::RangeInclusive<u64> = 10..=150;
 const LIFETIME: Duration = Duration::from_secs(3_600);
 /// The initial nodes start one after another during this period.
 pub(super) const FOUNDING: Duration = Duration::from_secs(60);
-/// A search that is still running when its node leaves or the measurement ends counts as missed if it is
-/// older than this.
+/// If a search is still running when its node leaves or the measurement ends, it counts as missed only if it
+/// is older than this.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 const UNIX_MS: u64 = 1_700_000_000_000;
 
@@ -330,7 +330,7 @@ impl Host {
         let mut seed = [0; 32];
         seed.chunks_exact_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.number().to_be_bytes()));
         let key = NodeKey::find_with(Scheme::StandIn, 0, seed);
-        // Use public addresses that rarely share a range.
+        // Use random public addresses, which rarely share a /24 prefix.
         let [a, b, c, d, ..] = rng.number().to_be_bytes();
         let ip = Ipv4Addr::new(11 + a % 80, b, c, d);
         let port = u16::try_from(host).expect("fewer than 65,536 hosts");

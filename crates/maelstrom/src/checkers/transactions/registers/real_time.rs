@@ -1,11 +1,13 @@
-//! Infers the version order of a key from real time, for strict serializability.
+//! Infers the version order of a key (the order in which its values were written) from real time, for strict
+//! serializability.
 //!
 //! If a transaction read or wrote a value, the key held that value at some point between the transaction's
 //! start and its completion. The value was therefore written before the earliest completion of any such
 //! transaction, and was still current after the latest start. Value A is older than value B if A's earliest
 //! completion precedes B's latest start.
 //!
-//! These intervals are the *zones* of Gibbons and Korach, "Testing Shared Memories" (1997).
+//! The interval between a value's earliest completion and its latest start is its *zone*, in the terms of
+//! Gibbons and Korach, "Testing Shared Memories" (1997).
 
 use super::Register;
 use crate::checkers::MAELSTROM_ACCEPTS;
@@ -22,9 +24,11 @@ const NEXT_MAX: usize = 64;
 struct Zone {
     /// `None` stands for the unset key.
     value: Option<u64>,
-    /// The value was written before this time, at which the given transaction completed.
+    /// The earliest completion time of a transaction that read or wrote the value, and that transaction. The
+    /// value was written before this time.
     written: (u64, usize),
-    /// The value was still current after this time, at which the given transaction started.
+    /// The latest start time of a transaction that read or wrote the value, and that transaction. The value
+    /// was still current after this time.
     current: (u64, usize),
 }
 

@@ -96,7 +96,8 @@ fn real_time() {
     expect(LISTS, &stale, &[StrictSerializable], "G-single-realtime");
     let future = timed(LISTS, &[("rx1ay1", 1, 2), ("ry1", 3, 4), ("ax1", 1, 6)]);
     expect(LISTS, &future, &[], "");
-    // The first transaction completed before the last one started.
+    // The first transaction completed before the last one started, so it read a value that had not been
+    // written yet.
     expect(LISTS, &sequential(LISTS, &["rx1ay1", "ry1", "ax1"]), &MODELS, "invented");
     let between = timed(LISTS, &[("ax1ry1", 1, 9), ("rx1", 2, 3), ("ay1", 4, 5)]);
     expect(LISTS, &between, &[StrictSerializable], "G1c-realtime");

@@ -81,7 +81,7 @@ fn real_time_orders_values() {
 
 #[test]
 fn garbage_read() {
-    // Elle accepts this history, which its own tests call a bug.
+    // Elle accepts this history, although its own tests describe that as a bug.
     expect(REGISTERS, &sequential(REGISTERS, &["wx1", "rx2"]), &MODELS, "invented");
     expect(REGISTERS, &sequential(REGISTERS, &["rx1", "wx1"]), &MODELS, "invented");
 }

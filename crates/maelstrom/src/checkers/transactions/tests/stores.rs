@@ -1,5 +1,5 @@
-//! Property tests with simulated stores. Their histories are always valid at the level that the store
-//! provides, and an injected anomaly is always detected.
+//! Property tests with simulated stores. The checker must always accept a store's history at the isolation
+//! level that the store provides, and must always detect an injected anomaly.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +29,8 @@ enum Ending {
 enum Store {
     /// Transactions run one at a time.
     Serial,
-    /// Each transaction reads from a snapshot, and commits only if its writes do not conflict with a later
-    /// commit.
+    /// Each transaction reads from a snapshot, and commits only if no key that it wrote has changed since the
+    /// snapshot.
     Snapshot,
     /// Each read returns the latest committed value.
     Committed,

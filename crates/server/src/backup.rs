@@ -7,8 +7,8 @@
 //!
 //! **Histories.** A history is a gapless sequence of entries in which an index always refers to the same
 //! entry. A leader continues the newest history of its log if the last entries of that history match its own.
-//! Otherwise it starts a new history: after a restore, after a start with empty or outdated disks, or if
-//! entries are missing on either side.
+//! Otherwise it starts a new history. That happens after a restore, after a start with empty or outdated
+//! disks, or if entries are missing from the log or from the backup.
 //!
 //! ```text
 //! <log>/<number>-<identity>/entries/<last>-<first>-<time of last entry>
@@ -20,13 +20,13 @@
 //! **Invariants.**
 //! - Only committed entries are uploaded, so a deposed leader that still uploads does no harm and no lock is
 //!   needed.
-//! - An entry's timestamp is never earlier than its commit, so a restore contains nothing that happened after
-//!   the requested time.
+//! - An entry's timestamp is never earlier than the moment of its commit, so a restore contains nothing that
+//!   happened after the requested time.
 //! - An object name always refers to the same entries or rows. Only `head` is mutable.
 //! - Each object has a checksum that also covers its name. A restore never skips damaged or missing data.
 //! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
 //!   restorable until it expires.
-//! - A log deletes objects only from histories that carry its own identity.
+//! - A log deletes objects only from histories whose folder name carries that log's `<identity>`.
 
 mod bucket;
 mod commit_times;

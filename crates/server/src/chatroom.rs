@@ -1,4 +1,4 @@
-//! The chat room lab: every server keeps a log of all messages it has received, including its own.
+//! The chat room lab: every server keeps a log of all messages that it has received or broadcast.
 //!
 //! **Problem.** A message broadcast at one server must reach the logs of all live servers, in the sender's
 //! order (FIFO broadcast). A restarted server begins with an empty log and does not catch up.
@@ -8,9 +8,9 @@
 //! **Messages.** Each broadcast sends one line `msg <sender> <contents>` to every linked server.
 //!
 //! **Invariants.** A broadcast is in the sender's own log before the next command is read. Messages of one
-//! sender enter every log in broadcast order, each at most once. Both properties rely on the link, which is a
-//! single ordered stream that delivers each line exactly once. A message keeps all its bytes, including a
-//! trailing carriage return.
+//! sender enter every log in broadcast order, each at most once. Ordering and the absence of duplicates rely
+//! on the link between two servers, which is a single ordered stream that delivers each line exactly once. A
+//! message keeps all its bytes, including a trailing carriage return.
 //!
 //! Source: Cornell CS 5414, "Lab 0: Chat Room". Unlike in the original, the log has a size limit. When it is
 //! full, broadcasts are rejected and messages from other servers are dropped, and both are counted. For long
@@ -136,8 +136,8 @@ impl Chatroom {
         }
     }
 
-    /// Appends this server's messages to the log, and frames them in `lines` for the other servers. If the
-    /// log is full, the message is not sent either.
+    /// Appends this server's messages to the log, and frames them in `lines` for the other servers. A message
+    /// that does not fit into the log is not sent either.
     fn broadcast<'a>(&mut self, messages: impl Iterator<Item = &'a [u8]>, lines: &mut Vec<u8>) {
         for contents in messages {
             if self.log.append(contents).is_ok() {

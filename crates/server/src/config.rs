@@ -10,7 +10,7 @@
 //!
 //! An agent sends to a virtual destination, which is the name of a route, and the message goes to each
 //! physical agent listed under that name. An entry of the reserved type `box` is not an agent: its attributes
-//! are the settings of that box. TOML with the same structure is equivalent.
+//! are the settings of the box that its `box` field names. TOML with the same structure is equivalent.
 //!
 //! **Logs.** The box itself interprets an agent's `log` attribute. It is `"local"`, `"memory"`, or
 //! `{"members": ["<agent>", ..]}` for a log that is replicated among those agents. Each member gets an
@@ -63,9 +63,11 @@ pub use self::service::{PART_ATTR, Part, Reported, Shards};
 
 /// The type of an entry that holds the settings of a box.
 pub const BOX_TYPE: &str = "box";
-/// The attribute that selects an agent's log. The box removes it, so the agent never sees it.
+/// The attribute that selects an agent's log. The box interprets and removes this attribute, so the agent
+/// never sees it.
 pub const LOG_ATTR: &str = "log";
-/// The attribute that puts an agent on an overlay. The box removes it, so the agent never sees it.
+/// The attribute that puts an agent on an overlay. The box interprets and removes this attribute, so the
+/// agent never sees it.
 pub const OVERLAY_ATTR: &str = "overlay";
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ where
     /// Runs `act` on the agent between two of its inputs, and returns the result. The agent then receives a
     /// timeout input, so that it can send any resulting messages.
     ///
-    /// This method blocks on the agent's thread, so it must not be called from that thread.
+    /// This method waits for the agent's thread, so it must not be called from that thread.
     pub fn call<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut A, Time) -> T + Send + 'static,
@@ -102,7 +102,8 @@ impl<A: Agent, F: FnMut(&[u8])> Agent for Called<A, F> {
     type Msg = A::Msg;
 
     fn handle(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
-        // Run only the calls queued so far. Later calls wake the loop again, so the network is not starved.
+        // Run only the calls queued so far, so that the network is not starved. Later calls wake the event
+        // loop again.
         for call in self.calls.try_iter().take(self.calls.len()) {
             call(&mut self.agent, now);
         }

@@ -3,8 +3,8 @@
 //! server interprets the bytes and chooses which addresses to dial and which connections to close.
 //!
 //! One thread owns the poller, every socket and the server. Other threads (console, disk, computations,
-//! commands, DNS lookups, HTTP) communicate with it through bounded channels and one waker. They send first,
-//! then wake.
+//! commands, DNS lookups, HTTP) communicate with it through bounded channels and one waker. They send to the
+//! channel first, then wake the loop.
 //!
 //! **A turn** is one iteration of the loop:
 //! 1. Poll, and record which connections are ready.
@@ -81,7 +81,8 @@ pub use self::tls::Credentials;
 pub use self::tls::Trust;
 use crate::server::{Action, ConnId, ListenerId, PortKind, Server};
 
-/// Connection tokens count up from 1, so the reactor's own tokens count down from the maximum.
+/// The poller's tokens for connections count up from 1, so the reactor's own tokens count down from the
+/// maximum.
 const LINKS_LISTENER: Token = Token(usize::MAX);
 const MASTERS_LISTENER: Token = Token(usize::MAX - 1);
 const SIGNALS: Token = Token(usize::MAX - 2);
@@ -108,7 +109,7 @@ pub enum End {
     Signal,
     /// A master asked for a crash.
     Crash,
-    /// A control session has sent `stop`.
+    /// A master has sent `stop`, or an agent or a `Handle` has asked to stop.
     Stop,
 }
 
@@ -210,8 +211,8 @@ impl Reactor {
         self.trace = Some(trace);
     }
 
-    /// Makes `server` read commands from standard input, as it does from a master. Returns the id of that
-    /// connection.
+    /// Makes `server` read commands from standard input, as if it were a master's connection. Returns the id
+    /// of that connection.
     pub fn open_console(&mut self, server: &mut Server) -> anyhow::Result<ConnId> {
         let waker = self.waker()?;
         let conn = server.accepted(PortKind::Console, self.now());
@@ -288,7 +289,7 @@ impl Reactor {
         Some(unix_ms)
     }
 
-    /// Records that a listener has pending connections.
+    /// Notes that a listener has pending connections.
     fn mark_listener_ready(&mut self, kind: PortKind) {
         if let Some(listener) = self.listeners.iter_mut().find(|listener| listener.kind() == kind) {
             listener.mark_ready();

@@ -80,7 +80,7 @@ pub enum PortKind {
 #[doc(hidden)]
 pub use self::PortKind as Door;
 
-/// One server of a grid.
+/// One server of a grid, which is the set of all servers of a running system.
 #[derive(Debug)]
 pub struct Server {
     masters: Masters,
@@ -221,8 +221,8 @@ impl Server {
         self.settle(now);
     }
 
-    /// Reports that the peer has closed its sending half. All its bytes must already have been passed to
-    /// [`Server::received`].
+    /// Reports that the peer has closed its sending half. All the bytes that it sent must already have been
+    /// passed to [`Server::received`].
     pub fn ended(&mut self, conn: ConnId, now: Time) {
         if self.masters.holds(conn) {
             self.masters.ended(conn);
@@ -288,7 +288,8 @@ impl Server {
     /// Whether the host may read from `conn` now. Check again after each event.
     ///
     /// Links may always be read. Masters and agents' connections are subject to back-pressure: they are
-    /// paused while they do not read their replies, and while links or agents cannot keep up.
+    /// paused while the client at the other end is not reading its replies, and while links or agents cannot
+    /// keep up.
     pub fn may_read(&self, conn: ConnId, now: Time) -> bool {
         with_core!(&self.core, core => {
             if core.connections.holds(conn) {
@@ -299,7 +300,8 @@ impl Server {
     }
 
     /// The links that are up, each with its connection. Includes links to peers that are suspected to have
-    /// failed. An overlay member does not know its peers by server id, so its ids only distinguish the links.
+    /// failed. An overlay member does not know the server ids of its peers, so it returns arbitrary ids that
+    /// only distinguish the links.
     pub fn links_up(&self) -> Vec<(ServerId, ConnId)> {
         match &self.core {
             AnyCore::Overlay(core) => core.links_of_overlay(),
@@ -417,7 +419,7 @@ impl Server {
         self.on_box(now, |core| core.log_failed(log, why));
     }
 
-    /// Runs `act` if this server is a box. Other servers never request these actions.
+    /// Runs `act` if this server is a box. Only a box requests actions whose results arrive this way.
     fn on_box<T>(&mut self, now: Time, act: impl FnOnce(&mut Core<BoxRole>) -> T) -> Option<T> {
         let result = self.core.as_box().map(act);
         self.settle(now);
@@ -427,7 +429,8 @@ impl Server {
 
 /// Time, actions for the host, and the state of the server.
 impl Server {
-    /// The wall clock that a box's agents use. The host sets it whenever the system time may have changed.
+    /// The wall clock that a box's agents use. The host sets this clock whenever the system time may have
+    /// changed.
     pub fn calendar(&self) -> Option<&Calendar> {
         if let AnyCore::Box(core) = &self.core { Some(core.role.calendar()) } else { None }
     }

@@ -27,7 +27,7 @@ pub struct Bucket {
     is_sorted: bool,
     /// Secrets to redact from errors, because stores echo parts of the request.
     secrets: Vec<String>,
-    /// Fault injection: the number of writes and deletions that still succeed.
+    /// Fault injection: how many more writes and deletions will succeed.
     #[cfg(test)]
     pub(super) changes_left: std::cell::Cell<usize>,
 }
@@ -179,8 +179,9 @@ fn unless_missing<T>(result: object_store::Result<T>) -> object_store::Result<Op
     }
 }
 
-/// Configures the S3 client from the environment only. By default the library would query the cloud metadata
-/// service for missing credentials and use Amazon S3 if no endpoint is set.
+/// Configures the S3 client from the environment only, and fails if the credentials or the endpoint are
+/// missing. Left to its defaults, the library would query the cloud metadata service for missing credentials,
+/// and use Amazon S3 if no endpoint is set.
 pub(super) fn s3_builder(env_var: impl Fn(&str) -> Option<String>) -> anyhow::Result<AmazonS3Builder> {
     let (Some(key), Some(secret)) = (env_var(KEY), env_var(SECRET)) else {
         bail!("no credentials found: set {KEY} and {SECRET}");

@@ -13,7 +13,7 @@ pub(crate) struct CommitTimes {
 }
 
 impl CommitTimes {
-    /// Records that all entries up to `index` are committed at `now`.
+    /// Notes that all entries up to `index` are committed at `now`.
     pub(crate) fn note(&mut self, index: u64, now: Moment) {
         match self.marks.back_mut() {
             Some((last, _)) if *last >= index => {}
@@ -39,7 +39,8 @@ impl CommitTimes {
     /// of each step.
     fn downsample(&mut self) {
         let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
-        // Sum the intervals instead of subtracting the ends, because the clock may have been set back.
+        // Sum the intervals instead of subtracting the first time from the last, because the clock may have
+        // been set back.
         let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
         let step_ms = (span_ms / (MARKS_MAX as u64 / 4) + 1).next_power_of_two();
         let steps = older.chunk_by(|(_, one), (_, next)| one.0 / step_ms == next.0 / step_ms);

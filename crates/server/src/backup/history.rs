@@ -144,9 +144,11 @@ impl History {
         HistoryId::all(bucket)?.into_iter().map(|id| Self::list(bucket, id, false)).collect()
     }
 
-    /// Lists one history. With `recent`, skips the chunks before the newest snapshot, which can be numerous.
+    /// Lists one history. If `recent` is set, skips the chunks before the newest snapshot, which can be
+    /// numerous.
     pub(super) fn list(bucket: &Bucket, id: HistoryId, recent: bool) -> anyhow::Result<Self> {
-        // List in the reverse order of writing, so that a concurrent upload does not look like a gap.
+        // List the kinds of object in the reverse of the order in which an upload writes them, so that a
+        // concurrent upload does not look like a gap.
         let head = objects::decode(&id.head(), bucket.get(&id.head())?).unwrap_or_default();
         let snapshots = bucket.list(&format!("{id}/snapshots"), (None, None), |name, _| {
             numbers(name).map(|[index, nonce, parts, at]| Snapshot { index, nonce, parts, at: Moment(at) })

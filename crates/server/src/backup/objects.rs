@@ -47,7 +47,7 @@ pub(super) struct Manifest {
     pub(super) log_type: LogType,
 }
 
-/// Determines how entries and rows are interpreted.
+/// The type of a log, which determines how its entries and snapshot rows are interpreted.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct LogType {
     /// The agent type.
@@ -64,8 +64,8 @@ impl LogType {
     }
 }
 
-/// Records that the backup has all entries up to `index`, and that no later entry had been committed at the
-/// time `unix_ms`.
+/// The contents of the `head` object. It states that the backup has all entries up to `index`, and that no
+/// later entry had been committed at the time `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct Head {
     #[prost(uint64, tag = "1")]

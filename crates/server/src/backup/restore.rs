@@ -10,7 +10,8 @@ use super::history::Snapshot;
 use super::objects::{self, Entries, Manifest, Rows, Unusable};
 use super::{Bucket, History, LogType, Moment};
 
-/// Selects the history that was being written at time `at`, or else the last one before that time.
+/// Selects the history that was being written at time `at`, or else the last history written before that
+/// time.
 pub fn choose(histories: &[History], at: Moment) -> anyhow::Result<&History> {
     let first = histories.iter().filter_map(History::from).min().context("the log has no complete backup")?;
     let begun = || histories.iter().filter(|history| history.from().is_some_and(|from| from <= at));
@@ -49,7 +50,8 @@ pub struct Restored {
 }
 
 impl Restore<'_> {
-    /// Writes rows and entries. The caller syncs the disks, or discards them after an error.
+    /// Writes a snapshot's rows (key-value pairs) and the later entries to the disks. The caller syncs the
+    /// disks, or discards them after an error.
     pub fn run(mut self) -> anyhow::Result<Restored> {
         let (history, at) = (self.history, self.at);
         let mut snapshots = history.snapshots.iter().rev().filter(|snapshot| snapshot.at <= at).peekable();
@@ -92,8 +94,9 @@ impl Restore<'_> {
         let (bucket, history) = (self.bucket, self.history);
         let chunks: Vec<_> = history.chunks_after(last.index.0).collect();
         let names: Vec<String> = chunks.iter().map(|chunk| history.id.chunk(chunk)).collect();
-        // A restore reads up to the first entry after the requested time. So suggest a time that is early
-        // enough for this entry to lie in a chunk before the bad object.
+        // A restore stops only when it has read the first entry after the requested time. So the error
+        // suggests a time early enough that this first entry lies in a chunk before the missing or damaged
+        // object.
         let advice = |last: Restored| {
             let intact = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = intact.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));

@@ -18,7 +18,8 @@ pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow
         }
         let older = History::list(bucket, id, true)?;
         // A restore to any time between the end of an older history and the start of the next one uses the
-        // older history's final state.
+        // older history's final state. So the older history is needed until the current one can restore the
+        // time `from`.
         if older.snapshots.is_empty() || base.is_some() && older.until() < from {
             delete_before(bucket, &older, older.snapshots.len())?;
             bucket.delete([id.head()])?;

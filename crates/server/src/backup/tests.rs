@@ -1,4 +1,5 @@
-//! Uploads real log storage to an in-memory object store, and compares restored records with committed ones.
+//! Uploads a log from real files to an in-memory object store, and compares restored records with committed
+//! ones.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -142,8 +143,8 @@ fn every_point_in_time_is_restorable_despite_failed_uploads_and_leader_changes()
                 0 => log.compact(),
                 1 => deposed = Some(std::mem::replace(&mut leader, log.lead())),
                 2 => log.now.0 += rng.number() % (30 * HOUR_MS),
-                // The deposed leader finishes its current step. Only in this test do both leaders share a row
-                // reader.
+                // The deposed leader finishes its current step. In this test, unlike on real servers, both
+                // leaders share one disk and its snapshot reader, so release the reader afterwards.
                 3 => {
                     if let Some(mut deposed) = deposed.take() {
                         let _ = deposed.step(&bucket, &log);

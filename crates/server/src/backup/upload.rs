@@ -54,12 +54,12 @@ pub(crate) struct UploadSettings {
 pub(crate) struct Upload {
     settings: UploadSettings,
     rng: Rng,
-    /// The log's last index when this server became leader. A new history becomes restorable only once it
-    /// includes that entry, because until then an older history may be more complete.
+    /// The index of the log's last entry at the time when this server became leader. A new history becomes
+    /// restorable only once it includes that entry, because until then an older history may be more complete.
     inherited: u64,
     current: Option<CurrentHistory>,
     snapshot_upload: Option<SnapshotUpload>,
-    /// If the last snapshot upload was abandoned: the names of its parts, and the time.
+    /// If the last snapshot upload was abandoned: the names of its parts, and when it was abandoned.
     abandoned: Option<(Vec<String>, Moment)>,
     /// The number of consecutive checks that found the backup ahead of the log.
     times_ahead: u32,
@@ -162,8 +162,9 @@ impl Upload {
         let history = History::list(bucket, id, true)?;
         let uploaded = history.last();
         if uploaded > position.committed {
-            // Return an error the first few times. If this leader has been deposed, it finds out in the
-            // meantime and does not start a history from its stale log.
+            // The backup is ahead of this server's log, perhaps because this leader has been deposed. Return
+            // an error the first few times, so that a deposed leader has time to find out and does not start
+            // a history from its stale log.
             self.times_ahead += 1;
             ensure!(self.times_ahead > TIMES_AHEAD_MAX, "the backup has more entries than this server");
             return begin(self, Some("the log has gone back to an earlier state"));
@@ -179,7 +180,8 @@ impl Upload {
             return begin(self, Some("the log does not match the end of the previous history"));
         }
         let from = Moment(position.now.0.saturating_sub(self.settings.keep_ms));
-        // Credentials without permission to delete can still upload.
+        // A failed deletion is only a warning, so that credentials without permission to delete can still
+        // upload.
         if let Err(error) = retention::expire(bucket, &history, from) {
             warn!("backup: cannot delete expired objects log={} why=\"{error:#}\"", self.settings.log);
         }
@@ -242,8 +244,9 @@ impl Upload {
         self.finish_snapshot(current, bucket)?;
         let has_more_rows =
             self.snapshot_upload.as_ref().is_some_and(|snapshot_upload| !snapshot_upload.has_all_parts);
-        // Finish the snapshot before starting a new history, so that an object store that is too slow to keep
-        // up with the log still receives snapshots.
+        // `has_gap` means that the disk no longer has the next entry, so a new history is needed. Finish the
+        // current snapshot first, so that an object store that is too slow to keep up with the log still
+        // receives snapshots.
         if has_gap && !has_more_rows {
             let next = current.uploaded + 1;
             ensure!(rows_index(source)? >= next, "entry {next} is damaged on the disk of this server");
@@ -283,8 +286,8 @@ impl Upload {
         source: &impl Source,
     ) -> anyhow::Result<()> {
         if let Some((parts, _)) = self.abandoned.take() {
-            // Repeated failures at a damaged row must not fill the store. If this deletion fails, the parts
-            // expire later.
+            // Delete the parts of the abandoned snapshot, so that repeated failures at a damaged row do not
+            // fill the store. If this deletion fails, the parts expire later.
             let _ = bucket.delete(parts);
         }
         let part = self.snapshot_upload.as_ref().map_or(0, |snapshot_upload| snapshot_upload.snapshot.parts);
@@ -414,7 +417,8 @@ fn hold(source: &impl Source, from: Option<u64>) -> anyhow::Result<()> {
     })
 }
 
-/// Cannot collide with the tokens of the log's own readers, which count up from 0.
+/// The token that identifies the upload's snapshot reader. It cannot collide with the tokens of the log's own
+/// readers, which count up from 0.
 const ROWS_TOKEN: u64 = u64::MAX;
 /// The maximum number of log bytes that the disk retains only because they are not uploaded yet.
 const HELD_BYTES_MAX: u64 = 1 << 30;

@@ -1,4 +1,4 @@
-//! The chat room's message log, stored in the format in which `get` sends it.
+//! The chat room's message log, stored in the format of the reply to the `get` command.
 //!
 //! Messages are joined with commas and stored in fixed-size chunks. A full chunk is frozen and shared with
 //! replies by reference, so a reply copies at most the one chunk that is still growing.
@@ -79,7 +79,7 @@ impl MessageLog {
         Self { growing, chunk_bytes, evicts: true, ..Self::new(bytes_max) }
     }
 
-    /// Appends one message. Inlined, because a call per message would cost 10 % of all instructions.
+    /// Appends one message. Inlined, because a function call per message would cost 10 % of all instructions.
     #[inline]
     pub fn append(&mut self, contents: &[u8]) -> Result<(), LogFull> {
         if self.bytes() + contents.len() + 1 > self.bytes_max {
@@ -191,7 +191,7 @@ impl MessageLog {
 /// A fixed-size buffer that is filled from the front.
 ///
 /// Its pages are pre-faulted when it is mapped. The kernel then zeroes them all at once, which is much
-/// cheaper than one page fault per page (about 15 % of all work with 200-byte messages).
+/// cheaper than one page fault per page (those faults take about 15 % of all work with 200-byte messages).
 #[derive(Debug)]
 struct Chunk {
     memory: MmapMut,

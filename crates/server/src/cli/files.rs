@@ -9,8 +9,8 @@ use crate::server::Settings;
 ///
 /// Descriptors are reserved first for the links to the other servers; `servers` is the number of servers.
 /// This way, idle masters (clients that send commands) and connections that have not identified themselves
-/// cannot starve the links. These two kinds of connection each get up to half of the remaining descriptors.
-/// Whatever is left goes to the agents' own connections.
+/// cannot starve the links. Masters and unidentified connections each get up to half of the remaining
+/// descriptors. Whatever is left goes to the agents' own connections.
 pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Settings> {
     let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
         return Ok(settings);

@@ -18,8 +18,8 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     hosts::socket_of(text).ok_or_else(|| format!("expected HOST:PORT, not {text:?}"))
 }
 
-/// Resolves the address to listen on for a server that peers know as `address`. Blocks and retries until the
-/// host name resolves.
+/// Returns the IP address and port on which a server must listen if its peers know it as `address`. Blocks
+/// and retries until the host name resolves.
 pub fn resolve_own_address(address: SocketAddr) -> SocketAddr {
     let Some(name) = hosts::name_of(address.ip()) else { return address };
     let mut backoff = BACKOFF_MIN;
@@ -46,7 +46,8 @@ pub fn is_local_address(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// Whether one of the addresses of a host belongs to this machine.
+/// Whether one of the addresses of `host` belongs to this machine. `host` is an IP address, or the
+/// placeholder address that stands for a host name.
 #[cfg(feature = "full")]
 pub fn is_local_host(host: IpAddr) -> bool {
     resolve_host(host).into_iter().any(is_local_address)

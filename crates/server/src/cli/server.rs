@@ -1,4 +1,4 @@
-//! `ovid server`: one server of a grid that runs the chat room lab, or another lab with `--lab`.
+//! `ovid server`: one server of a lab. It runs the chat room lab, unless `--lab` selects another one.
 
 mod lab;
 
@@ -132,7 +132,8 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
         anyhow::Ok((setup, agent))
     });
     let lab = lab.transpose()?;
-    // In an overlay, links to other servers count against the limit for agents' connections instead.
+    // Reserve file descriptors for the links to other servers, except in an overlay, where those links count
+    // against the limit for agents' connections.
     let linked = if args.overlay { 0 } else { usize::from(args.n) };
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
@@ -243,7 +244,8 @@ fn overlay(
              --peer and --join"
         );
     }
-    // An overlay server has no full mesh of links, and the membership protocol sends its own heartbeats.
+    // An overlay server has no full mesh of links, and the membership protocol sends its own heartbeats. So
+    // leave the link manager without peers and almost without timers.
     settings.links.roster = Roster::of_box(address);
     settings.links.heartbeat = OVERLAY_PERIOD;
     settings.links.silence_max = OVERLAY_PERIOD * 2;
@@ -251,8 +253,9 @@ fn overlay(
     Ok((settings, OverlaySetup { grid, address, contacts, options, incarnation, seed: seed(args) }))
 }
 
-/// The address that other servers of an overlay use to reach this one. If the server listens on a wildcard
-/// address, this is the local address of the route to its first reachable contact.
+/// The address that other servers of an overlay use to reach this one. If no address is given and the server
+/// listens on a wildcard address, this is the local address from which it would send to its first reachable
+/// contact.
 fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyhow::Result<SocketAddr> {
     let port = grid.link_port(grid.id());
     let advertised =
@@ -292,8 +295,8 @@ fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyho
     Ok(own)
 }
 
-/// The local address of the route to `contact`, provided that a socket bound to `bind` listens on it. Sends
-/// no packets.
+/// The local address from which this machine would send to `contact`. Only addresses that a socket bound to
+/// `bind` would listen on are considered. Sends no packets.
 fn local_address_to(contact: SocketAddr, bind: IpAddr) -> Option<IpAddr> {
     let from = |to: IpAddr| {
         let socket =

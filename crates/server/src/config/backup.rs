@@ -13,7 +13,8 @@ use super::errors::ErrorList;
 use super::tree::Node;
 use super::{AgentId, Configuration, Entry, LogChoice};
 
-/// The attribute that enables backups of an agent's log. The server removes it, so the agent never sees it.
+/// The attribute that enables backups of an agent's log. The server interprets and removes this attribute, so
+/// the agent never sees it.
 pub(crate) const BACKUP_ATTR: &str = "backup";
 
 /// The destination of a backup.
@@ -120,8 +121,8 @@ impl Entry {
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
-            // Name the backup after the members' common prefix: `store-1` and `store-2` yield `store`. The
-            // name then stays the same if a member leaves.
+            // Name the backup after the first member, without the part after its last dash: `store-1` and
+            // `store-2` both yield `store`. The name then stays the same if a member leaves.
             LogChoice::Replicated(_) => {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)
@@ -133,7 +134,7 @@ impl Entry {
         Ok(Backup { shard: part.and_then(|part| part.shard).unwrap_or(1), ..backup })
     }
 
-    /// The agent that represents the log of the agent `id`.
+    /// The first member of the replicated log of the agent `id`, or `id` itself if its log is not replicated.
     fn first_member<'a>(&'a self, id: &'a AgentId) -> &'a AgentId {
         if let LogChoice::Replicated(log) = &self.log { log.members.first().unwrap_or(id) } else { id }
     }

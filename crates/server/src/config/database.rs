@@ -24,7 +24,7 @@ pub fn check(url: &str) -> Result<Database, &'static str> {
 }
 
 /// Extracts the driver's settings and the TLS verification mode. The `postgres` crate leaves certificates to
-/// its caller and rejects the related parameters, so they are removed from the URL first.
+/// its caller and rejects the related parameters, so those parameters are removed from the URL first.
 pub(crate) fn settings(database: &Database) -> Result<(Config, Verification), &'static str> {
     let url = database.url();
     let (base, query) = url.split_once('?').unwrap_or((url, ""));

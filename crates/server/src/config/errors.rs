@@ -35,8 +35,9 @@ impl<'a> ErrorList<'a> {
         node.json(self.line_index, field, &mut self.findings)
     }
 
-    /// Records an error at the field that `mistake` names: at its value if `value` is set, otherwise at its
-    /// key. If the field is missing, uses its innermost existing parent.
+    /// Records an error at the field that `mistake` names. The error points at the field's value if `value`
+    /// is true, and otherwise at its key. If the field is missing, the error points at its innermost existing
+    /// parent.
     pub(super) fn report_in(&mut self, member: &Member, mistake: &Mistake, value: bool) {
         let (mut at, mut node) = (member.at, &member.node);
         for part in &mistake.field {
@@ -49,7 +50,7 @@ impl<'a> ErrorList<'a> {
         self.report(at, &field, mistake.what.clone());
     }
 
-    /// Reports members whose names are not in `known`.
+    /// Reports the members (fields) of a table whose names are not in `known`.
     pub(super) fn report_unknown_fields(&mut self, members: &[Member], field: &[&str], known: &[&str]) {
         for member in members.iter().filter(|member| !known.contains(&member.name.as_str())) {
             let suggestion = self.suggestion(&member.name, known.iter().copied());

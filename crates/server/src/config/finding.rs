@@ -5,7 +5,8 @@ use std::fmt;
 use ovid_agent::text::{look_alike, printable};
 use thiserror::Error;
 
-/// An error in a configuration file. It is the author's fault, and nothing has been created from the file.
+/// An error in a configuration file. The file's author has to fix it. Nothing is created from a file with
+/// errors.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Error)]
 pub struct Finding {
     /// The line, starting at 1.
@@ -80,7 +81,7 @@ impl<'a> LineIndex<'a> {
         )
     }
 
-    /// The offset of byte `column` in line `line`, both starting at 1.
+    /// The offset in the text of byte number `column` of line `line`. Both numbers start at 1.
     pub(super) fn at(&self, line: usize, column: usize) -> usize {
         let begin =
             line.checked_sub(1).and_then(|line| self.lines.get(line)).copied().unwrap_or(self.text.len());

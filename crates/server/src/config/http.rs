@@ -15,7 +15,7 @@ use super::{BoxSettings, Configuration};
 /// The HTTP port of a box, for its status page and its metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpPort {
-    /// The address to listen on. If it is a host name, it must be the box's own.
+    /// The address to listen on. If it is given as a host name, that must be the box's own name.
     pub at: SocketAddr,
     /// Whether connections are encrypted, with the box's certificate.
     pub tls: bool,

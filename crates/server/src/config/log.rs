@@ -68,8 +68,9 @@ impl LogChoice {
 }
 
 impl Entry {
-    /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, box
-    /// and attributes. The log's possible members may differ, since they only affect routes.
+    /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, the
+    /// box (server process) and the attributes. The lists of log members may differ, since they only affect
+    /// routes.
     pub fn can_become(&self, new: &Self) -> bool {
         (self.on, &self.kind) == (new.on, &new.kind) && static_attrs(&self.attrs) == static_attrs(&new.attrs)
     }
@@ -129,7 +130,7 @@ fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
         return Err(in_log(JETSTREAM, "is not available in this build; it needs the feature `full`"));
     }
-    // For a JetStream log, `members` may be omitted. They are inferred once all entries are read.
+    // For a JetStream log, `members` may be omitted. The members are then inferred once all entries are read.
     let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
     let members = members.ok_or_else(|| in_log("members", "is required"))?;
     let voters = ids(log, "voters")?.unwrap_or_else(|| members.clone());

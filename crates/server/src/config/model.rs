@@ -86,7 +86,7 @@ pub struct BoxSettings {
     pub delay: Duration,
     /// The seed for fault injection. Random if omitted.
     pub seed: Option<u64>,
-    /// The box's certificate and the authority it trusts; without it nothing is encrypted.
+    /// The box's certificate and the authority that it trusts. If `None`, nothing is encrypted.
     pub tls: Option<TlsSettings>,
     /// Explicitly allows unencrypted links and agent ports on addresses other than loopback.
     pub plain: bool,
@@ -147,15 +147,15 @@ pub fn file_name_of(text: &str) -> String {
     text.replace('/', "%2F").replace(':', "-")
 }
 
-/// The default offset of a box's control port from the port on which it listens for other boxes.
+/// By default, a box's control port is this much higher than the port on which it listens for other boxes.
 pub const CONTROL_PORT_ABOVE: u16 = 10_000;
 
-/// A grid: boxes with their agents.
+/// A whole system: its boxes and their agents.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Configuration {
     /// All agents, by id.
     pub agents: BTreeMap<AgentId, Entry>,
-    /// The settings of boxes that have an entry of their own.
+    /// The settings of those boxes for which the file has a settings entry.
     pub settings: BTreeMap<BoxAddress, BoxSettings>,
 }
 

@@ -19,11 +19,12 @@
 //! ```
 //!
 //! Optional fields:
-//! - `secret`, and `clusterSecret`, which is shared with other clusters but not with clients.
+//! - `secret`, which is shared with clients and other clusters, and `clusterSecret`, which is shared with
+//!   other clusters only.
 //! - `discoveryPort`: 8888 by default. With `tls` and without `ask`, discovery is off by default.
 //! - `clusters`: the client addresses of other clusters' servers.
 //! - `ask`: the discovery ports of other clusters.
-//! - `archive` (a database URL), `log` (a different log engine), `backup` and `tls`.
+//! - `archive` (a database URL), `log` (to keep the replicated log in NATS JetStream), `backup` and `tls`.
 //!
 //! Keys ignore case, `-` and `_`, and some have aliases (`nodeId`, `address`, `group`, `servers`).
 //! `groupTag`, `secret` and `discoveryPort` may also be given in each node, with the same value everywhere.
@@ -89,7 +90,7 @@ pub struct ChatNode {
     pub internal_port: u16,
     /// The port for clients and for servers of other clusters.
     pub client_port: u16,
-    /// Its certificate and the authority it trusts; without it nothing is encrypted.
+    /// Its certificate and the authority that it trusts. If `None`, nothing is encrypted.
     pub tls: Option<TlsSettings>,
 }
 
@@ -176,9 +177,9 @@ impl Nodes {
         name
     }
 
-    /// Generates the grid configuration for this file, as JSON. `quirks` selects the frame format of the chat
-    /// client from the 2017 course. `plain` explicitly allows unencrypted servers. `resolve` looks up the
-    /// address of a host.
+    /// Converts this file into a general configuration of servers and their agents, as JSON. `quirks` selects
+    /// the frame format of the chat client from the 2017 course. `plain` explicitly allows unencrypted
+    /// servers. `resolve` looks up the address of a host.
     pub fn configuration<E>(
         &self,
         quirks: bool,
@@ -238,7 +239,8 @@ impl Nodes {
             if !ask.is_empty() {
                 attrs["ask"] = json!(ask);
             }
-            // Advertise the host name: the certificate contains it, so verifying the IP address would fail.
+            // Advertise the host name, because that is what the certificate contains. Verifying the IP
+            // address would fail.
             if node.tls.is_some() && strip_brackets(&node.host).parse::<IpAddr>().is_err() {
                 attrs["advertise"] = json!(format!("{}:{}", node.host, node.client_port));
             }

@@ -1,4 +1,5 @@
-//! Parses and validates a configuration file, collecting all errors.
+//! Parses and validates a configuration file, collecting all errors. The file has one entry for each agent,
+//! and may have entries with the settings of boxes (server processes).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +86,8 @@ struct Reader<'a> {
     registry: &'a Registry,
     errors: ErrorList<'a>,
     configuration: Configuration,
-    /// For each box, the position of its control setting, or else of its first mention.
+    /// For each box, the position in the file of its `control` setting, or else of the first mention of the
+    /// box.
     boxes: BTreeMap<BoxAddress, (usize, Vec<String>)>,
     /// The positions of the HTTP settings of boxes.
     http: BTreeMap<BoxAddress, (usize, Vec<String>)>,
@@ -104,7 +106,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads all entries. `invalid` names the services that failed to expand; only their type is checked.
+    /// Reads all entries. `invalid` names the service entries that could not be expanded into agents; only
+    /// their type is checked.
     fn entries(&mut self, root: &Node, invalid: &BTreeSet<String>) {
         let Some(members) = root.members() else {
             let what = format!("expected an object with an entry for each agent, found {}", root.type_name());

@@ -7,9 +7,9 @@
 //! - `store-2` is the member on the second of its `boxes`, and `store-2.s3` is that box's member of the third
 //!   shard. Members are named after their box's position in the list, so a removed box leaves a `null` as a
 //!   placeholder.
-//! - With `replicas`, every box has an agent for every shard. The non-voting agents are **standbys** and hold
-//!   no data. The voters of any earlier configuration therefore still run, and can hand their log over to the
-//!   new voters.
+//! - With `replicas`, every box has an agent for every shard, but only `replicas` of them vote. The
+//!   non-voting agents are **standbys** and hold no data. The voters of any earlier configuration therefore
+//!   still run, and can hand their log over to the new voters.
 //! - `store@2` is the **front** on the second box: a proxy that forwards each request to the right shard
 //!   ([`ovid_log::front`]). Every box with an agent that sends to the service gets a front, and that agent's
 //!   route is redirected to it.
@@ -36,7 +36,8 @@ use super::errors::ErrorList;
 use super::tree::{Member, Node, Value};
 use super::{AgentId, BOX_TYPE, Configuration, Entry, LOG_ATTR, LogChoice};
 
-/// The attribute that marks an agent as part of a service. Expansion generates it, and the host removes it.
+/// The attribute that marks an agent as part of a service. Expansion generates the attribute, and the box
+/// removes it before creating the agent.
 pub const PART_ATTR: &str = "ovid.part";
 
 /// The fields that make an entry a service.
@@ -80,7 +81,7 @@ impl Entry {
         Part::of(&self.attrs).ok().flatten()
     }
 
-    /// The desired membership of the agent's log, if that is the replicated log of a service.
+    /// The desired membership of the agent's log, if the agent is a member of a service's replicated log.
     pub fn goal(&self) -> Option<Goal> {
         let LogChoice::Replicated(log) = &self.log else { return None };
         let leads = self.part()?.leads;

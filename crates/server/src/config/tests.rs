@@ -17,7 +17,8 @@ use serde_json::{Value, json};
 
 use super::{AgentId, BoxSettings, Configuration, Entry, Format, LogChoice, RouteTargets, TlsSettings, read};
 
-/// An agent with arbitrary attributes, one of which has to be a number.
+/// A test agent with two optional attributes: `number`, which has to be a number, and `any`, which may be
+/// anything.
 struct Open;
 
 impl Configure for Open {
@@ -56,7 +57,7 @@ fn error_in_fields(fields: &str) -> String {
     found_errors[0].split_once(": ").expect("a position").1.to_owned()
 }
 
-/// Returns the only error for a box whose settings are `attrs`.
+/// Returns the only error for a box (server process) whose settings are `attrs`.
 fn error_in_settings(attrs: &str) -> String {
     let text =
         format!("{{\"s\": {{\"type\": \"box\", \"box\": \"127.0.0.1:4000\", \"attrs\": {{{attrs}}}}}}}");

@@ -1,4 +1,4 @@
-//! Parses TOML into the syntax tree that it shares with JSON.
+//! Parses TOML into the same kind of syntax tree as JSON.
 
 use std::collections::BTreeMap;
 

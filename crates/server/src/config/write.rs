@@ -1,4 +1,4 @@
-//! Writes a configuration as one line of JSON, the form in which it is sent to running boxes.
+//! Writes a configuration as one line of JSON, the form in which it is sent to running servers.
 
 use ovid_log::replicated::LOG_ROUTE;
 use serde_json::{Map, Value, json};
@@ -31,7 +31,7 @@ fn agent(entry: &Entry) -> Value {
         let ports = targets.0.iter().map(|(id, port)| (id.to_string(), Value::from(port.0)));
         (name.clone(), Value::Object(ports.collect()))
     };
-    // The route between the members of a log is implicit.
+    // Omit the route between the members of a log, because parsing adds it again.
     let written = entry.routes.iter().filter(|(name, _)| !(entry.is_replicated() && *name == LOG_ROUTE));
     let routes: Map<String, Value> = written.map(targets).collect();
     json!({"type": entry.kind, "box": entry.on.to_string(), "attrs": entry.attrs, "routes": routes})

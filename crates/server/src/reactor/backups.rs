@@ -51,9 +51,11 @@ struct Shared {
     position: Position,
     /// The commit index, which may be ahead of this server's disk.
     committed: u64,
-    /// Followers record commit times too, because the next leader uploads whatever the previous one did not.
+    /// Followers record commit times too, because a follower that becomes leader uploads whatever the
+    /// previous leader did not.
     times: CommitTimes,
-    /// When the upload thread started. Lag is measured from this time until the backup's last entry is known.
+    /// When the upload thread started. As long as the backup's last entry is unknown, lag is measured from
+    /// this time.
     started: Moment,
     status: BackupStatus,
 }
@@ -117,8 +119,9 @@ impl Watched {
         let is_current = |thread: &UploadThread| {
             thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
         };
-        // Only one upload thread per log may run at a time. Two threads would share the log's snapshot
-        // reader, and the marker that keeps entries from being compacted before they are uploaded.
+        // Only one upload thread per log may run at a time. Two threads would interfere, because they would
+        // share the log's snapshot reader, and the marker that keeps entries from being compacted before they
+        // are uploaded.
         let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
         let mut shared = lock(&self.shared);
         shared.times.note(indexes.committed, now);
@@ -191,7 +194,8 @@ impl Uploader {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
         }
-        // This fails only if the log is closed, and a closed log retains nothing.
+        // Let the disk delete what it retained for the upload. This fails only if the log is closed, and a
+        // closed log retains nothing.
         let _ = Upload::release(self);
     }
 

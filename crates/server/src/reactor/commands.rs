@@ -1,10 +1,10 @@
-//! Runs external commands for agents. Each command has its own thread, which writes its input, reads its
-//! output and kills it on timeout. The number of concurrent commands is bounded, and further commands are
-//! queued.
+//! Runs external commands for agents. Each command has its own thread, which writes the command's input,
+//! reads its output and kills it on timeout. The number of concurrent commands is bounded, and further
+//! commands are queued.
 //!
-//! **Invariants.** Every command has exactly one result. A command occupies its slot until its process is
-//! reaped. A process that survives SIGKILL, for example because it is blocked on a hung disk, is reported as
-//! timed out immediately but keeps its slot, so that such processes cannot pile up.
+//! **Invariants.** Every command has exactly one result. A command occupies one of a fixed number of slots
+//! until its process is reaped. A process that survives SIGKILL, for example because it is blocked on a hung
+//! disk, is reported as timed out immediately but keeps its slot, so that such processes cannot pile up.
 
 mod process;
 

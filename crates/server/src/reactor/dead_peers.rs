@@ -4,10 +4,10 @@
 //!
 //! `TCP_USER_TIMEOUT` would shorten the wait, but it also closes connections to live processes that do not
 //! read (tcp(7): "or buffered data may remain untransmitted (due to zero window size)"). A suspended process
-//! must still get its data, and its kernel still sends acknowledgements. So this module queries the
-//! connection's TCP state instead: when the peer last responded, and how many retransmissions have happened
-//! since. Linux provides this through `sock_diag(7)`. On other systems, only the kernel's own timeout
-//! applies.
+//! must still get its data, and can be told from a dead peer because its kernel still sends acknowledgements.
+//! So this module queries the connection's TCP state instead: when the peer last responded, and how many
+//! retransmissions have happened since. Linux provides this through `sock_diag(7)`. On other systems, only
+//! the kernel's own timeout applies.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,8 +21,9 @@ use crate::server::{ConnId, Server};
 
 /// A peer is dead if its kernel has not responded for this long, despite several retransmissions.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The number of unanswered retransmissions or window probes required. A single probe may be lost, and probes
-/// to a peer with a full buffer back off to intervals of up to two minutes.
+/// The number of unanswered retransmissions or window probes before a peer counts as dead. One is not enough:
+/// a single probe may be lost, and probes to a peer with a full buffer back off to intervals of up to two
+/// minutes.
 #[cfg(target_os = "linux")]
 const PROBES_MIN: u8 = 3;
 /// How often connections are checked.

@@ -1,5 +1,5 @@
-//! The disk threads, which read and write the agents' logs. Each log has its own thread, so that one shard
-//! does not wait for another shard's sync.
+//! The disk threads, which read and write the agents' logs. Up to a limit, each log has its own thread, so
+//! that one shard does not wait for another shard's sync.
 //!
 //! The requests from one iteration of the event loop are sent to each thread as one batch, through a bounded
 //! channel. The loop never blocks on a channel, so the threads can always deliver their responses. A folder
@@ -27,7 +27,7 @@ use crate::server::LogId;
 const CHANNEL_BATCHES: usize = 64;
 /// The capacity of the response channel.
 const CHANNEL_RESPONSES: usize = 4096;
-/// Beyond this number of logs, logs share threads.
+/// The maximum number of disk threads. If there are more logs than this, they share threads.
 const THREADS_MAX: usize = 8;
 
 /// A request to the thread of a log.
@@ -114,7 +114,8 @@ pub(super) struct Disk {
 #[derive(Debug)]
 struct DiskThread {
     requests: Arc<Sender<Vec<Request>>>,
-    /// Requests not yet sent to the thread. The agents bound their number.
+    /// Requests not yet sent to the thread. The agents limit how many requests they have pending, so this
+    /// list is bounded.
     backlog: Vec<Request>,
     handle: JoinHandle<()>,
 }

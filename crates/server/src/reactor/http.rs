@@ -1,4 +1,4 @@
-//! HTTP for agents: their server ports, and their outgoing requests ([`fetch`]).
+//! HTTP for agents: the ports on which they serve it, and their outgoing requests ([`fetch`]).
 //!
 //! The event loop opens the ports and accepts connections, then hands each connection to the HTTP thread
 //! ([`thread`]). That thread starts when an agent first opens an HTTP port, so servers without HTTP use no
@@ -58,8 +58,8 @@ const HELD_BYTES_SLOW: usize = 1024 * 1024;
 /// The event loop's side of all HTTP ports.
 #[derive(Debug)]
 pub(super) struct Http {
-    // Dropped before `thread`: pending requests then fail and streaming responses are aborted, so the thread
-    // can exit.
+    // These two fields are dropped before `thread`: pending requests then fail and streaming responses are
+    // aborted, so the thread can exit.
     ports: BTreeMap<ListenerId, HttpPort>,
     replies: BTreeMap<Exchange, Reply>,
     thread: HttpThread,
@@ -201,7 +201,7 @@ impl Threads {
         Ok(Fetches::new(self.start_http()?.thread.runtime(), waker))
     }
 
-    /// Records that a port has pending connections. Returns `false` if `listener` is not an HTTP port.
+    /// Notes that a port has pending connections. Returns `false` if `listener` is not an HTTP port.
     pub(super) fn mark_http_ready(&mut self, listener: ListenerId) -> bool {
         self.http.as_mut().is_some_and(|http| http.mark_ready(listener))
     }

@@ -53,7 +53,7 @@ impl<D: Copy + Debug> Listener<D> {
         self.listener.local_addr()
     }
 
-    /// Records that connections are pending.
+    /// Notes that connections are pending.
     pub(super) fn mark_ready(&mut self) {
         self.ready = true;
     }

@@ -160,7 +160,8 @@ impl Host {
 }
 
 impl Resolver {
-    /// Starts to look up a host, unless that was done recently.
+    /// Starts to look up the host `name`, unless that was done recently. `ip` is the placeholder address that
+    /// stands for the name.
     fn refresh(&mut self, ip: IpAddr, name: Arc<str>, now: Time, waker: &Arc<Waker>) -> &mut Host {
         let host = self.hosts.entry(ip).or_insert_with(|| Host::new(name));
         if self.running < LOOKUPS_MAX && host.is_due(now) {

@@ -117,5 +117,5 @@ impl Reactor {
     }
 }
 
-/// The error if the box has no certificate.
+/// The error if TLS is requested but the server has no certificate.
 pub(super) const NO_CREDENTIALS: &str = "this box has no certificate: add \"tls\" to its settings";

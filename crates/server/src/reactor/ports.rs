@@ -68,7 +68,7 @@ impl Ports {
         self.encrypted.contains(&listener)
     }
 
-    /// Records that a port is readable. Returns `false` if `listener` is not one of these ports.
+    /// Notes that a port is readable. Returns `false` if `listener` is not one of these ports.
     pub(super) fn mark_ready(&mut self, listener: ListenerId) -> bool {
         if let Some(port) = self.connections.get_mut(&listener) {
             port.mark_ready();

@@ -1,4 +1,4 @@
-//! One TCP connection of the reactor, and its readiness state.
+//! One TCP connection of the reactor (the event loop), and its readiness state.
 //!
 //! Events are edge-triggered, so each socket remembers whether it is readable, whether it is writable, and
 //! whether the peer has closed.
@@ -66,7 +66,7 @@ pub(super) struct Socket {
     peer: Option<SocketAddr>,
     phase: Phase,
     tls: Option<Box<Session>>,
-    /// Whether the connection is in the ready list.
+    /// Whether the connection is in the ready list, the reactor's list of connections to read from.
     ready: bool,
     /// The peer has closed, so reading must continue after a short read to see the end of the stream.
     read_closed: bool,
@@ -144,7 +144,7 @@ impl Socket {
         self.unanswered_since.get_or_insert(now);
     }
 
-    /// Records that the peer has sent data or acknowledged everything.
+    /// Notes that the peer has sent data or acknowledged everything.
     pub(super) fn record_response(&mut self) {
         self.unanswered_since = None;
     }
@@ -240,7 +240,7 @@ impl Socket {
         self.phase == Phase::Open && !std::mem::replace(&mut self.ready, true)
     }
 
-    /// Records that the socket has been drained.
+    /// Notes that the socket has no more bytes to read.
     pub(super) fn mark_drained(&mut self) {
         self.ready = false;
     }

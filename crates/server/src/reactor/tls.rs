@@ -78,7 +78,8 @@ impl Session {
         Ok(())
     }
 
-    /// Moves plaintext out of the rustls connection, which accepts no more input until it is drained.
+    /// Moves plaintext out of the rustls connection, which accepts no more input until its plaintext has been
+    /// read.
     fn decrypt(&mut self) {
         let mut reader = self.connection.reader();
         while let Ok(part) = reader.fill_buf()
@@ -277,7 +278,7 @@ mod tests {
         }
     }
 
-    /// Creates server 0 of a two-server grid with encrypted links, and its reactor.
+    /// Creates server 0 of a two-server lab with encrypted links, and its reactor.
     fn encrypted_server() -> (Reactor, Server) {
         let addresses = ListenAddresses { links: (Ipv4Addr::LOCALHOST, 0).into(), masters: None };
         let mut reactor = Reactor::new(&addresses).expect("some port is free");

@@ -40,8 +40,8 @@ impl Reactor {
             self.settle(server);
         }
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
-        // The last read of a TLS handshake may include the first request. Events are edge-triggered, so none
-        // would follow for those bytes.
+        // The last read of a TLS handshake may include the first request. Events are edge-triggered, so no
+        // further event would report those bytes. Mark the connection as ready anyway.
         if socket.note(event) || (may_have_buffered && socket.mark_ready()) {
             self.ready.push_back(conn);
         }
@@ -155,8 +155,9 @@ impl Reactor {
     /// After a write error, keeps reading the connection to its end before closing it.
     fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
-        // A master (a client that sends commands) is not read while its replies are unsent. This one can no
-        // longer receive its replies, so it would never be read again.
+        // Close the connection now if it has ended or is paused. A master (a client that sends commands) is
+        // paused while its replies are unsent. A broken connection can no longer receive replies, so it would
+        // never be read again.
         let now = Time::since_start(self.started.elapsed());
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);

@@ -14,12 +14,12 @@ use super::outputs::ConnId;
 
 /// The size limit of the inbox, which queues messages between agents on the same server.
 const INBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Above this inbox size, sessions that are attached to agents are paused.
+/// Above this inbox size, the server stops reading from the clients that send commands to its agents.
 const INBOX_BYTES_BACKLOGGED: usize = 1024 * 1024;
 /// The memory overhead of an inbox entry.
 const ENTRY_BYTES: usize = 96;
 
-/// An agent with the state that its host keeps for it.
+/// An agent with the state that the server keeps for it.
 pub(super) struct Hosted {
     pub(super) agent: Box<dyn ErasedAgent>,
     /// Whether the agent has received its first input, `Start`.
@@ -58,8 +58,8 @@ pub(super) enum QueuedInput {
     Network(NetworkOutcome),
 }
 
-/// The result of a network request that was known immediately. It is queued because the agent's outputs were
-/// still being executed.
+/// The result of a network request, if it is known immediately. It is queued rather than delivered, because
+/// at that point the agent's outputs are still being executed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NetworkOutcome {
     /// The port shares a listener that is already open.
@@ -79,7 +79,7 @@ pub(super) struct HostedAgents {
     deadlines: BTreeSet<(Time, Peer)>,
     inbox: VecDeque<(Peer, QueuedInput)>,
     inbox_bytes: usize,
-    /// The sequence number of the first inbox entry. That entry is never stale.
+    /// The sequence number of the first inbox entry. That entry is never stale (see `removed`).
     inbox_first: u64,
     /// For each removed agent, the sequence number of the first entry after its removal. Earlier entries to
     /// or from that agent are stale. They are skipped lazily, because scanning the inbox on each removal
@@ -141,21 +141,21 @@ impl HostedAgents {
         Some((to, queued))
     }
 
-    /// Records that an agent may owe a reply to a command.
+    /// Notes that an agent may owe a reply to a command.
     pub(super) fn expect_reply(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.insert(request);
         }
     }
 
-    /// Records that an agent no longer owes this reply.
+    /// Notes that an agent no longer owes this reply.
     pub(super) fn clear_reply(&mut self, peer: Peer, request: Request) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.remove(&request);
         }
     }
 
-    /// Cancels all replies that an agent owes to a session that has ended.
+    /// Cancels all replies that an agent owes to a session (a client's connection) that has ended.
     pub(super) fn clear_replies(&mut self, peer: Peer, session: Session) {
         if let Some(hosted) = self.agents.get_mut(&peer) {
             hosted.owed.retain(|request| request.session != session);
@@ -206,12 +206,12 @@ impl HostedAgents {
         due
     }
 
-    /// The earliest deadline of any agent. Immediate if the inbox is not empty.
+    /// The earliest deadline of any agent. If the inbox is not empty, returns a time that is already due.
     pub(super) fn deadline(&self) -> Option<Time> {
         if self.inbox.is_empty() { self.deadlines.first().map(|(at, _)| *at) } else { Some(Time::ZERO) }
     }
 
-    /// Whether more inputs are queued than one or two iterations of the event loop can deliver.
+    /// Whether the inbox holds too many inputs to deliver in one or two iterations of the event loop.
     pub(super) fn is_backlogged(&self) -> bool {
         self.inbox_bytes > INBOX_BYTES_BACKLOGGED
     }

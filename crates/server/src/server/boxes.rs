@@ -60,7 +60,7 @@ pub struct BoxSetup<R = Registry> {
     pub configuration: Configuration,
     /// The agent types.
     pub registry: R,
-    /// The seed of all random choices of this box, except for keys.
+    /// The seed of all random choices of this box, except for cryptographic keys.
     pub seed: u64,
     /// The secret from which the agents' keys are derived: 32 random bytes from the operating system. `None`
     /// for deterministic runs, in which everything must depend on the seed.
@@ -96,9 +96,9 @@ pub(super) struct BoxRole {
     directory: Directory,
     /// The other boxes and their local ids.
     boxes: BTreeMap<BoxAddress, ServerId>,
-    /// The agent to which each session is attached.
+    /// The agent to which each session (a connection that sends commands) is attached.
     attached: BTreeMap<ConnId, Peer>,
-    /// On a lab server, the agent to which all masters are attached.
+    /// If this box runs a lab, the agent to which all masters (the lab's test drivers) are attached.
     lab: Option<LabMasters>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
@@ -112,8 +112,8 @@ pub(super) struct BoxRole {
     secret: Option<Secret>,
     calendar: Calendar,
     frames_dropped: u64,
-    /// Frames dropped because their destination agent, or the box of another log member, had not started yet.
-    /// Not included in `frames_dropped`.
+    /// Frames dropped because their destination agent had not started yet, or because the link to its box was
+    /// missing for a reason that `NOT_REACHED` covers. Not included in `frames_dropped`.
     frames_early: u64,
     /// The number of range scans requested by agents whose log stores no rows (the key-value pairs of a
     /// snapshot).
@@ -201,8 +201,9 @@ impl BoxRole {
     }
 }
 
-/// Reasons for dropping a message that are normal during startup. `NOT_REACHED` also covers messages between
-/// log members, which retransmit them.
+/// Reasons for dropping a message that cause no warning, because they are normal during startup.
+/// `NOT_REACHED` is also used after startup for messages between members of a replicated log, because members
+/// retransmit them.
 const NOT_STARTED: &str = "the agent has not started yet";
 const NOT_REACHED: &str = "there is currently no link to the destination box";
 
@@ -368,8 +369,8 @@ impl Role for BoxRole {
             QueuedInput::NotCommitted { record, why } => {
                 core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
             }
-            // These were requested while the log was being read. An agent that still needs the result asks
-            // again.
+            // These were requested while the log was being replayed, before the agent started, so they are
+            // dropped. An agent that still needs the result asks again.
             QueuedInput::Barrier { .. } | QueuedInput::Rows { .. } if !hosted.started => {}
             QueuedInput::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
             QueuedInput::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),

@@ -14,15 +14,15 @@ use crate::chatroom::Chatroom;
 pub(super) const CHATROOM: Peer = Peer(u32::MAX);
 
 impl<R: Role> Core<R> {
-    /// Hosts the chat room of server `own`. Labs compare whole logs, so by default a full log rejects new
-    /// messages. With `evicts`, it evicts its oldest messages instead.
+    /// Hosts the chat room of server `own`. By default a full message log rejects new messages, because the
+    /// lab's tests compare whole logs. With `evicts`, it evicts its oldest messages instead.
     pub(super) fn host_chatroom(&mut self, own: ServerId, log_bytes_max: usize, evicts: bool) {
         let new = if evicts { Chatroom::dropping_oldest } else { Chatroom::new };
         self.agents.insert(CHATROOM, <dyn ErasedAgent>::of(new(msg_prefix(own), log_bytes_max)));
         self.agents.post(CHATROOM, QueuedInput::Start);
     }
 
-    /// The chat room's counters. Empty on a box.
+    /// The chat room's counters. Empty on a server that has no chat room.
     pub(super) fn chatroom_counters(&self) -> Vec<(&'static str, u64)> {
         self.agents.get(CHATROOM).map(|hosted| hosted.agent.counters()).unwrap_or_default()
     }

@@ -40,7 +40,8 @@ pub(super) enum Stage {
     Flushing,
 }
 
-/// An agent's connection to a client or to a server outside the grid.
+/// An agent's own connection to a client or to another server, as opposed to a link between two servers of
+/// the same system.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) agent: Peer,
@@ -59,7 +60,7 @@ pub(super) struct Connection {
     pub(super) received_at: Time,
     /// When the peer last accepted data, or when the queue became non-empty.
     progress_at: Time,
-    /// The deadline for reaching the next stage, after which the connection is closed.
+    /// The deadline for reaching the next stage. The connection is closed if it misses the deadline.
     limit: Option<Time>,
     /// The memory usage at the last measurement.
     held_bytes: usize,
@@ -146,7 +147,7 @@ impl Connections {
         outcome
     }
 
-    /// Registers a port that the host has already opened. Returns its listener id.
+    /// Registers a port that the host (the event loop) has already opened. Returns its listener id.
     pub(super) fn adopt(
         &mut self,
         agent: Peer,
@@ -347,14 +348,14 @@ impl Connections {
         self.limits.first().map(|(at, _)| *at)
     }
 
-    /// Records that the host has taken `conn` from the list of connections to flush.
+    /// Notes that the host has taken `conn` from the list of connections to flush.
     pub(super) fn clear_touched(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.touched = false;
         }
     }
 
-    /// Records that a write to `conn` would have blocked.
+    /// Notes that a write to `conn` would have blocked.
     pub(super) fn mark_write_blocked(&mut self, conn: ConnId) {
         if let Some(connection) = self.by_id.get_mut(&conn) {
             connection.write_blocked = true;

@@ -111,7 +111,7 @@ pub(super) trait Role: Sized {
         core.deliver(agent, Input::Outside(event), now);
     }
 
-    /// Whether the host may read from an agent's connection now.
+    /// Whether the event loop may read from an agent's connection now.
     fn may_read(_core: &Core<Self>, _conn: ConnId, _now: Time) -> bool {
         true
     }
@@ -119,7 +119,7 @@ pub(super) trait Role: Sized {
     /// Executes an agent's output. The core handles replies and notes itself.
     fn execute(core: &mut Core<Self>, agent: Peer, output: Output<AgentBytes>, now: Time);
 
-    /// Delivers an input from the inbox to an agent.
+    /// Delivers an input from the inbox (the server's queue of inputs) to an agent.
     fn deliver_queued(core: &mut Core<Self>, agent: Peer, queued: QueuedInput, now: Time);
 
     /// Handles the role's timers that are due at `now`.
@@ -184,8 +184,8 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Delivers an input to an agent and executes its outputs. Outputs after one that stops the process are
-    /// discarded.
+    /// Delivers an input to an agent and executes its outputs. If an output stops the process, the remaining
+    /// outputs are discarded.
     pub(super) fn deliver(&mut self, agent: Peer, input: Input<'_, AgentBytes>, now: Time) {
         if self.ending {
             return;
@@ -277,7 +277,8 @@ impl<R: Role> Core<R> {
         self.links.timeout(now, &mut self.outputs);
         self.handle_link_events(now);
         for agent in self.agents.due(now) {
-            // Log replay may have set a deadline before the agent started. Starting the agent sets it again.
+            // Skip agents that have not started: replaying an agent's log may already have set its deadline.
+            // The timer is not lost, because starting the agent sets it again.
             if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
                 self.deliver(agent, Input::Timeout, now);
             }
@@ -317,7 +318,7 @@ impl<R: Role> Core<R> {
 
 /// Commands from masters.
 impl<R: Role> Core<R> {
-    /// Executes the commands from one read, in order.
+    /// Executes, in order, the commands that arrived in one read from a master's connection.
     pub(super) fn command(&mut self, batch: &mut Batch<'_>, now: Time) {
         while !self.ending && batch.may_continue() {
             let agent = self.role.agent_of_session(batch.conn());

@@ -35,7 +35,8 @@ pub(super) enum Stage {
         /// Everything that was received so far.
         received: Vec<u8>,
     },
-    /// The peer is identified, but its previous link must be drained first.
+    /// The peer is identified, but its previous link must first be drained (read to the end of the data that
+    /// has arrived).
     Waiting {
         peer: ServerId,
         /// Everything that was received so far.
@@ -59,7 +60,7 @@ pub(super) struct Link {
     /// When the send queue last made progress.
     pub(super) last_progress: Time,
     pub(super) up_since: Option<Time>,
-    /// The deadline for reaching the next stage, after which the link is closed.
+    /// The deadline for reaching the next stage. The link is closed if it misses the deadline.
     pub(super) deadline: Option<Time>,
     /// The connection's name in traces, the same at both ends. Empty if tracing is off.
     pub(super) label: String,
@@ -173,7 +174,7 @@ impl Link {
     }
 
     /// Buffers the bytes of an unidentified link. Returns the first line, without its newline, once it is
-    /// complete. Fails if the other side is not a server.
+    /// complete. Fails if the bytes are a TLS handshake, or if the line is too long.
     pub(super) fn receive_first_line(&mut self, bytes: &[u8]) -> Result<Option<&[u8]>, LineError> {
         let Stage::Unidentified { received } = &mut self.stage else { return Ok(None) };
         received.extend_from_slice(bytes);
@@ -222,7 +223,7 @@ impl Link {
         self.reader = Some(reader);
     }
 
-    /// Records that something other than a ping was queued.
+    /// Notes that something other than a ping was queued.
     pub(super) fn note_sent(&mut self) {
         self.pings.sent_since_tick = true;
     }

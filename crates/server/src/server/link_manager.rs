@@ -1,7 +1,7 @@
 //! Manages all links of one server: dials peers, identifies connections and detects failures.
 //!
-//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers, clients and networks
-//! do. Detect within a second that a peer has stopped responding.
+//! **Problem.** Keep exactly one link to every other server of the grid (the whole system), whatever peers,
+//! clients and networks do. Detect within a second that a peer has stopped responding.
 //!
 //! **State.** A table of peers, each with at most one link that is up; the connections; and the scheduled
 //! dials.
@@ -9,8 +9,8 @@
 //! **Invariants.**
 //! - In each pair of servers, the one with the larger id dials. A connection in that direction is
 //!   *canonical*. A link is up only after the peer's first line. If there are two connections to a peer, the
-//!   newest canonical one is kept. The old one is drained before the new one comes up, and its unsent data is
-//!   lost.
+//!   newest canonical one is kept. Before it comes up, the old one is drained: the data that has arrived on
+//!   it is read, and its unsent data is lost.
 //! - A silent peer is suspected: it does not count as alive, but it keeps its connection and its bounded
 //!   queue. Only a closed connection or a full queue ends a link.
 //! - A server always reads from all its peers, because two servers that stop reading from each other would
@@ -45,8 +45,9 @@ use super::queue::OutQueue;
 
 /// How long an accepted connection may take to send its first line.
 const INBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a dialled server may take to send its first line. This is longer because the kernel still accepts
-/// connections for a frozen process.
+/// How long a dialled server may take to send its first line. This is longer than the inbound timeout because
+/// the server may be frozen: its kernel still accepts the connection, but the line comes only when it
+/// resumes.
 const OUTBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of the link manager.
@@ -54,7 +55,7 @@ const OUTBOUND_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct LinkSettings {
     /// The members of the grid.
     pub roster: Roster,
-    /// The heartbeat interval. It is doubled while other traffic flows.
+    /// The heartbeat interval. While a link carries other traffic, every second heartbeat is skipped.
     pub heartbeat: Duration,
     /// A peer is suspected after being silent for this long.
     pub silence_max: Duration,
@@ -417,8 +418,8 @@ impl LinkManager {
                 {
                     continue;
                 }
-                // On a dialled connection, keep pinging: a frozen server reads the first line when it
-                // resumes.
+                // On a dialled connection, keep pinging: the server may be frozen, and will read the pings
+                // when it resumes.
                 Stage::Unidentified { .. } => link.direction == Direction::Accepted,
                 Stage::Connecting | Stage::Waiting { .. } => continue,
             };

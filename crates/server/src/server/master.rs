@@ -2,9 +2,9 @@
 //! replies are sent in the order of the commands.
 //!
 //! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its
-//! unread replies are bounded, because its commands are not read while too many replies are queued.
-//! `broadcast` has no reply, not even an error, because the lab's test driver would mistake it for the reply
-//! to its next command. All other lines get a reply, even those that are too long.
+//! unread replies are bounded, because its commands are not read while too many replies are queued. The
+//! `broadcast` command has no reply, not even an error, because the lab's test driver would mistake any reply
+//! for the reply to its next command. All other lines get a reply, even those that are too long.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -154,7 +154,7 @@ impl Masters {
         }
     }
 
-    /// Records that the host has sent `written` reply bytes. Passes any commands that this unblocks to
+    /// Notes that the event loop has sent `written` reply bytes. Passes any commands that this unblocks to
     /// `handle`.
     pub(super) fn wrote(&mut self, conn: ConnId, written: usize, handle: &mut impl FnMut(&mut Batch<'_>)) {
         let Some(master) = self.by_conn.get_mut(&conn) else { return };
@@ -182,7 +182,7 @@ impl Masters {
         master.replies.say(line)
     }
 
-    /// Records that the master has closed its sending half. It may still read.
+    /// Notes that the master has closed its sending half. It may still read.
     pub(super) fn ended(&mut self, conn: ConnId) {
         if let Some(master) = self.by_conn.get_mut(&conn) {
             master.ended = true;
@@ -358,7 +358,7 @@ impl<'a> Batch<'a> {
         !self.rest.is_empty() && self.replies.may_continue()
     }
 
-    /// Offers an agent the remaining lines, or only the first with `only_one`. Call [`Batch::took`]
+    /// Offers an agent the remaining lines, or just the first line if `only_one` is set. Call [`Batch::took`]
     /// afterwards.
     pub(super) fn offer<'t>(&'t self, taken: &'t Taken, only_one: bool) -> Commands<'t> {
         let first = memchr::memchr(b'\n', self.rest).filter(|_| only_one);

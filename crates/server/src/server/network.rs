@@ -55,7 +55,7 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Closes a connection at its agent's request, after flushing its queue.
+    /// Closes a connection at its agent's request, after flushing the send queue.
     pub(super) fn hang_up(&mut self, agent: Peer, conn: Conn, now: Time) {
         let conn = conn_id(conn);
         let theirs = |connection: &&Connection| connection.agent == agent && connection.stage == Stage::Open;
@@ -74,8 +74,8 @@ impl<R: Role> Core<R> {
         self.connections.set_stage(conn, Stage::Ending, Some(now + CLOSE_TIMEOUT));
     }
 
-    /// Closes a connection whose queue is too long. The agent's event is queued, because its outputs are
-    /// still being executed.
+    /// Closes a connection whose queue is too long. The `Closed` event is queued rather than delivered,
+    /// because the agent's outputs are still being executed.
     fn drop_connection(&mut self, conn: ConnId, why: Why) {
         self.count_overloaded(conn);
         let Some(connection) = self.connections.remove(conn) else { return };
@@ -167,7 +167,7 @@ impl<R: Role> Core<R> {
         self.deliver_event(agent, NetworkEvent::Opened { conn: conn_of(conn), by, peer }, now);
     }
 
-    /// Reads the port name from the first bytes of a connection on a shared listener.
+    /// On a listener that several ports share, reads the port's name from the first bytes of a connection.
     fn name_port(&mut self, conn: ConnId, bytes: &mut &[u8], now: Time) {
         let Some((listener, name)) =
             self.connections.get_mut(conn).and_then(|connection| connection.naming.as_mut())
@@ -225,7 +225,7 @@ impl<R: Role> Core<R> {
             return;
         };
         connection.received_at = now;
-        // Take the cutter out of the connection while its frames are handled, since they borrow from it.
+        // The frames borrow from `cutter`, so take it out of the connection while they are handled.
         let (agent, Some(mut cutter)) = (connection.agent, connection.cutter.take()) else { return };
         while !bytes.is_empty() && self.connections.is_open(conn) {
             match cutter.cut(&mut bytes) {
@@ -283,7 +283,7 @@ impl<R: Role> Core<R> {
         self.deliver_event(connection.agent, event, now);
     }
 
-    /// Records that the host has sent `written` bytes from a connection's queue.
+    /// Notes that the host has sent `written` bytes from a connection's queue.
     pub(super) fn connection_wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         connection.advance(written, now);

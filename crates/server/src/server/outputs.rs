@@ -38,10 +38,10 @@ pub enum Action {
     Close(ConnId),
     /// Shut down the sending half of the connection, whose queue is empty. Keep reading.
     Finish(ConnId),
-    /// Kill the process without closing connections gracefully. A master (a client that sends commands) has
-    /// sent `crash`.
+    /// Kill the process without closing connections gracefully, because a master (a client that sends
+    /// commands) has sent `crash`.
     Crash,
-    /// Shut the process down gracefully. A control session has sent `stop`.
+    /// Shut the process down gracefully, because an operator has sent `stop` or an agent has asked to stop.
     Stop,
     /// Open a log in the folder `name`, a relative path. Then call `store_recovered` or `log_failed`.
     OpenStore {
@@ -52,7 +52,7 @@ pub enum Action {
         /// moved into the folder.
         former: Option<String>,
     },
-    /// Write to a log, preserving the order of these actions. Call `store_stored` when the write is durable,
+    /// Write to a log, after all earlier writes. Call `store_stored` when the write is durable,
     /// or `log_failed`. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
     /// Read from a log, after all earlier writes. Call `store_found` if the request has a result.
@@ -137,14 +137,14 @@ impl Outputs {
         self.actions.push_back(action);
     }
 
-    /// Records that `conn` has new data to send.
+    /// Notes that `conn` has new data to send.
     pub fn touch(&mut self, conn: ConnId) {
         if self.touched.back() != Some(&conn) {
             self.touched.push_back(conn);
         }
     }
 
-    /// Records that the agent connection `conn` has new data to send. Do not call this again for `conn` until
+    /// Notes that the agent connection `conn` has new data to send. Do not call this again for `conn` until
     /// the host has taken the entry.
     pub fn touch_outside(&mut self, conn: ConnId) {
         self.touched_outside.push_back(conn);

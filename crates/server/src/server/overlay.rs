@@ -1,14 +1,16 @@
-//! The role of an overlay member: a chat room whose messages travel over a sparse graph instead of a full
-//! mesh.
+//! The role of an overlay member: a server that hosts a chat room, and sends its messages over a sparse graph
+//! of servers (the overlay) instead of a full mesh.
 //!
-//! It hosts the same chat room as a lab server, plus an overlay node that provides membership, broadcast and
-//! the table of live servers. The node's links are managed like an agent's connections, not by the link
-//! manager. Lines that the chat room sends to everyone become a broadcast, and a received broadcast becomes
-//! lines for the chat room.
+//! The chat room is the same as on a lab server. Next to it runs the *node*, which implements the overlay:
+//! membership, broadcast and the table of live servers. The node itself opens and closes the links to its
+//! neighbours, so the server treats them like an agent's connections and does not use its link manager. Lines
+//! that the chat room sends to everyone become a broadcast, and a received broadcast becomes lines for the
+//! chat room.
 //!
-//! Other programs can send commands to the server's master port (see `commands`) to join the overlay, list
-//! the neighbours, subscribe to events with `watch`, and send messages. Subscribed sessions receive neighbour
-//! changes and broadcasts in the order in which they happened.
+//! Other programs can connect to the server's command port and send commands (see `commands`) to join the
+//! overlay, list the neighbours, subscribe to events with `watch`, and send messages. Each such connection is
+//! a *session*. Subscribed sessions receive neighbour changes and broadcasts in the order in which they
+//! happened.
 
 mod commands;
 mod contacts;
@@ -41,7 +43,7 @@ use super::settings::Settings;
 /// Everything needed to create an overlay member.
 #[derive(Clone, Debug)]
 pub struct OverlaySetup {
-    /// The server's id and the size of the grid.
+    /// The server's id and the total number of servers.
     pub grid: Grid,
     /// The address at which other servers reach this one. It also identifies the server.
     pub address: BoxAddress,
@@ -61,13 +63,13 @@ pub(super) struct OverlayRole {
     grid: Grid,
     address: BoxAddress,
     node: OverlayNode,
-    /// The listener for links, which the host has already opened.
+    /// The listener for links, which the event loop has already opened.
     listener: Option<ListenerId>,
     /// The names of links in traces.
     link_labels: BTreeMap<BoxAddress, String>,
     /// The contacts given at startup.
     first_contacts: Vec<BoxAddress>,
-    /// The timeout of the node's requests.
+    /// How long the node waits for a response from another server.
     timeout: Duration,
     joins: JoinQueue,
     absent: Absent,
@@ -90,7 +92,7 @@ const NODE: Peer = Peer(u32::MAX - 1);
 const OVERLAY: &str = "ovid server";
 
 /// The number of bytes by which a broadcast may exceed the maximum line length. A broadcast carries all lines
-/// from one read, and the first of them may have begun in the previous read.
+/// from one read of a session, and the first of them may have begun in the previous read.
 const BATCH_BYTES: usize = 128 << 10;
 /// The number of bytes by which a frame may exceed the maximum broadcast size. Neighbours retransmit several
 /// missed broadcasts in one frame.
@@ -241,8 +243,8 @@ impl Core<OverlayRole> {
         result
     }
 
-    /// Runs `act` on the node and executes the node's requests. Its events stay queued until after the next
-    /// input.
+    /// Runs `act` on the node and executes the node's requests. Unlike `with_node`, it does not handle the
+    /// node's events: they stay queued until the next call of `with_node`.
     fn with_node_deferring_events<T>(&mut self, now: Time, act: impl FnOnce(&mut OverlayNode) -> T) -> T {
         let result = act(&mut self.role.node);
         self.trace_node(now);

@@ -1,4 +1,5 @@
-//! The send queue of one connection. Many queues may share the same buffer.
+//! The send queue of one connection. It holds reference-counted byte slices (parts), so many queues may share
+//! the same buffer.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -17,8 +18,8 @@ const PART_BYTES: usize = 96;
 #[derive(Debug, Default)]
 pub struct OutQueue {
     parts: VecDeque<Bytes>,
-    /// Short parts at the end of the queue, copied into one buffer, so that the replies to one read form one
-    /// part.
+    /// Short parts at the end of the queue, copied into one buffer, so that the replies to a batch of
+    /// commands form one part.
     tail: BytesMut,
     bytes: usize,
 }

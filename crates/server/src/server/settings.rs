@@ -9,13 +9,13 @@ use super::link_manager::{LinkSettings, Roster};
 /// The settings common to all server roles.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The settings of the links.
+    /// The settings of the links (the connections between the servers of one system).
     pub links: LinkSettings,
     /// How replies to masters (clients that send commands) are framed.
     pub reply_framing: ReplyFraming,
     /// How many masters may be connected at a time.
     pub masters_max: usize,
-    /// The maximum number of agent connections to clients and to servers outside the grid.
+    /// The maximum number of agent connections to clients and to other servers. Links do not count.
     pub connections_max: usize,
     /// Whether events are kept for [`Server::next_event`](super::Server::next_event).
     pub tracing: bool,

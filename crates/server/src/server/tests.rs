@@ -28,7 +28,8 @@ fn settings(roster: Roster) -> Settings {
     }
 }
 
-/// Creates the box 127.0.0.1:4000 with the agent `a`. The agent `b` is on 127.0.0.1:4001.
+/// Creates a box (a server that hosts agents) at 127.0.0.1:4000, with the agent `a`. The agent `b` is on
+/// 127.0.0.1:4001.
 fn a_box(masters_max: usize) -> Server {
     let address = "127.0.0.1:4000".parse().expect("valid");
     let registry = Registry::from(ovid::agent::Registry::builtin());
@@ -68,7 +69,7 @@ fn a_control_session_can_stop_a_box_while_a_link_is_congested() {
     assert!(std::iter::from_fn(|| server.next_action()).any(|action| action == Action::Stop));
 }
 
-/// An agent that sends one message before it stops the host, and one after.
+/// An agent that sends one message, stops its server, and then tries to send another.
 struct Ending;
 
 impl Agent for Ending {

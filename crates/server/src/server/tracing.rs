@@ -14,7 +14,7 @@ use super::outputs::ConnId;
 /// Replies are truncated to this length in the trace.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The events that the host has not collected yet.
+/// The trace events that the event loop has not collected yet.
 #[derive(Debug)]
 pub(super) struct Tracing {
     /// The name of this server, or `None` if tracing is off.

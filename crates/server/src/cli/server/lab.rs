@@ -21,7 +21,8 @@ use crate::server::{BoxSetup, ExperimentSetup};
 pub struct Lab {
     /// The agent type of the servers, which is also the name of the lab.
     pub servers: &'static str,
-    /// The agent type of the clients, if the lab has client processes that also take commands.
+    /// The agent type of the clients, if the lab has client processes. Like the servers, they take commands
+    /// from the test driver.
     pub clients: Option<&'static str>,
 }
 

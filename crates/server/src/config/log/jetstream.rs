@@ -1,5 +1,5 @@
 //! The `jetstream` table in the `log` attribute. It refers to secrets only through environment variables,
-//! because configurations are displayed and sent between boxes.
+//! because configurations are displayed and sent between servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,8 +116,8 @@ impl JetStreamChoice {
     }
 }
 
-/// Fills in a missing `members` with all agents that use the same stream, and checks that no two logs share a
-/// stream.
+/// If a log has no `members` list, fills it with all agents that use the same stream, and checks that no two
+/// logs share a stream.
 pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration
         .agents

@@ -29,7 +29,7 @@ pub(super) struct Reader<'a> {
     common: Common,
 }
 
-/// The aliases of each field, normalized. The first is the documented name.
+/// The accepted names of each field, in lower case and without `-` or `_`. The first is the documented name.
 const GROUP_TAG: [&str; 4] = ["grouptag", "group", "tag", "clustertag"];
 const SECRET: [&str; 2] = ["secret", "secretkey"];
 const CLUSTER_SECRET: [&str; 1] = ["clustersecret"];
@@ -155,7 +155,8 @@ impl<'a> Reader<'a> {
         Some(url)
     }
 
-    /// The `log` field, if it names a log engine. Other programs may use that key for something else.
+    /// The `log` field, if it selects JetStream. Otherwise it is ignored, because other programs may use that
+    /// key for something else.
     pub(super) fn log(&mut self, root: &Node) -> serde_json::Map<String, serde_json::Value> {
         let Some(log) = find(root.members().unwrap_or_default(), &LOG) else { return serde_json::Map::new() };
         if log.node.member("jetstream").is_none() {
@@ -166,8 +167,8 @@ impl<'a> Reader<'a> {
         log.as_object().cloned().unwrap_or_default()
     }
 
-    /// The `backup` attribute for all servers. The log is named after the cluster, so that clusters can share
-    /// a bucket.
+    /// The `backup` attribute for all servers. The backup is named after the cluster, so that clusters can
+    /// share a bucket.
     pub(super) fn backup(&mut self, root: &Node, group_tag: &str) -> Option<serde_json::Value> {
         let member = find(root.members()?, &[BACKUP_ATTR])?;
         let value = member.node.json(self.line_index, &mut vec![member.name.clone()], &mut self.findings);

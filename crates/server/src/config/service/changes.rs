@@ -32,7 +32,8 @@ impl Configuration {
     }
 
     /// Fails if a service would lose access to its data under the configuration `new`. `log_of` returns the
-    /// log status of a running member, if known. `runs` returns whether a box is known to be running.
+    /// log status of a running member, if known. `runs` returns whether a box (server process) is known to be
+    /// running.
     pub fn check_change(
         &self,
         new: &Self,
@@ -148,13 +149,15 @@ fn check_holders(
         (Some(log), Some(_)) if log.leader.is_some() => voters_of(log),
         _ => return Ok(()),
     };
-    // A box that hosts only a standby knows the configured voters but not the actual ones. A configured voter
-    // whose box is not running may never have received the log.
+    // This box knows the actual voters only if it hosts an active member. If it hosts only a standby,
+    // `holders` is a guess from the configured voters. A configured voter whose box is not running may never
+    // have received the log, so it may be removed.
     let is_guessed = goal.is_some() && log.is_none() && !is_on_jetstream;
     let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
         members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
     };
-    // If this box missed a configuration, `before` lacks some voters.
+    // If this box missed a configuration, `before` lacks some voters. Such a voter counts as staying if
+    // `after` has it.
     let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
         // A stopped box may have been moved to the new address together with its data folder.
         (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),

@@ -98,7 +98,7 @@ fn part_of(entry: &Member) -> Option<String> {
     Some(text(&part.node.member("service")?.node)?.to_owned())
 }
 
-/// The boxes that have a front for one service, and the ports to which agents send.
+/// The boxes (server processes) that have a front for one service, and the ports to which agents send.
 struct Fronts {
     boxes: Vec<Option<BoxAddress>>,
     ports: BTreeSet<Port>,
@@ -118,7 +118,8 @@ impl Fronts {
     }
 }
 
-/// Redirects an entry's routes to services so that they target the fronts on the entry's own box.
+/// Rewrites each of an entry's routes that leads to a service, so that it targets the service's front on the
+/// entry's own box.
 fn redirect_to_fronts(
     errors: &mut ErrorList<'_>,
     entry: &mut Member,
@@ -181,7 +182,7 @@ impl Service<'_> {
     }
 
     /// The agents of a shard and their boxes: first the preferred leader, then the other voters, then the
-    /// standbys.
+    /// standbys (members that do not vote and hold no data).
     fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
         let voters = &self.shards[shard];
         // JetStream needs no standbys for a handover, because new members read the stream.

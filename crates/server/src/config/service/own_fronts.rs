@@ -1,9 +1,9 @@
 //! Expands a service that implements its own fronts ([`OwnFronts`]). A front is the proxy between the clients
 //! and the service's shards.
 //!
-//! An attribute of such a service that holds a client address may be a list, with one address per box (server
-//! process). With several shards, the shards' members only keep the log, and clients connect to the front
-//! that runs on each box.
+//! In such a service, an attribute that gives the address for clients may be a list, with one address per box
+//! (server process). With several shards, the shards' members only keep the log, and clients connect to the
+//! front that runs on each box.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -135,6 +135,6 @@ fn with_value(member: &Member, value: Value) -> Member {
     Member { at: member.at, name: member.name.clone(), node: Node::new(member.node.at, value) }
 }
 
-/// The attributes that only members have.
+/// The attributes that the shards' members get, but the fronts do not.
 const MEMBER_ONLY_ATTRS: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
 const PORT: Port = Port(1);

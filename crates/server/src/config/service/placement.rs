@@ -14,7 +14,8 @@ pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Ve
     drain(&mut all, usable);
     let mut leads = vec![0_u32; boxes];
     let shard = |mut positions: Vec<usize>| {
-        // Any member can lead without moving data, so leaders may change when the service grows.
+        // Any member can lead without moving data, so it does no harm if leaders change when the service
+        // grows.
         let leader = (0..positions.len()).min_by_key(|member| leads[positions[*member]]).unwrap_or_default();
         positions.swap(0, leader);
         leads[positions[0]] += 1;
@@ -41,12 +42,13 @@ fn drain(shards: &mut [Vec<usize>], usable: &[bool]) {
 /// The boxes of one shard. Starts with the first `replicas` boxes, then adds the others one at a time.
 fn positions(shard: usize, replicas: usize, boxes: usize) -> Vec<usize> {
     if replicas == 1 {
-        // A shard with a local log cannot move, so it has its own box.
+        // A shard with a single member may have a local log, which cannot move. So each shard has a fixed
+        // box.
         return vec![shard % boxes];
     }
     let mut positions: Vec<usize> = (0..replicas).collect();
     for count in replicas + 1..=boxes {
-        // Of the first n shards, the new box gets n * replicas / count members.
+        // Among the first `n` shards, the box being added gets `n * replicas / count` members in total.
         let members = (shard + 1) * replicas / count;
         if members > shard * replicas / count {
             positions[(members + count) % replicas] = count - 1;

@@ -1,4 +1,4 @@
-//! Expansion of a chat service on several boxes.
+//! Tests how the entry of a chat service on several servers is expanded into agents.
 
 use super::*;
 

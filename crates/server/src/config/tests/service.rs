@@ -1,4 +1,5 @@
-//! Expansion and reconfiguration of services.
+//! Tests how a service entry is expanded into agents on several boxes (server processes), and which changes
+//! to a running service are accepted.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{LogMember, LogStatus};

@@ -1,8 +1,8 @@
 //! One child process with its input, output and timeout.
 //!
-//! The serving thread polls for three events: the input becoming writable, output arriving, and the process
-//! exiting. A second thread reports the exit without reaping the process. The process group id therefore
-//! cannot have been reused when the group is killed.
+//! The thread that runs the command polls for three events: the input becoming writable, output arriving, and
+//! the process exiting. A second thread reports the exit without reaping the process. The process group id
+//! therefore cannot have been reused when the group is killed.
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -148,7 +148,7 @@ impl Process {
         Ok(sources.map(|source| source.is_some() && ready.next().unwrap_or(false)))
     }
 
-    /// Writes as much input as there is room for. A process may close its input without reading it.
+    /// Writes as much input as the pipe accepts. If the process has closed its input, the rest is discarded.
     fn feed(&mut self, unsent: &mut &[u8]) {
         let Some(input) = &mut self.input else { return };
         match input.write(unsent) {

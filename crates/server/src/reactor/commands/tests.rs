@@ -48,7 +48,7 @@ fn a_command_that_takes_too_long_is_killed_with_its_children() {
     let result = ran(&command);
     assert_eq!(result.exit, CommandExit::TimedOut);
     let child = String::from_utf8(result.output.to_vec()).expect("a number");
-    // A zombie process has an empty command line.
+    // The killed child is either gone or a zombie, and a zombie has an empty command line.
     let line = std::fs::read(format!("/proc/{}/cmdline", child.trim())).unwrap_or_default();
     assert!(line.is_empty(), "{child} still runs");
     assert!(started.elapsed() < Duration::from_secs(30));

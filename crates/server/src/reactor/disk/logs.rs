@@ -177,7 +177,7 @@ mod tests {
         };
         assert_eq!((recovered.last, *upto), (Index(0), Lsn(2)));
         assert!(matches!(found, Found::Entries { entries, .. } if entries.len() == 1));
-        // After an invalid write, later requests get no response.
+        // The invalid write gets a failure response, and the write after it gets none.
         let responses = logs.execute(vec![append(7), append(3)]);
         assert!(
             matches!(&responses[..], [Response::Failed { why, .. }] if why.contains("entry 7")),

@@ -1,4 +1,4 @@
-//! The HTTP client for `object_store`.
+//! The HTTP client with which the `object_store` crate reaches S3-compatible storage for backups.
 
 use std::time::Duration;
 
@@ -67,6 +67,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The minimum upload rate, in bytes per second. A slower upload times out.
 const BYTES_PER_S_MIN: u64 = 32 * 1024;
-/// The size limit of a body. A log's storage cannot hold a snapshot row (one key-value pair) larger than
-/// this.
+/// The size limit of a response body. It is large enough for any snapshot row (one key-value pair), because a
+/// log's storage cannot hold a larger row.
 const BODY_BYTES_MAX: usize = 256 << 20;

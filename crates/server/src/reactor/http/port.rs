@@ -1,4 +1,4 @@
-//! The state of an HTTP port that the event loop and the port's connections share.
+//! The state of one HTTP port. It is shared between the event loop and the port's connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -23,7 +23,7 @@ use super::request::{AgentResponse, Call};
 const COMMENT_EVERY: Duration = Duration::from_secs(15);
 const COMMENT: &[u8] = b":\n";
 
-/// Headers that the host sets itself.
+/// Headers that the server sets itself. They are ignored in an agent's response.
 const HOST_HEADERS: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE];
 
 /// The number of invalid headers and status codes that agents have produced.

@@ -9,7 +9,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// How long pending responses may take to be sent at shutdown.
+/// How long the thread waits at shutdown for pending responses to be sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of concurrent DNS lookups.

@@ -49,7 +49,7 @@ impl Datagrams {
         self.socket.local_addr()
     }
 
-    /// Records that the socket is readable.
+    /// Notes that the socket is readable.
     pub(super) fn mark_ready(&mut self) {
         self.ready = true;
     }

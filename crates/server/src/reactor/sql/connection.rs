@@ -50,7 +50,7 @@ impl SqlConnection {
     }
 
     fn begin(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Client> {
-        // The timeouts ensure that a server that freezes during a transaction does not keep its locks.
+        // The timeouts ensure that an ovid server that freezes during a transaction does not keep its locks.
         let begin = format!(
             "BEGIN ISOLATION LEVEL READ COMMITTED {}; SET LOCAL statement_timeout = {}; \
              SET LOCAL idle_in_transaction_session_timeout = '5s'; SET LOCAL jit = off",

@@ -120,13 +120,13 @@ impl Credentials {
         bail!("tls.certificate: peers would reject {}: {why}; {remedy}", path.display())
     }
 
-    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// Notes that the host `name` now resolves to `at`. Servers at those addresses may then present a
     /// certificate for `name`.
     pub fn learn(&self, name: &str, at: &[IpAddr]) {
         self.own.server_verifier.learn(name, at);
     }
 
-    /// Whether links between boxes are encrypted.
+    /// Whether links between servers are encrypted.
     pub(in crate::reactor) fn for_links(&self) -> bool {
         self.links
     }

@@ -38,7 +38,7 @@ impl NameVerifier {
         Ok(Self { inner, names: names.collect::<Result<_, _>>()?, looked_up })
     }
 
-    /// Records that the host `name` now resolves to `at`. Servers at those addresses may then present a
+    /// Notes that the host `name` now resolves to `at`. Servers at those addresses may then present a
     /// certificate for `name`.
     pub(super) fn learn(&self, name: &str, at: &[IpAddr]) {
         if let Ok(name) = ServerName::try_from(name.to_owned()) {

@@ -23,7 +23,7 @@ pub(crate) struct BackedUp {
     pub(crate) is_shard: bool,
 }
 
-/// The indexes of a log on this box.
+/// The indexes of the last entry, the last durable entry and the last committed entry of a log on this box.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogIndexes {
     /// The term, if this box leads the log.

@@ -118,7 +118,8 @@ impl Core<BoxRole> {
         changes
     }
 
-    /// Deletes an agent's store at its own request, and restarts the agent.
+    /// Deletes an agent's store (its copy of a replicated log) at the agent's request, and restarts the
+    /// agent.
     pub(super) fn discard(&mut self, peer: Peer, now: Time) {
         let Some(id) = self.role.directory.id(peer).cloned() else { return };
         let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };

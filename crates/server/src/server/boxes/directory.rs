@@ -59,7 +59,7 @@ impl Directory {
         peer
     }
 
-    /// Records that an agent starts on this box.
+    /// Counts a start of an agent on this box.
     pub(super) fn start(&mut self, peer: Peer) {
         self.known[peer.index()].starts.0 += 1;
     }

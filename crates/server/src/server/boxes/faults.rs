@@ -12,7 +12,7 @@ use ovid_agent::time::Time;
 /// The maximum total size of delayed frames. Further frames are dropped.
 const DELAYED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The injected faults. The real network may add its own.
+/// Injects the faults. The real network may add further faults of its own.
 #[derive(Debug)]
 pub(super) struct FaultInjector {
     loss: Probability,

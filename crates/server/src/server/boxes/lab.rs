@@ -1,5 +1,6 @@
-//! The masters (test drivers) of a server that runs a lab's single agent. Unlike control sessions, they need
-//! no `attach` command: every command except `crash` goes to the agent.
+//! The masters (test drivers) of a box, which here is a server that runs a lab's single agent. Unlike the
+//! administrative clients of other boxes, masters need no `attach` command to select an agent: every command
+//! except `crash` goes to the agent.
 
 use std::collections::VecDeque;
 
@@ -21,8 +22,8 @@ const BACKLOG_MAX: usize = 1000;
 #[derive(Debug)]
 pub(super) struct LabMasters {
     agent: Peer,
-    /// The lines that the agent printed while no master was connected. Masters connect seconds after the
-    /// server has started.
+    /// The lines that the agent printed while no master was connected. They are kept because masters connect
+    /// some seconds after the server has started, and would otherwise miss them.
     backlog: VecDeque<Bytes>,
 }
 

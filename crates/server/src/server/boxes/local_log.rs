@@ -9,7 +9,7 @@
 //! - The agent receives its rows first, then the later records, each once and in order. It starts when it has
 //!   received all of them, and cannot propose records before that.
 //! - The agent receives a new record once that record and all earlier ones are durable.
-//! - Rows cover exactly the records that the agent had received when they were taken. Once the rows are
+//! - A snapshot covers exactly the records that the agent had received before it was taken. Once its rows are
 //!   durable, those records may be compacted away.
 //! - Damaged records are skipped. If records are missing from both the log and the rows, the log fails to
 //!   open.
@@ -57,11 +57,11 @@ enum Stage {
 
 #[derive(Debug, Default)]
 struct Rows {
-    /// The last record delivered to the agent. `delivered_bytes` counts the records since rows were last
-    /// written.
+    /// `delivered` is the last record delivered to the agent. `delivered_bytes` is the size of the records
+    /// delivered since rows were last written.
     delivered: Index,
     delivered_bytes: usize,
-    /// The write of rows in progress, and the last record that they cover.
+    /// While rows are being written: the number of that write, and the last record that the rows cover.
     writing: Option<(Lsn, Index)>,
 }
 
@@ -130,8 +130,8 @@ impl LocalLog {
         Ok(self.read_from(from, out))
     }
 
-    /// Handles a part that the host has read. Returns the inputs for the agent, in order. Fails if records
-    /// have disappeared from the disk.
+    /// Handles one part of the rows or records, which the host has read. Returns the inputs for the agent, in
+    /// order. Fails if records have disappeared from the disk.
     pub(super) fn found(&mut self, found: Found, out: &mut Outputs) -> Result<Vec<StartInput>, String> {
         match (found, &self.stage) {
             (Found::Rows { part, applied, rows, last, .. }, Stage::Restoring { part: wanted })
@@ -213,8 +213,8 @@ impl LocalLog {
         Err((record, why))
     }
 
-    /// Records that all writes up to `upto` are durable. Returns the newly committed records as inputs for
-    /// the agent.
+    /// Handles the host's report that all writes up to `upto` are durable. Returns the newly committed
+    /// records as inputs for the agent.
     pub(super) fn stored(&mut self, upto: Lsn, out: &mut Outputs) -> Vec<QueuedInput> {
         let mut committed = Vec::new();
         while self.pending.front().is_some_and(|(lsn, ..)| *lsn <= upto)
@@ -274,7 +274,8 @@ impl LocalLog {
 
 /// Rows.
 impl LocalLog {
-    /// Records a delivery to the agent. Returns `true` if its changed rows should be written now.
+    /// Call after delivering a record to the agent. Returns `true` if the agent's changed rows should be
+    /// written now.
     pub(super) fn delivered(&mut self, index: Index, bytes: usize) -> bool {
         let Some(rows) = &mut self.rows else { return false };
         rows.delivered = index;

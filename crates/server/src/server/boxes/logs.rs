@@ -82,7 +82,7 @@ impl Logs {
         }
     }
 
-    /// Closes the log of a removed agent. Records that it has proposed are still written.
+    /// Closes the log of a removed agent. The records that it has already proposed are still written.
     pub(super) fn close(&mut self, peer: Peer, out: &mut Outputs) {
         if let Some(id) = self.by_agent.remove(&peer).and_then(|log| log.id()) {
             out.act(Action::CloseLog(id));
@@ -165,8 +165,8 @@ impl Logs {
         self.id_of(peer).filter(|_| self.is_own(peer))
     }
 
-    /// Writes to an agent's own store. If too many writes are pending, the store fails and the input that
-    /// reports this is returned.
+    /// Writes to an agent's own store. If too many writes are pending, marks the store as failed and returns
+    /// a `StoreFailed` input for the agent.
     pub(super) fn write(&mut self, peer: Peer, write: Write, out: &mut Outputs) -> Option<QueuedInput> {
         let Some(Log::Own { id, last, pending, pending_bytes }) = self.by_agent.get_mut(&peer) else {
             return None;
@@ -192,7 +192,8 @@ impl Logs {
         }
     }
 
-    /// Records that the writes up to `upto` are durable. Returns `false` if the store has already failed.
+    /// Handles the host's report that the writes up to `upto` are durable. Returns `false` if the store has
+    /// already failed.
     pub(super) fn store_stored(&mut self, peer: Peer, upto: Lsn) -> bool {
         let Some(Log::Own { pending, pending_bytes, .. }) = self.by_agent.get_mut(&peer) else {
             return false;

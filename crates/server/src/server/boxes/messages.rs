@@ -1,7 +1,8 @@
 //! Messages between agents. A message to an agent on the same box (server process) goes through a local
 //! queue, the inbox. A message to another box is sent as a frame over the link.
 //!
-//! A received frame is dropped unless the configuration places its sender on the box that it came from.
+//! A received frame is dropped unless, according to the configuration, the sending agent runs on the box that
+//! the frame came from.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! The status of a box (server process) as Prometheus metrics.
 //!
-//! Agents define their own counters. Some of these can decrease, so they all have the type `untyped`.
+//! Agents define their own counters. Some of these can decrease, so all of them are exported with the
+//! Prometheus type `untyped` instead of `counter`.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
 //! The ports, datagrams, HTTP requests and background computations of the agents on a box (server process).
-//! Their connections are handled by `server::network`.
+//! The agents' connections are handled by `server::network`.
 //!
 //! **Invariant.** The ports and connections of a removed agent are closed.
 

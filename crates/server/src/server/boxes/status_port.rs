@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 pub(super) struct StatusPort {
     wanted: Option<HttpPort>,
-    /// The listener requested from the host. It may not be open yet.
+    /// The listener requested from the host (the event loop). It may not be open yet.
     listener: Option<ListenerId>,
     /// When to retry opening the port.
     retry_at: Option<Time>,
@@ -43,7 +43,7 @@ pub(super) struct StatusPort {
     event_at: Option<Time>,
 }
 
-/// The configured boxes of the grid, for the status page.
+/// All boxes in the configuration, for the status page.
 #[derive(Debug, Serialize)]
 struct Grid<'a> {
     /// The version of this program.
@@ -97,7 +97,8 @@ impl StatusPort {
         let mut http = HttpSettings { tls, access, ..HttpSettings::default() };
         let ip = if at.ip() == own { place } else { at.ip() };
         if ip != at.ip() {
-            // Allow the box's own host name, which would otherwise be rejected if it resolves to loopback.
+            // Allow requests that address the box by its own host name. They would otherwise be rejected if
+            // the name resolves to a loopback address.
             http.access.origins.push(format!("http{}://{}", if tls { "s" } else { "" }, hosts::shown(at)));
         }
         let listener = out.new_listener();

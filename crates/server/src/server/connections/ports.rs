@@ -42,7 +42,8 @@ pub(in crate::server) struct Ports {
 
 #[derive(Debug)]
 struct Listener {
-    /// The requested address. `at` is the bound address, once the listener is open.
+    /// `requested` is the address that the agent asked for. `at` is the bound address, once the listener is
+    /// open.
     requested: SocketAddr,
     at: Option<SocketAddr>,
     target: Target,
@@ -168,7 +169,7 @@ impl Ports {
         Some(port.listener)
     }
 
-    /// Records that the host has opened a listener. Returns the listener's ports.
+    /// Marks a listener as opened by the host. Returns the listener's ports.
     pub(in crate::server) fn opened(&mut self, listener: ListenerId, at: SocketAddr) -> Vec<Port> {
         if let Some(known) = self.listeners.get_mut(&listener) {
             known.at = Some(at);

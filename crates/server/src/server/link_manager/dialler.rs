@@ -8,9 +8,10 @@ use ovid_agent::time::Time;
 
 /// The initial backoff after a failed dial or a lost link.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The maximum backoff in a small grid, so that a starting server gets its links within this time.
+/// The maximum backoff while few servers are absent. A server that starts gets its links within this time.
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
-/// With many absent servers, the maximum backoff grows so that dials are this far apart on average.
+/// With many absent servers, the maximum backoff grows so that the dials to all of them together are this far
+/// apart on average.
 const SPACING: Duration = Duration::from_micros(350);
 /// The maximum number of dials started in one iteration of the event loop. Further dials wait for later
 /// iterations.
@@ -45,8 +46,9 @@ impl Dialler {
         self.by_peer.insert((peer, at));
     }
 
-    /// Schedules a redial after a dial to `peer` failed, or after its link went down having been up for `up`.
-    /// Returns the backoff, which doubles with each failure and is reset by a stable link.
+    /// Schedules a redial after a dial to `peer` failed, or after its link went down. In the second case,
+    /// `up` is how long the link was up. Returns the backoff, which doubles with each failure and is reset by
+    /// a stable link.
     pub(super) fn failed(&mut self, peer: ServerId, up: Option<Duration>, now: Time) -> Duration {
         let absent = u32::try_from(self.queue.len() + 1).unwrap_or(u32::MAX);
         let longest = match up {
@@ -68,7 +70,7 @@ impl Dialler {
         self.dial_at(peer, now + WAIT_AFTER_REFUSAL);
     }
 
-    /// Cancels the scheduled dials to `peer`. Its backoff is kept until the link has proved stable.
+    /// Cancels the scheduled dials to `peer`. Its backoff is not reset until a link to it has proved stable.
     pub(super) fn stop(&mut self, peer: ServerId) {
         while let Some((_, at)) =
             self.by_peer.range((peer, Time::ZERO)..).next().copied().filter(|(of, _)| *of == peer)

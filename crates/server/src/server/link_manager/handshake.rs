@@ -15,7 +15,8 @@ use crate::server::outputs::{Action, ConnId, Outputs};
 enum Verdict {
     /// Make it the peer's link.
     Up,
-    /// Make it the peer's link once this older connection has been drained.
+    /// Make it the peer's link once the given older connection has been drained (its received data has been
+    /// read).
     After(ConnId),
     /// The peer already has a preferred link, so drain and close this one.
     Redundant,
@@ -73,9 +74,9 @@ impl LinkManager {
             None => Verdict::Up,
             // Reject a third connection while one is already replacing another. The peer will redial.
             Some(_) if slot.waiting.is_some() => Verdict::Redundant,
-            // A connection is canonical if the server with the larger id dialled it. Connection ids only
-            // increase, so of two canonical connections the one with the smaller id is older, even if its
-            // first line arrived later.
+            // Keep the newest canonical connection. A connection is canonical if the server with the larger
+            // id dialled it. Connection ids only increase, so of two canonical connections the one with the
+            // smaller id is older, even if its first line arrived later.
             Some(old) if self.is_canonical(old, peer) && (!self.is_canonical(conn, peer) || conn < old) => {
                 Verdict::Redundant
             }

@@ -1,9 +1,9 @@
 //! The timers for sending heartbeats and for detecting silent peers.
 //!
 //! A tick sends the pings once per period. If something else wakes the event loop, the tick may fire up to a
-//! fifth of a period early. In an idle grid most wake-ups are caused by pings, so the ticks of all servers
+//! fifth of a period early. In an idle system most wake-ups are caused by pings, so the ticks of all servers
 //! synchronise, and one wake-up handles many pings. The check for silent peers needs its own wake-up only if
-//! a peer could time out before the next tick, which never happens in an idle grid.
+//! a peer could time out before the next tick, which never happens in an idle system.
 
 use std::time::Duration;
 

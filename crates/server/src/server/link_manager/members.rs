@@ -32,7 +32,7 @@ impl LinkManager {
         Some(peer)
     }
 
-    /// Records that a host name now resolves to `at`. `host` is the placeholder IP address that stands for
+    /// Notes that a host name now resolves to `at`. `host` is the placeholder IP address that stands for
     /// the name.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.settings.roster.locate(host, at);

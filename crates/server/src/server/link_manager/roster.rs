@@ -57,7 +57,7 @@ impl Roster {
         self
     }
 
-    /// Records that the name behind the placeholder address `host` now resolves to `at`.
+    /// Notes that the name behind the placeholder address `host` now resolves to `at`.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.places.insert(host, at.to_vec());
     }
@@ -151,9 +151,10 @@ impl Roster {
         (own.is_named() || peer.is_named()).then_some(DIAL_WAIT)
     }
 
-    /// Whether this server is a box with a host name. For compatibility with released versions, such a box
-    /// identifies itself by address, and falls back to its name for peers that do not know the address. On
-    /// incoming connections it replies in the form that the peer used.
+    /// Whether this server mirrors its peers' greetings (first lines), which only a box with a host name
+    /// does. For compatibility with released versions, such a box identifies itself by address, and falls
+    /// back to its name for peers that do not know the address. On incoming connections it replies in the
+    /// form that the peer used.
     pub(super) fn mirrors_greeting(&self) -> bool {
         matches!(&self.members, Members::Boxes { names, .. } if names[self.own.index()].is_named())
     }

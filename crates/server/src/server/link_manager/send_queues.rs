@@ -20,7 +20,7 @@ const DRAINED_BYTES: usize = 1024 * 1024;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl LinkManager {
-    /// Reports that the host has sent `written` bytes from the connection's queue.
+    /// Reports that the event loop has sent `written` bytes from the connection's queue.
     pub fn wrote(&mut self, conn: ConnId, written: usize, now: Time) {
         let Some(link) = self.links.get_mut(&conn) else { return };
         link.queue.advance(written);

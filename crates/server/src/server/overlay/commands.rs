@@ -14,7 +14,7 @@ use crate::server::master::Batch;
 use crate::server::outputs::{Action, ConnId};
 use crate::server::status::{OverlayStatus, line_of, milliseconds};
 
-/// Why a node command failed: a one-word code for programs, and a human-readable message.
+/// Why a command failed: a one-word code for programs, and a human-readable message.
 #[derive(Debug, PartialEq, Eq)]
 struct Error(&'static str, String);
 

@@ -52,7 +52,7 @@ impl Contacts {
         hosts
     }
 
-    /// The contacts to join now that `host` has been resolved.
+    /// The contacts to join through, now that `host` has been resolved.
     pub(super) fn found(&mut self, host: IpAddr, is_alone: bool) -> Vec<BoxAddress> {
         let there = self.0.iter_mut().filter(|(name, _)| name.ip() == host);
         there

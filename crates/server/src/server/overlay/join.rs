@@ -69,20 +69,20 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Records that a server has become a neighbour.
+    /// Notes that a server has become a neighbour.
     pub(super) fn note_joined(&mut self, peer: BoxAddress) {
         self.role.joins.asked.remove(&peer);
         self.role.absent.forget(peer);
     }
 
-    /// Fails any pending join through a server that turned out to be unreachable.
+    /// Handles an unreachable server: if a join through it is pending, reports that join as failed.
     pub(super) fn note_unreachable(&mut self, peer: BoxAddress) {
         if self.role.joins.asked.remove(&peer).is_some() {
             self.notify_watchers(|| format!("join_failed {peer} unreachable"));
         }
     }
 
-    /// Records that a server's machine refused a connection. Call this before handling the failed dial.
+    /// Notes that a server's machine refused a connection. Call this before handling the failed dial.
     pub(in crate::server) fn dial_refused(&mut self, peer: BoxAddress, now: Time) {
         let role = &mut *self.role;
         if role.absent.note(peer, now) {

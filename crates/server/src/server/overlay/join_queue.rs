@@ -2,8 +2,8 @@
 //! absent servers so that the member eventually forgets them.
 //!
 //! **Problem.** A contact (the server that a join goes through) always accepts a new neighbour, and drops
-//! another one to make room. If a program on every server reacted to each `link_down` with a `join`, the
-//! overlay would churn forever.
+//! another one to make room. The dropped server then reports `link_down`. If a program on every server
+//! reacted to each `link_down` with a `join`, the overlay would churn forever.
 //!
 //! **Invariants.** The first `join` runs immediately, and further ones back off exponentially. A server
 //! without neighbours never waits. For each `join`, the sessions that have sent `watch` receive `link_up` or
@@ -84,7 +84,7 @@ impl JoinQueue {
 }
 
 impl Absent {
-    /// Removes a server that has become a neighbour.
+    /// Stops tracking a server as absent, because it has become a neighbour.
     pub(super) fn forget(&mut self, address: BoxAddress) {
         self.0.remove(&address);
     }

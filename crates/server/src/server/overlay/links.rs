@@ -1,5 +1,6 @@
-//! Accepts, dials and traces the links between the overlay node and its neighbours. They are managed like an
-//! agent's connections, not by the link manager.
+//! Accepts, dials and traces the links between the overlay node and its neighbours. The node decides when to
+//! open and close them, so the server treats them like an agent's connections and does not use its link
+//! manager.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -14,7 +15,7 @@ use crate::server::core::Core;
 use crate::server::network::conn_id;
 use crate::server::outputs::{Action, ConnId};
 
-/// A placeholder, because the host reports no peer address for connections on the link port.
+/// A placeholder for the peer's address, which the event loop does not report for incoming links.
 const UNKNOWN: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 impl Core<OverlayRole> {
@@ -29,8 +30,8 @@ impl Core<OverlayRole> {
         })
     }
 
-    /// Executes a request from the node. Other kinds of request do not occur: the node's port is open from
-    /// the start, and it sends no datagrams.
+    /// Executes a request from the node. Only the three kinds of request below occur: the node's port is open
+    /// from the start, and it sends no datagrams.
     pub(super) fn execute_for_node(&mut self, request: NetworkRequest, now: Time) {
         match request {
             NetworkRequest::Connect { token, to, stream } => {

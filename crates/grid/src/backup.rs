@@ -136,7 +136,7 @@ fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
     Ok(status)
 }
 
-/// Shows a progress spinner on the terminal until the result is dropped.
+/// Shows a progress spinner on the terminal until the returned value is dropped.
 fn spinner(template: &str, backup: &Backup) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the templates are valid");
     let spinner = ProgressBar::new_spinner().with_style(style).with_message(backup.log());

@@ -1,5 +1,5 @@
 //! `ovid cert`: creates a certificate authority (CA) and a certificate signed by it, for trying out TLS and
-//! for small grids.
+//! for small deployments.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -40,7 +40,8 @@ pub fn run(args: &CertArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates the files for `127.0.0.1`, `::1` and `localhost`, unless they exist.
+/// Creates the files in `folder`, unless they exist. The certificate is valid for `127.0.0.1`, `::1` and
+/// `localhost`.
 pub fn create_for_this_machine(folder: &Path) -> anyhow::Result<()> {
     let exists = folder.join("authority.pem").exists();
     let args = CertArgs { out: folder.to_owned(), names: Vec::new(), days: 30 };
@@ -89,7 +90,7 @@ fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
     }
     let mut params = CertificateParams::new(names).context("--name")?;
     params.distinguished_name.push(DnType::CommonName, "ovid");
-    // On a connection between two servers, either server can be the TLS client.
+    // Allow both uses, because either server can be the TLS client on a connection between two servers.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

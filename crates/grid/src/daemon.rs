@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use ovid_agent::grid::BoxAddress;
 
 /// The offset from the agent's port to the box's port, large enough to avoid the ports of other daemons on
-/// the host.
+/// the same machine.
 const BOX_PORT_OFFSET: u16 = 10_000;
 
 /// The address of the box whose agent listens at `at`. No other box ever connects to it, but binding the port
@@ -13,7 +13,8 @@ const BOX_PORT_OFFSET: u16 = 10_000;
 pub fn box_address(at: SocketAddr) -> BoxAddress {
     let port = at.port().checked_add(BOX_PORT_OFFSET).unwrap_or_else(|| at.port() - BOX_PORT_OFFSET);
     let ip = match at.ip() {
-        // A host with several addresses can run one daemon on each, so map each to its own loopback address.
+        // A host with several addresses can run one daemon on each, so give each daemon's box its own
+        // loopback address.
         IpAddr::V4(ip) if !ip.is_unspecified() => {
             let [_, high, middle, low] = ip.octets();
             Ipv4Addr::new(127, high, middle, low)
@@ -23,7 +24,7 @@ pub fn box_address(at: SocketAddr) -> BoxAddress {
     BoxAddress::new((ip, port).into())
 }
 
-/// The source address of packets sent to other hosts.
+/// The source address of the packets that a socket bound to `bind` sends to other hosts.
 pub fn own_ip(bind: IpAddr) -> IpAddr {
     if !bind.is_unspecified() {
         return bind;

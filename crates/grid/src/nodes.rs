@@ -38,7 +38,8 @@ pub fn configuration_of(
             findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
         anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
     })?;
-    // A server whose name resolves to loopback gets a control port, as it would with a literal address.
+    // A server whose name resolves to loopback gets a control port, as it would with a literal loopback
+    // address.
     let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
     let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
     for (host, at) in resolve_all(&named) {
@@ -82,5 +83,5 @@ pub fn resolve_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
     }
 }
 
-/// The timeout for resolving hosts whose addresses are not essential.
+/// How long `resolve_all` waits. Its callers can do without the addresses that take longer.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,13 +2,13 @@
 //! multicast, and agents that are used from terminals. There is no log, so an offline participant misses
 //! messages.
 //!
-//! **Contacts** are all of the agent's routes except `tty`. Each leads to one participant, or to several
-//! (multicast).
+//! **Contacts** are all of the agent's routes except `tty`. Each contact leads to one participant, or to
+//! several (multicast).
 //!
 //! **Ports.** Terminal input arrives on port 1, and messages from other participants on port 2.
 //!
-//! **Routes.** A contact leads to port 2 of its chat agents. `tty` leads to the terminal that shows the
-//! conversation.
+//! **Routes.** A contact leads to port 2 of its participants' agents. `tty` leads to the terminal that shows
+//! the conversation.
 //!
 //! | line | effect |
 //! |---|---|

@@ -1,8 +1,8 @@
 //! A terminal agent, through which users interact with another agent (the application).
 //!
-//! Each line from a session is sent as text over the route `app`. The configuration chooses the port on which
-//! the application receives it. Text that arrives on any port is shown to all sessions. Recent lines are kept
-//! in a history, so that they can be listed and repeated.
+//! Each line from a session (a user's connection to this agent) is sent as text over the route `app`. The
+//! configuration chooses the port on which the application receives it. Text that arrives on any port is
+//! shown to all sessions. Recent lines are kept in a history, so that they can be listed and repeated.
 //!
 //! | line | effect |
 //! |---|---|

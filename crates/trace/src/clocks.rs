@@ -1,9 +1,9 @@
 //! Logical clocks, computed after the run. They tell which events could have caused which.
 //!
 //! The order is Lamport's happened-before (CACM 1978, "Time, Clocks, and the Ordering of Events in a
-//! Distributed System"). Event a happened before event b if a came earlier on the same server, if a sent the
-//! message that b received, or if a chain of such steps connects them. A crash does not end a server's
-//! sequence: events after the restart follow those before it.
+//! Distributed System"). Event `a` happened before event `b` if `a` came earlier on the same server, if `a`
+//! sent the message that `b` received, or if a chain of such steps connects them. A crash does not end a
+//! server's sequence: events after the restart follow those before it.
 //!
 //! Storing a vector clock (Fidge 1988, Mattern 1989) for every event would take O(servers × events) space,
 //! so only Lamport clocks are stored. The vector clock of a single event is computed on demand, by walking
@@ -22,7 +22,8 @@ pub type Vector = BTreeMap<usize, u32>;
 /// their index in [`Trace::servers`].
 #[derive(Clone, Debug)]
 pub struct Clocks {
-    /// Each event's server and its position on that server, starting at 1. `None` for network events.
+    /// Each event's server and its position on that server, starting at 1. `None` for network events (drops,
+    /// partitions and heals), which belong to no server.
     positions: Vec<Option<Position>>,
     /// The events of each server, in order.
     timelines: Vec<Vec<usize>>,
@@ -40,8 +41,8 @@ struct Position {
 }
 
 impl Clocks {
-    /// Computes the clocks. A corrupt trace can contain a causal cycle. Receives are then detached from their
-    /// sends until no cycle is left: see [`Self::in_circle`].
+    /// Computes the clocks. A corrupt trace can contain a causal cycle. In that case, receives are detached
+    /// from their sends until no cycle is left: see [`Self::in_circle`].
     pub fn of(trace: &Trace, messages: Messages) -> Self {
         let servers: BTreeMap<&str, usize> =
             trace.servers.iter().enumerate().map(|(index, name)| (name.as_str(), index)).collect();
@@ -96,7 +97,7 @@ impl Clocks {
     }
 
     /// The vector clock of an event: for each server, how many of its events are in the event's causal past,
-    /// including the event itself. The running time is proportional to the receives in that past.
+    /// including the event itself. The running time is proportional to the number of events in that past.
     pub fn vector(&self, event: usize) -> Vector {
         let mut known = Vector::new();
         let mut waiting: Vec<Position> = self.positions[event].into_iter().collect();

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An event on one server, which is either a server process or a single agent in a simulation.
+/// An event on one server. Here a server is either a server process or a single agent in a simulation.
 ///
 /// A send matches a receive if both have the same `id`. Without ids, the n-th send of a given kind from one
 /// server to another over one `link` matches the n-th such receive. A send without a matching receive was
@@ -151,8 +151,8 @@ impl What {
         }
     }
 
-    /// Whether this is a network event. No server observes such an event, so it is not part of the
-    /// happened-before order.
+    /// Whether this is a network event: a drop, a partition or a heal. No server observes such an event, so
+    /// it is not part of the happened-before order.
     pub fn is_of_network(&self) -> bool {
         matches!(self, Self::Drop { .. } | Self::Partition { .. } | Self::Heal { .. })
     }

@@ -74,7 +74,8 @@ impl History {
 }
 
 fn oddities(trace: &Trace, clocks: &Clocks) -> Vec<Oddity> {
-    // Ignore senders that have no trace at all, or each of their messages would be reported.
+    // Ignore senders that have no trace at all. Otherwise each of their messages would be reported as never
+    // sent.
     let traced: BTreeSet<&str> =
         clocks.in_causal_order().iter().map(|&event| trace.events[event].server.as_str()).collect();
     let in_circle: BTreeSet<usize> = clocks.in_circle().iter().copied().collect();

@@ -9,8 +9,8 @@ use super::{Event, What};
 /// The placeholder that a server records if it does not know a message's kind.
 pub const FRAME: &str = "frame";
 
-/// Gives each received [`FRAME`] the kind of the send at the same position on its link, if their contents
-/// match.
+/// For each receive whose kind is [`FRAME`], copies the kind from the corresponding send, provided that their
+/// contents match. The n-th receive on a link corresponds to the n-th send.
 pub(super) fn name_received_frames(events: &mut [Event]) {
     let mut sends: BTreeMap<_, VecDeque<(&str, &str)>> = BTreeMap::new();
     for event in &*events {

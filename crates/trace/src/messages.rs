@@ -36,7 +36,8 @@ impl Messages {
             let Some((key, false)) = key_of(event) else { continue };
             let number = seen.entry(key).or_default();
             let candidates = sends.get(&key).map_or(&[][..], Vec::as_slice);
-            // A message with an id may arrive more than once.
+            // A message with an id may arrive more than once, so all receives with that id match the same
+            // send.
             let send =
                 if matches!(key, Key::Id { .. }) { candidates.first() } else { candidates.get(*number) };
             *number += 1;
@@ -104,8 +105,8 @@ impl Messages {
     }
 }
 
-/// The fields that a send and its receive have in common. The n-th send with a key matches the n-th receive
-/// with that key.
+/// The fields that a send and its receive have in common. For a `Link` key, the n-th send with that key
+/// matches the n-th receive with that key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Key<'a> {
     Id { from: &'a str, to: &'a str, id: u64 },

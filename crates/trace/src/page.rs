@@ -107,7 +107,7 @@ struct Data<'a> {
     kind: Vec<i64>,
     link: Vec<i64>,
     text: Vec<String>,
-    /// Strings, because JavaScript numbers cannot hold all 64 bits.
+    /// Message and partition ids. They are strings because JavaScript numbers cannot hold all 64 bits.
     id: Vec<String>,
     /// For a receive: its send.
     cause: Vec<i64>,

@@ -60,7 +60,7 @@ pub enum ReadError {
 
 impl Trace {
     /// Builds a trace from events. Each server's events must be in the order in which they happened. If a
-    /// server's time runs backwards, it is clamped to that server's latest earlier timestamp.
+    /// server's time runs backwards, the event gets the timestamp of that server's previous event.
     pub fn new(mut events: Vec<Event>) -> Self {
         let mut latest = Latest::default();
         for event in &mut events {
@@ -251,7 +251,8 @@ fn merge(mut sections: Vec<Section>) -> Result<(Vec<Event>, Vec<String>), ReadEr
 }
 
 /// Adds the crash events that killed processes could not record. If a trace ends without a stop or crash, and
-/// the server later restarted or its peers lost their links to it, a crash is added at the first such time.
+/// the server later restarted or its peers lost their links to it, a crash is added at the earliest of those
+/// times.
 fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
     let mut remarks = Vec::new();
     for number in 0..sections.len() {

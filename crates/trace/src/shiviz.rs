@@ -1,14 +1,15 @@
 //! Exports histories as logs for `ShiViz` (Beschastnikh, Wang, Brun and Ernst, "Debugging Distributed
 //! Systems", CACM 2016), which draws them as space-time diagrams and searches them for patterns.
 //!
-//! The first line of the log is the regular expression with which `ShiViz` parses it. The second line, the
-//! delimiter between executions, is empty. Each event takes two lines: its text, and then its server and
-//! vector clock as JSON. Events are in causal order. Network events have no clock and are omitted.
+//! The first line of the log is the regular expression with which `ShiViz` parses it. The second line would
+//! hold the delimiter between executions, and is empty. Each event takes two lines: one with its text, and
+//! one with its server and its vector clock in JSON. Events are in causal order. Network events have no clock
+//! and are omitted.
 //!
-//! `ShiViz` draws an arrow to an event from each event that newly appears in its clock
-//! (`js/model/modelGraph.js`, `initParentChild`). It computes all other entries itself and does not check
-//! them. So each clock is written with only the event's own entry and, for a receive, the entry of its send.
-//! Full clocks would take O(servers × events) space.
+//! `ShiViz` draws an arrow from event `a` to event `b` if `a` newly appears in the clock of `b`
+//! (`js/model/modelGraph.js`, `initParentChild`). It computes all other clock entries itself and does not
+//! check them. So each clock is written with only the event's own entry and, for a receive, the entry of its
+//! send. Full clocks would take O(servers × events) space.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};

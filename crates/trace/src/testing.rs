@@ -48,7 +48,7 @@ pub(super) fn runs() -> impl Strategy<Value = Trace> {
                     let index = choice.index(in_flight.len());
                     let (from, to, id) = in_flight[index];
                     events.push(received(at_ns(to), &to.to_string(), &from.to_string(), Some(id)));
-                    // Otherwise the message stays in flight and may be delivered again.
+                    // If `act` is 5, the message stays in flight and may be delivered again.
                     if act < 5 {
                         in_flight.swap_remove(index);
                     }

@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use super::{Event, What};
 
-/// Writes events as lines of JSON, whole lines at a time: a killed process leaves at most one incomplete
-/// line.
+/// Writes events as lines of JSON, whole lines at a time, so that a killed process leaves at most one
+/// incomplete line.
 ///
 /// Tracing must never be the reason why a server stops. After the first error nothing more is written, and
 /// the error is returned once.
@@ -26,8 +26,8 @@ enum State {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If it reaches the limit, its last line
-    /// says so.
+    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If the trace reaches the limit, its last
+    /// line says so.
     pub fn new(inner: W, bytes_max: u64) -> Self {
         Self {
             inner,
@@ -115,7 +115,7 @@ mod tests {
         Event { at_ns, server: "0".into(), what: What::Note { text: "x".into() } }
     }
 
-    /// Accepts this many writes and then fails.
+    /// Accepts as many writes as its first field says, and then fails.
     struct FailingWriter(u32, Vec<u8>);
 
     impl Write for FailingWriter {

@@ -12,8 +12,8 @@ pub(super) struct ShardFacts {
     /// Decodes entries into records. `None` for a local log, where each entry is a record.
     reader: Option<RecordReader>,
     contents: Contents,
-    /// Whether the rows (key-value pairs) seen so far form a complete snapshot. The restore abandons a
-    /// damaged snapshot partway through.
+    /// Whether the rows (key-value pairs) seen so far form a complete snapshot. They may not, because the
+    /// restore abandons a snapshot partway through if it finds damage.
     is_installed: bool,
 }
 
@@ -28,7 +28,8 @@ impl ShardFacts {
     /// Returns `None` if the agent is not a shard.
     pub(super) fn of(entry: &Entry, own_fronts: Option<OwnFronts>) -> Option<Self> {
         let contents = match own_fronts {
-            // A service that has no shards now may have had some at the restore point.
+            // Collect facts even if the service has no shards now, because it may have had some at the
+            // restore point.
             Some(OwnFronts { restored, .. }) => Contents::Own(restored(), restored),
             None => entry.part().map(|_| Contents::Keys(MoveHistory::default()))?,
         };

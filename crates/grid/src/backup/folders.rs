@@ -62,8 +62,8 @@ impl LogFolder {
             .find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// Finds a sibling folder for a higher-numbered shard of the same service: either its log or the remains
-    /// of a rejected restore.
+    /// Looks next to this folder for the folder of a higher-numbered shard of the same service. That is
+    /// either the shard's log or the remains of a rejected restore.
     pub(super) fn later_shard(&self, entry: &Entry) -> Option<PathBuf> {
         let (shard, end) = (entry.part()?.shard?, self.path.extension()?.to_str()?);
         let name = self.path.file_stem()?.to_str()?;
@@ -98,8 +98,8 @@ impl LogFolder {
         Ok(LogStore::open(&self.unfinished)?.store)
     }
 
-    /// Writes the receipt file. It records that the restore has written all logs, and tells the user which
-    /// backup this log came from.
+    /// Writes the receipt file. The file records that the restore has written all logs, and tells the user
+    /// which backup this log came from.
     pub(super) fn write_receipt(&self, text: &str) -> anyhow::Result<()> {
         let write = || {
             let mut file = File::create(self.unfinished.join(RECEIPT))?;

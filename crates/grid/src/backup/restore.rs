@@ -119,7 +119,7 @@ pub(super) fn restore(
     show(&lines)
 }
 
-/// Writes each log to its `.restoring` folders.
+/// Writes each log to temporary `.restoring` folders, one for each of its members on this machine.
 fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
     folders.iter().flatten().try_for_each(LogFolder::clear)?;
     let mut receipts = Vec::new();
@@ -273,8 +273,9 @@ impl Plan<'_> {
     }
 
     /// Derives the id of the restored log. Machines that restore the same data derive the same id without
-    /// coordination. Once the restored log has run, it has its own history. A later restore therefore derives
-    /// a different id, and its servers cannot be mistaken for members of the log that was restored first.
+    /// coordination. Once the restored log has run, the backup has a new history, which changes the result. A
+    /// later restore therefore derives a different id, and its servers cannot be mistaken for members of the
+    /// log that was restored first.
     fn log_id(&self, last: Restored) -> u64 {
         let newest = self.log.histories.last().unwrap_or(self.history).id;
         let voters = self.log.voters().unwrap_or_default().join(" ");

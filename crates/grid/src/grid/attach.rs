@@ -43,7 +43,8 @@ pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<Exit
     pipe::run_session(stream, input, &mut text::stdout(), Duration::from_millis(args.linger))
 }
 
-/// Attaches to `agent`. If `agent` names a service on several boxes, attaches on the first box that responds.
+/// Attaches to `agent`. If `agent` names a service on several boxes (server processes), attaches on the first
+/// box that responds.
 fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
     let parts = configuration.parts_of(agent.as_str());
     if configuration.agents.contains_key(agent) || parts.is_empty() {
@@ -140,7 +141,7 @@ mod tests {
     #[test]
     fn lines_are_sent_and_answers_are_printed() {
         // The last line has no newline. The end of the input races with the close of the connection, so the
-        // result is not checked.
+        // session's result is not checked.
         let (shown, _) = run_session("one\ntwo\nbye", Duration::from_secs(60));
         assert_eq!(shown, "<one>\n<two>\n");
     }

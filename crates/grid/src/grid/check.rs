@@ -50,7 +50,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("cannot write the picture {}", path.display()))
 }
 
-/// Describes the grid as text, box by box.
+/// Describes the grid (the whole system) as text, with one section for each box (server process).
 fn describe(configuration: &Configuration) -> Vec<String> {
     let boxes = configuration.agents_by_box();
     let mut lines = vec![format!(

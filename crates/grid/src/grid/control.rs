@@ -52,7 +52,7 @@ pub struct Status {
     /// The bytes in the send queues to other boxes.
     #[serde(default)]
     pub(crate) bytes_queued: u64,
-    /// Frames that were not sent or were invalid.
+    /// Frames (messages between agents) that could not be sent or were invalid.
     #[serde(default)]
     pub(crate) frames_dropped: u64,
     /// Frames that were dropped by a configured network fault.
@@ -115,7 +115,8 @@ impl Control {
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
-            // A TCP connection to an unused local port can connect to itself.
+            // A socket that dials an unused local port can end up connected to itself. Treat that as a
+            // refusal.
             if stream.local_addr()? == stream.peer_addr()? {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }

@@ -1,7 +1,7 @@
 //! Locates the data folder of a box (a server process that hosts agents).
 //!
-//! Data belongs to a box's identity, not to its address. A box that has moved or has been given a name adopts
-//! its agents' logs from its old folder, and leaves the logs of other boxes alone.
+//! Data belongs to a box's identity, not to its address. A box that has a new address or has been given a
+//! name adopts its agents' logs from its old folder, and leaves the logs of other boxes alone.
 //!
 //! A named box keeps its logs in a folder with that name. An unnamed box uses a folder named after its
 //! address. A file in the folder records the owner. Older releases always named folders after addresses and
@@ -74,7 +74,7 @@ pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress
     folder.check_no_local_log_is_left(data, configuration)?;
     migration::migrate_local_logs(&folder.path, configuration, on)?;
     if let Err(error) = folder.write_owner() {
-        // Only warn: if the disk is full, the logs will report it.
+        // Only warn: if the disk is full, the agents' logs will report that when they are written.
         warn!(
             "server: cannot write the owner of the data folder path={} why=\"{error:#}\"",
             folder.path.display()
@@ -99,9 +99,9 @@ impl DataFolder {
         )
     }
 
-    /// Fails if this box has a local log under its former address or name, and a service would start without
-    /// those records. The log is not moved automatically, because several boxes of the service might claim
-    /// it.
+    /// Fails if this box has an agent's local (unreplicated) log in the folder of its former address or name,
+    /// and a service would start without those records. The log is not moved automatically, because several
+    /// boxes of the service might claim it.
     fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
         let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
         let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
@@ -182,8 +182,8 @@ impl DataFolder {
         found
     }
 
-    /// Whether this box wrote the folder. A folder with no owner name belongs to this box if the port
-    /// matches.
+    /// Whether this box wrote the folder. If the folder's owner has no name, the folder belongs to this box
+    /// if the owner's port is this box's port.
     fn is_own(&self, found: &Found, former: &Path) -> bool {
         match found.owner.as_ref().and_then(|owner| owner.name.as_ref()) {
             Some(name) => self.owner.name.as_ref() == Some(name),

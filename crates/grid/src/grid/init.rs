@@ -47,7 +47,7 @@ impl Example {
         }
     }
 
-    /// The agent to attach to.
+    /// The example's terminal agent, which the user is told to attach to.
     fn terminal(self) -> &'static str {
         match self {
             Self::Store | Self::Replicated => "terminal",

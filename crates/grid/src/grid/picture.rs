@@ -23,7 +23,8 @@ fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
         for (name, targets) in &entry.routes {
             for (to, port) in &targets.0 {
                 let label = match *port {
-                    // Draw one arrow for both directions, and omit the port, since the route name is enough.
+                    // Between two members of a replicated log, draw one arrow for both directions. Omit the
+                    // port, since the route name is enough.
                     Port::LOG if to < from => continue,
                     Port::LOG if entry.is_standby(from) || entry.is_standby(to) => continue,
                     Port::LOG => format!("<-{name}->"),
@@ -38,8 +39,7 @@ fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
 
 /// The grid as a Graphviz graph.
 pub(super) fn dot(configuration: &Configuration) -> String {
-    // Graphviz quotes and escapes names like Rust, except for characters that ids and addresses never
-    // contain.
+    // Rust's escaping is valid in Graphviz, except for characters that ids and addresses never contain.
     let mut text = String::from("digraph grid {\n  rankdir=LR;\n  node [shape=box, style=rounded];\n");
     for (number, (on, agents)) in configuration.agents_by_box().into_iter().enumerate() {
         let _ = writeln!(text, "  subgraph cluster_{number} {{\n    label=\"{on}\";");

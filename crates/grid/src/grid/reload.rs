@@ -67,8 +67,8 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
     let responses = control::status_of_all(configuration);
-    // The running boxes still have the old configuration. Their lists of boxes therefore distinguish a newly
-    // added box from a box that should be running but is down.
+    // The running boxes still have the old configuration. The boxes that they list are therefore the old
+    // ones, which distinguishes a newly added box from a box that should be running but is down.
     let known: BTreeSet<BoxAddress> = responses
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
@@ -121,8 +121,8 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     (lines, all_ok)
 }
 
-/// Asks the box `on` whether it would reject the configuration, and returns the reason. Older boxes do not
-/// support this check.
+/// Asks the box `on` whether it would reject the configuration, and if so returns the reason. Boxes that run
+/// an older version do not support this check, and count as accepting.
 fn refusal(configuration: &Configuration, on: BoxAddress, line: &str) -> Option<String> {
     match Control::connect(configuration, on).and_then(|mut control| control.ask(&format!("check {line}"))) {
         Err(ControlError::Refused(why)) if why.starts_with("unknown command") => None,

@@ -205,8 +205,8 @@ fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) ->
     ovid_server::cli::files::fit_limit(settings, configuration.boxes().len())
 }
 
-/// Generates the secret from which keys are derived. It never depends on the seed, because the seed appears
-/// in the log output.
+/// Generates the secret from which cryptographic keys are derived. It never depends on the random seed,
+/// because the seed appears in the log output.
 fn secret() -> anyhow::Result<Secret> {
     Ok(Secret(random_bytes()?.to_vec().into()))
 }
@@ -227,19 +227,20 @@ pub fn random_seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// The interval between heartbeats, as in a lab's server; doubled while other traffic flows.
+/// The interval between heartbeats, the same as on a lab server. While a link carries other traffic, every
+/// second heartbeat is skipped.
 const HEARTBEAT: Duration = Duration::from_millis(240);
 /// The time without traffic after which a box is suspected to have failed.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
-/// The maximum length of a frame's body or a session's line. It is large because a configuration with
-/// thousands of agents is sent as one line.
+/// The maximum length of a message between boxes, or of a command line on the control port. It is large
+/// because a configuration with thousands of agents is sent as one line.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of the send queue to one box. A link whose queue is full is closed.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of connections whose peer has not yet identified itself. If the grid has more boxes
 /// than this, the limit is the number of boxes.
 const UNIDENTIFIED_MAX: usize = 256;
-/// The maximum number of control and agent sessions.
+/// The maximum number of sessions on the control port, including those that are attached to an agent.
 const SESSIONS_MAX: usize = 256;
 /// The maximum number of connections between agents and other programs.
 const CONNECTIONS_MAX: usize = 65_536;

@@ -3,7 +3,7 @@
 use ovid_agent::text::printable;
 
 /// Formats a table with aligned columns. Control characters are escaped, since cells contain text received
-/// from boxes.
+/// from servers.
 pub fn lines(rows: &[Vec<String>]) -> Vec<String> {
     let safe = |row: &Vec<String>| row.iter().map(|cell| printable(cell, "").into_owned()).collect();
     let rows: Vec<Vec<String>> = rows.iter().map(safe).collect();

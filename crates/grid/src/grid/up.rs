@@ -109,7 +109,7 @@ fn trace_file(folder: &Path, on: BoxAddress) -> PathBuf {
     folder.join(format!("{}.jsonl", on.to_string().replace(':', "-")))
 }
 
-/// Whether the box has an address of this machine.
+/// Whether the box's address belongs to this machine.
 fn is_local(on: BoxAddress) -> bool {
     names::resolve_host(on.ip()).into_iter().any(names::is_local_address)
 }
@@ -117,8 +117,8 @@ fn is_local(on: BoxAddress) -> bool {
 /// The processes of all boxes, and the progress of their shutdown.
 struct Fleet {
     processes: Vec<Process>,
-    /// The number of output streams that are still open. Each process has two, and its own children can keep
-    /// them open after it has exited.
+    /// The number of output streams that are still open. Each process has two, and that process's own
+    /// children can keep them open after it has exited.
     streams: usize,
     stop: Stop,
     /// Whether any box exited unexpectedly, exited with an error, or had to be killed.

@@ -9,8 +9,8 @@
 //! **Invariants.**
 //! - In each pair of servers, the one with the larger id dials. A connection in that direction is
 //!   *canonical*. A link is up only after the peer's first line. If there are two connections to a peer, the
-//!   newest canonical one is kept. Before it comes up, the old one is drained: the data that has arrived on
-//!   it is read, and its unsent data is lost.
+//!   newest canonical one is kept. Before the new one comes up, the old one is drained: the data that has
+//!   arrived on it is read, and its unsent data is lost.
 //! - A silent peer is suspected: it does not count as alive, but it keeps its connection and its bounded
 //!   queue. Only a closed connection or a full queue ends a link.
 //! - A server always reads from all its peers, because two servers that stop reading from each other would

@@ -7,7 +7,7 @@ const BOLD = FONT.replace("12px", "600 12px");
 const SMALL = FONT.replace("12px", "11px");
 /** With more visible events than this, marks are drawn as dashes and arrows have no heads. */
 const DETAILED_MAX = 1500;
-/** With more visible events than this, they get no labels. */
+/** With more visible events than this, no labels are drawn. */
 const WORDS_MAX = 400;
 
 /** The colours of the page's style sheet, by name. */
@@ -109,7 +109,7 @@ function isInSight(arrow) {
 
 // Background
 
-/** Draws the partitions. Servers with the same tint can reach each other. */
+/** Draws the partitions. The two sides of a partition get different tints. */
 function drawPartitions(pen) {
   for (const cut of model.partitions) {
     if (state.hiddenGroups.has("network")) return;

@@ -1,5 +1,5 @@
-// Support for traces written by a lab's test driver, the master. They have a row for it, and notes whose
-// first word is a topic (docs/build/traces.md).
+// Support for traces written by a lab's test driver, the master. Such traces have a row for the master,
+// and notes whose first word is a topic (docs/build/traces.md).
 
 const TOPICS = {
   stderr: { headline: "writes to standard error" },
@@ -10,7 +10,7 @@ const TOPICS = {
 };
 /** Matches stack traces on standard error, which are listed under "What went wrong". */
 const STACK_TRACE = /^(Traceback |Exception in thread |panic: |fatal error: |thread .* panicked )/m;
-/** With more link events than this, they are initially hidden. */
+/** If there are more link events than this, link events are initially hidden. */
 const LINK_EVENTS_SHOWN_MAX = 200;
 
 /** The master's row; -1 in other traces. */

@@ -99,8 +99,8 @@ function drawAxis(pen) {
 }
 
 /**
- * The positions and labels of the axis ticks. On the step scale, a label is the time of the event at that
- * step.
+ * The positions and labels of the axis ticks. On the "order" scale, which gives each event one step, a label
+ * is the time of the event at that step.
  */
 function ticks() {
   const room = (state.width - state.gutter) / 110;

@@ -24,7 +24,7 @@ function buildModel(data) {
     /** The receives of each send that arrived. */
     receives: new Map(),
     oddity: new Map(data.oddities),
-    /** The notes that represent inputs to a simulated server. */
+    /** The note events that represent inputs to a simulated server. */
     inputs: new Set(data.steps?.inputs),
     first: count ? data.at[0] : 0,
     last: count ? data.at[count - 1] : 0,
@@ -36,7 +36,7 @@ function buildModel(data) {
     const send = built.cause[event];
     if (send >= 0) built.receives.set(send, [...(built.receives.get(send) ?? []), event]);
   }
-  /** Drops that match a send. They are shown by that send's arrow. */
+  /** The drop events that match a send. They get no mark, because that send's arrow shows the loss. */
   built.isShownBySend = new Uint8Array(count);
   for (const drop of built.dropped) if (drop >= 0) built.isShownBySend[drop] = 1;
   built.partitions = joinPartitions(built);
@@ -66,8 +66,8 @@ function joinPartitions(built) {
 }
 
 /**
- * The periods in which a server was not running, as {server, what, from, to}. -1 is the start or end of the
- * trace.
+ * The periods in which a server was not running, as {server, what, from, to}. `from` and `to` are events,
+ * or -1 for the start or end of the trace.
  */
 function findSpans(built) {
   const spans = [];
@@ -176,7 +176,7 @@ function kindName(event) {
   return model.kind[event] >= 0 ? model.kinds[model.kind[event]] : "";
 }
 
-/** The event as text, without contents. */
+/** Describes the event, without its contents (such as the text of a message). */
 function headline(event) {
   const peer = serverName(model.peer[event]);
   const ofLab = labHeadline(event);

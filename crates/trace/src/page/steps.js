@@ -8,8 +8,8 @@
 const stepping = model.steps;
 
 /**
- * The steps as {event, end}, both inclusive. A step is one input to a server and everything that it causes
- * there immediately.
+ * The steps as {event, end}, the first and last event. A step is one input to a server and everything
+ * that the input immediately causes on that server.
  */
 const steps = findSteps();
 

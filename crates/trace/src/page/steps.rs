@@ -7,7 +7,7 @@ use serde::Serialize;
 /// A simulated run that the user can step through. Events are identified by their index in the trace.
 #[derive(Debug, Default, Serialize)]
 pub struct Steps {
-    /// The scenario, which is also the path of the page.
+    /// The name of the simulation scenario, which is also the path in the page's URL.
     pub scenario: String,
     /// The parameters of the run, as the query parameters of the page's URL.
     pub plan: Vec<(&'static str, String)>,

@@ -270,7 +270,7 @@ function select(event) {
   state.selected = event;
   const hasRelations = state.showsRelations && event >= 0 && model.place[event] && model.server[event] !== master;
   state.relations = hasRelations ? relationsTo(event) : null;
-  // The master's row is outside the causal order, and the script must stay readable.
+  // Never fade the row of the master (the test driver): it shows the script, outside the causal order.
   if (hasRelations) for (const own of model.lines[master] ?? []) state.relations[own] = SELF;
 }
 

@@ -41,7 +41,8 @@ impl Terminal {
         Some(Self { editor, printer, history })
     }
 
-    /// Runs a session with `agent` until Ctrl-D or Ctrl-C, or until the box closes the connection.
+    /// Runs a session with `agent` until Ctrl-D or Ctrl-C, or until the box (the agent's server) closes the
+    /// connection.
     pub(super) fn run_session(
         mut self,
         stream: BufReader<TcpStream>,

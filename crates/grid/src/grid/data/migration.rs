@@ -89,8 +89,8 @@ pub(super) fn predecessors(id: &AgentId, entry: &Entry) -> Vec<String> {
     own.into_iter().chain((shard == 1).then_some(service)).collect()
 }
 
-/// Migrates the first existing predecessor log to a member, or completes a migration that an earlier start
-/// began.
+/// If one of a member's predecessors (see `predecessors`) has a local log, migrates the first such log to the
+/// member. Otherwise completes any migration that an earlier start began.
 fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     let Some(target) = entry.log_folder(id).map(|name| folder.join(name)) else { return Ok(()) };
     let sources: Vec<_> = predecessors(id, entry).iter().map(|agent| LocalLog::of(folder, agent)).collect();

@@ -1,5 +1,5 @@
-//! Shows the state of the boxes (server processes) that `ovid grid up` has started. A terminal gets a live
-//! table, and any other output gets one line per change.
+//! Shows the state of the boxes (server processes) that `ovid grid up` has started. If standard output is a
+//! terminal, it gets a live table. Otherwise it gets one line per change.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -106,7 +106,7 @@ impl Board {
     }
 
     /// Whether a box is running and connected to all other boxes on this machine. A box without a control
-    /// port always counts as ready.
+    /// port always counts as up.
     fn is_up(&self, on: BoxAddress, state: &State) -> bool {
         match state {
             State::NoControlPort(_) => true,
@@ -120,7 +120,7 @@ impl Board {
         }
     }
 
-    /// Records that a box has exited. `was_stopped` is false if the exit was unexpected.
+    /// Notes that a box has exited. `was_stopped` is false if the exit was unexpected.
     pub(super) fn ended(&mut self, on: BoxAddress, status: ExitStatus, was_stopped: bool) {
         let how = match (status.code(), status.signal()) {
             (Some(code), _) => format!("exit status {code}"),

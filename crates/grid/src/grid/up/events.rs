@@ -1,5 +1,5 @@
-//! The helper threads of `ovid grid up`. They watch signals and the boxes (server processes), and send events
-//! to the main thread.
+//! The helper threads of `ovid grid up`. They wait for signals, watch the boxes (server processes), and send
+//! events to the main thread.
 
 use std::io::{BufRead, BufReader, Read};
 use std::thread;

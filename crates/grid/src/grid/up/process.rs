@@ -52,7 +52,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Whether the child has not yet been reaped. Afterwards, its process id may be reused.
+    /// Whether the child has not yet been reaped. Once it has been reaped, its process id may be reused.
     pub(super) fn is_running(&self) -> bool {
         self.is_running
     }

@@ -1,4 +1,4 @@
-//! Tests that use shell scripts in place of boxes.
+//! Tests of `ovid grid up`. They use shell scripts in place of the boxes (server processes).
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 

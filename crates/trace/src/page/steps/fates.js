@@ -32,8 +32,8 @@ function delayOf(send) {
 const without = (edit) => stepping.edits.filter((other) => other !== edit);
 
 /**
- * Delays a message, or drops it if `delayMs` is omitted. It has not arrived yet, so the rerun is identical up
- * to the current step.
+ * Delays a message, or drops it if `delayMs` is omitted. The message has not arrived yet, so the rerun is
+ * identical up to the current step.
  */
 function decide(send, delayMs) {
   const before = editOf(send);
@@ -120,8 +120,8 @@ function editItem(edit) {
 }
 
 /**
- * The form for starting a run with other parameters. Edits refer to the messages of one run, so they are
- * discarded.
+ * The form for starting a run with other parameters. Edits refer to the messages of one run, so the new run
+ * starts without them.
  */
 function planForm() {
   const plan = Object.fromEntries(stepping.plan);

@@ -1,5 +1,5 @@
-// The status page of a box. The box sends its status every second (/events), and this script derives the
-// problems from it.
+// The status page of a box (server process). The box sends its status every second (/events), and this
+// script derives a list of problems from it.
 
 /** The window over which rates are averaged. */
 const RATE_MS = 10_000;
@@ -49,7 +49,7 @@ function bytes(count) {
 // Problems
 
 /**
- * All problems, worst first, as {level, what, why, key}. A problem's key is stable for as long as it lasts.
+ * All problems, worst first, as {level, what, why, key}. A problem keeps the same key while it lasts.
  */
 function findProblems(status) {
   const found = [];

@@ -18,7 +18,7 @@
 //! If each tag is followed by a name (`1 "vote" => Vote(candidacy)`), the enum also gets a `kind_name`
 //! method.
 //!
-//! Other servers and existing disks depend on these encodings. Never change the meaning or the fields of a
+//! Other servers and existing disks depend on these encodings. So never change the meaning or the fields of a
 //! tag, or the fields of a struct.
 
 mod table;

@@ -1,4 +1,5 @@
-//! The command lines that a client sends to an agent.
+//! The command lines that a client sends to an agent. They arrive through the agent's host, which is the
+//! server or simulator that runs it.
 
 use std::cell::Cell;
 
@@ -21,7 +22,7 @@ pub struct Request {
     pub number: u64,
 }
 
-/// Records how much of the offered input an agent has consumed.
+/// How much of the offered input an agent has consumed.
 #[derive(Debug, Default)]
 pub struct Taken {
     bytes_left: Cell<usize>,
@@ -49,15 +50,15 @@ pub struct Commands<'a> {
     rest: &'a [u8],
     utf8: bool,
     taken: &'a Taken,
-    /// The batch ends before the first line for which this function returns true. It is called only as lines
-    /// are taken: an agent that replies to every line is offered the remaining lines again after each reply,
-    /// so checking them all in advance would repeat the work.
+    /// The batch ends before the first line for which this function returns true. The function is called only
+    /// as lines are taken, to avoid repeated work: after each reply, the remaining lines are offered again as
+    /// a new batch, and each batch would otherwise check them all.
     stop: Option<fn(&[u8]) -> bool>,
 }
 
 impl<'a> Commands<'a> {
-    /// Offers `region`, which must consist of complete lines with their newlines. `request` identifies the
-    /// next command that gets a reply.
+    /// Offers `region`, which must consist of complete lines with their newlines. `utf8` says that it is
+    /// known to be valid UTF-8. `request` identifies the next command that gets a reply.
     pub fn new(region: &'a [u8], utf8: bool, request: Request, taken: &'a Taken) -> Self {
         taken.bytes_left.set(region.len());
         taken.asked.set(false);

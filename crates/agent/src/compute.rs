@@ -7,8 +7,8 @@ use argon2::{Algorithm, Argon2, Params, Version};
 
 use crate::{Done, PasswordCost, Secret, Work};
 
-/// The maximum memory for hashing one password, in KiB. A higher value is an error or an attempt to exhaust
-/// the server's memory.
+/// The maximum memory for hashing one password, in KiB. A request for more is either a mistake or an attempt
+/// to exhaust the server's memory.
 pub const MEMORY_KIB_MAX: u32 = 1024 * 1024;
 /// The maximum number of passes for hashing one password.
 pub const PASSES_MAX: u32 = 1024;
@@ -59,7 +59,8 @@ fn is_excessive(params: &Params) -> bool {
     params.m_cost() > MEMORY_KIB_MAX || params.t_cost() > PASSES_MAX
 }
 
-/// Hashing runs on one thread, so more lanes would only help an attacker.
+/// The parallelism parameter of Argon2. The server hashes on one thread, so more lanes would speed up only an
+/// attacker.
 const LANES: u32 = 1;
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Routing a service's messages to its shards.
 //!
-//! A configuration can partition a service by key across several agents, called **shards**. Only the agent
-//! type knows where the key is in a message, so the type provides that information
-//! ([`super::Configure::division`]). The service's front, a proxy (`ovid_log::front`), then routes each
-//! request to the shard that owns its key, and each response back to the client.
+//! A configuration can partition a service by key into several **shards**. The agents that replicate a shard
+//! are its members. Clients talk to a proxy, called the service's **front** (`ovid_log::front`), which routes
+//! each request to the shard that owns its key, and each response back to the client. Only the agent type
+//! knows where the key is in a message, so it provides a function that extracts the key
+//! ([`super::Configure::division`]).
 
 use super::registry::Make;
 use super::{ErasedAgent, Port, WireError};

@@ -18,8 +18,8 @@ pub struct AgentBytes {
 
 /// An agent whose message type is erased. Servers host agents through this trait.
 pub trait ErasedAgent: Send {
-    /// Like [`Agent::handle`]. An error means that the message could not be decoded, and the agent is
-    /// unchanged.
+    /// Like [`Agent::handle`]. An error means that the message could not be decoded. In that case the agent
+    /// is unchanged.
     fn handle(
         &mut self,
         now: Time,

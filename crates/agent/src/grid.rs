@@ -1,8 +1,9 @@
 //! The basic types of a grid (all servers of one running system): IDs, ports and limits, with their
 //! validation.
 //!
-//! The port rules come from the chatroom lab. Servers listen for each other on port 3000 + id, and for the
-//! master (the test driver) on port 10000 or above.
+//! The port rules come from the chatroom lab. Each server listens for other servers on its link port, which
+//! is the link base (3000 by default) plus its ID. It listens for the master (the test driver) on port 10000
+//! or above.
 
 mod box_address;
 pub mod hosts;

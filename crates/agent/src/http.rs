@@ -1,7 +1,8 @@
 //! HTTP for agents: each request is one event, and the agent sends one response.
 //!
-//! The host parses requests, enforces limits and checks authorization ([`HttpSettings::admit`]). An agent
-//! receives only complete, authorized requests, and does not manage connections.
+//! The host (the server or simulator that runs the agent) parses requests, enforces limits and checks
+//! authorization ([`HttpSettings::admit`]). An agent receives only complete, authorized requests, and does
+//! not manage connections.
 //!
 //! ```
 //! # mod ovid { pub use ovid_agent::{self as agent, time}; }
@@ -273,7 +274,7 @@ impl From<Result<Self, Self>> for HttpResponse {
 }
 
 impl From<&Refusal> for HttpResponse {
-    /// Creates the error response for a request whose record was not committed.
+    /// Creates the error response for a request whose log record was not committed.
     fn from(why: &Refusal) -> Self {
         match why {
             Refusal::Busy => Self::error(503, why.to_string()).with_header("retry-after", "1"),

@@ -1,4 +1,4 @@
-//! The inputs of an agent.
+//! The inputs that an agent receives from its host, the server or simulator that runs it.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub enum Input<'a, M> {
     /// The agent starts. The only earlier inputs are the ones that recover its log: [`Input::Restore`],
     /// [`Input::Committed`], [`Input::Recovered`], or [`Input::StoreFailed`] if the log cannot be read.
     Start,
-    /// The deadline has passed. This input may also come early, or more than once.
+    /// The agent's deadline has passed. This input may also come early, or more than once.
     Timeout,
     /// The configuration has changed, and with it the agent's routes (virtual destinations).
     Rerouted {
@@ -32,7 +32,8 @@ pub enum Input<'a, M> {
     LinkDown {
         /// The other end of the link.
         peer: Peer,
-        /// The epoch of the link that went down. A link that never came up also has its own epoch.
+        /// The epoch of the link that went down. A failed attempt to open a link is also reported, with an
+        /// epoch of its own.
         epoch: Epoch,
         /// The reason, as far as it is known.
         why: Why,
@@ -46,8 +47,8 @@ pub enum Input<'a, M> {
         /// The decoded message.
         message: M,
     },
-    /// The messages from one read of a link between two servers of the chatroom lab. This is that lab's hot
-    /// path.
+    /// The messages that arrived in one read from a link between two servers of the chatroom lab. They are
+    /// delivered as a batch because this is that lab's hot path.
     Lines {
         /// The server that sent them.
         from: Peer,
@@ -95,7 +96,8 @@ pub enum Input<'a, M> {
         /// The rows found.
         looked: RangeRows,
     },
-    /// A network event from outside the grid: from a client, an external service or a socket.
+    /// A network event from outside the grid (the servers of this system): from a client, an external service
+    /// or a socket.
     Outside(NetworkEvent<'a>),
     /// A computation has finished ([`super::Outbox::compute`]).
     Computed {
@@ -123,7 +125,7 @@ pub enum Input<'a, M> {
         /// Set in the last chunk, to the index of the last record that the snapshot covers.
         last: Option<Index>,
     },
-    /// The recovered contents of the disk, for an agent that implements a log. This is its first input.
+    /// The recovered contents of the disk. Only an agent that implements a log gets this, as its first input.
     Recovered {
         /// The recovered state.
         recovered: &'a Recovered,

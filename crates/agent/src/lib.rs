@@ -116,15 +116,15 @@ impl fmt::Display for Peer {
 
 /// A state machine that a host can run.
 pub trait Agent {
-    /// The messages between agents of this service. They stay typed inside a service and are encoded only
-    /// when they leave the process.
+    /// The messages between agents of this service. The agent sends and receives them as typed values, and
+    /// [`Wire`] encodes them for transport.
     type Msg: Wire;
 
     /// Handles one input and puts the resulting outputs into `out`.
     fn handle(&mut self, now: Time, input: Input<'_, Self::Msg>, out: &mut Outbox<Self::Msg>);
 
-    /// Returns when the agent needs its next [`Input::Timeout`], if at all. The host calls this after each
-    /// input, so it must be cheap.
+    /// Returns the time at which the agent needs its next [`Input::Timeout`], if it needs one. The host calls
+    /// this after each input, so it must be cheap.
     fn deadline(&self) -> Option<Time> {
         None
     }
@@ -137,12 +137,12 @@ pub trait Agent {
     }
 
     /// Returns the rows that have changed since the last call, with each key at most once. The host merges
-    /// them into an incremental snapshot that covers exactly the records applied so far. So a row that
-    /// changes with every record is written only occasionally, and the whole state is never copied.
+    /// them into an incremental snapshot that covers exactly the records applied so far. So the whole state
+    /// is never copied, and even a row that changes with every record is written only once per call.
     ///
-    /// The first call returns the changes since the last [`Restore`](Input::Restore), if there was one. The
-    /// host calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It never
-    /// calls this for an in-memory log. In that case the agent must not collect changed rows, because they
+    /// After a [`Restore`](Input::Restore), the first call returns the changes since that restore. The host
+    /// calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It never calls
+    /// this for an in-memory log. With such a log, the agent must not collect changed rows, because they
     /// would accumulate forever ([`Setup::log_keeps_rows`]).
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
@@ -158,9 +158,9 @@ pub trait Agent {
         None
     }
 
-    /// Returns the agent's state for users who step through a simulated run, as names and values. Use the
-    /// names from the protocol's paper. The simulator calls this after each input of such a run, and at no
-    /// other time. The default is the counters.
+    /// Returns the agent's state as names and values, to be shown to users who step through a simulated run.
+    /// Use the names from the protocol's paper. The simulator calls this after each input of such a run, and
+    /// at no other time. By default, it returns the counters.
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         self.counters().into_iter().map(|(name, count)| (name, count.to_string())).collect()
     }

@@ -42,7 +42,8 @@ pub struct LogMember {
     pub votes: bool,
     /// Whether the member is reachable. Always `true` for the reporting member.
     pub reachable: bool,
-    /// The index of the last entry on the disk of the member. Only the leader knows this for other members.
+    /// The index of the last entry on the member's disk. A follower knows this only for itself, and the
+    /// leader knows it for every member.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub stored: Option<u64>,
 }

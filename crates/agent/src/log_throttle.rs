@@ -1,5 +1,5 @@
-//! Rate-limits warnings that remote parties can trigger at will. Every occurrence is counted, but few are
-//! logged, so that the log output cannot fill a disk.
+//! Rate-limits warnings that remote parties can trigger at will. Every occurrence is counted, but only a few
+//! are logged, so that the log output cannot fill a disk.
 
 /// Counts an occurrence, and returns whether to log it. The 1st, 2nd, 4th, 8th and so on are logged.
 pub fn should_log(so_far: &mut u64) -> bool {

@@ -1,4 +1,4 @@
-//! The outputs of an agent.
+//! The outputs of an agent. They are requests to its host, the server or simulator that runs it.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -100,10 +100,10 @@ pub enum Output<M> {
     /// [`super::Agent::take_rows`]. The response is [`super::Input::Looked`], which is empty if the log
     /// stores no rows. A [`super::Input::Restore`] cancels all pending scans, which then get no response.
     Look(RangeScan),
-    /// Use a socket to communicate with clients and services outside the grid.
+    /// Use a socket to communicate with clients and services outside the grid (the servers of this system).
     Outside(NetworkRequest),
-    /// Run a host command, or a computation that would take too long for the event loop. The response is
-    /// [`super::Input::Computed`].
+    /// Run an operating system command, or a computation that would take too long for the event loop. The
+    /// response is [`super::Input::Computed`].
     Compute {
         /// Returned with the response.
         token: u64,
@@ -141,7 +141,8 @@ pub enum Output<M> {
     },
     /// Send a one-shot message to an agent without opening a link. The message uses its own connection, which
     /// is then closed, and the sender does not learn whether it arrived. Hosts with sparse links support
-    /// this. So do overlays, for any agent from which this agent has received a message.
+    /// this. So do the nodes of an overlay, but only for a receiver that has sent this agent a message
+    /// before.
     ///
     /// For a single message this is cheaper than a link, which notifies both agents when it comes up and when
     /// it goes down.
@@ -154,8 +155,8 @@ pub enum Output<M> {
     /// Shut down the host and all its agents gracefully. Earlier outputs of this input are still executed,
     /// later ones are not, and no agent gets any further input. Simulated hosts ignore this.
     Stop,
-    /// Delete the stored data of an agent that implements a log, and restart the agent. Only boxes support
-    /// this.
+    /// Delete this agent's stored data, and restart the agent. This is for agents that implement a log, and
+    /// only boxes support this.
     Discard,
     /// Add a note about the agent's state to the trace.
     Note {

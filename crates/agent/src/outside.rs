@@ -2,9 +2,9 @@
 //! outbound connections to services, datagrams, and HTTP.
 //!
 //! The agent sends [`NetworkRequest`]s and receives [`NetworkEvent`]s.
-//! - **Connections.** The host splits received bytes according to the [`Framing`]: into lines, into
-//!   length-prefixed frames, or not at all. Outgoing bytes are sent verbatim, so the agent must add newlines
-//!   and length prefixes itself.
+//! - **Connections.** The host (the server or simulator that runs the agent) splits received bytes according
+//!   to the [`Framing`]: into lines, into length-prefixed frames, or not at all. Outgoing bytes are sent
+//!   verbatim, so the agent must add newlines and length prefixes itself.
 //! - **Datagrams**, including multicast.
 //! - **HTTP.** Each request is one event, and the agent sends one response: see [`HttpSettings`].
 //!
@@ -54,11 +54,12 @@ pub enum Carries {
     Datagrams,
     /// Connections with any framing.
     Stream(Stream),
-    /// Connections that share one address with other ports, either of the same agent or of other agents on
-    /// the same box. The first eight bytes of a connection select the port, and the agent receives the bytes
-    /// after them.
+    /// Connections on an address that this port shares with other ports, which belong to the same agent or to
+    /// other agents on the same server. The first eight bytes of a connection select the port, and the agent
+    /// receives the bytes after them.
     Shared {
-        /// The name of this port, which clients send in network byte order.
+        /// The number that selects this port. Clients send it as their first eight bytes, in network byte
+        /// order.
         name: u64,
         /// The framing and encryption. `tls` must be the same for all ports that share the address.
         stream: Stream,

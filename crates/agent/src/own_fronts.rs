@@ -12,8 +12,9 @@ pub const FRONT: &str = "/front";
 /// The type name suffix of a shard's members, if the service has its own fronts.
 pub const SHARD: &str = "/shard";
 
-/// Describes how a service of type `T` is sharded. A configuration expands the service into `T/shard` agents
-/// and one `T/front` agent per box.
+/// Describes how a service of type `T` is sharded. A configuration expands the service into `T/shard` agents,
+/// which are the members (replicas) of the shards, and one `T/front` agent on each box (a server that hosts
+/// agents).
 #[derive(Clone, Copy, Debug)]
 pub struct OwnFronts {
     pub(super) front: Make,
@@ -65,8 +66,9 @@ pub trait RestoredShard: Any {
     fn lacks(&self, other: &dyn RestoredShard) -> Option<&'static str>;
 }
 
-/// Whether agents of these two types can continue each other's logs. When a service with its own fronts is
-/// sharded, its log becomes the first shard's log.
+/// Whether an agent of one of these types can take over the log of an agent of the other type. That holds for
+/// `T` and `T/shard`, because when a service with its own fronts is sharded, its log becomes the first
+/// shard's log.
 pub fn have_same_records(one: &str, other: &str) -> bool {
     one.strip_suffix(SHARD).unwrap_or(one) == other.strip_suffix(SHARD).unwrap_or(other)
 }

@@ -46,8 +46,9 @@ pub trait Configure: Agent + Sized + Send + 'static {
     /// does not read are reported as errors.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
-    /// Returns the hooks that let a configuration partition the service across `shards`. A `Divisible` type
-    /// returns `ovid::agents::shard::division`. By default, a service cannot be partitioned.
+    /// Returns the hooks that let a configuration partition the service with its `shards` setting. A
+    /// `Divisible` type returns the result of `ovid::agents::shard::division`. By default, a service cannot
+    /// be partitioned.
     fn division() -> Option<Division> {
         None
     }
@@ -66,8 +67,8 @@ pub enum LogKeeper {
     Nothing,
     /// In the memory of the agent's process.
     Memory,
-    /// On a disk of the agent's own box. The agent is always the leader of such a log, and gets no
-    /// [`Input::Leads`](super::Input::Leads).
+    /// On the disk of the agent's own box (the server that hosts it). The agent is always the leader of such
+    /// a log, and gets no [`Input::Leads`](super::Input::Leads).
     Disk,
     /// Replicated across several boxes.
     Members,
@@ -201,7 +202,7 @@ impl<'a> Setup<'a> {
         self.shard.is_some()
     }
 
-    /// Whether the host will call [`Agent::take_rows`] and store the rows.
+    /// Whether the host will call [`Agent::take_rows`] and store the rows (key-value pairs) as a snapshot.
     pub fn log_keeps_rows(&self) -> bool {
         matches!(self.log, LogKeeper::Disk | LogKeeper::Members)
     }

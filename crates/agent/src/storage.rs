@@ -1,10 +1,11 @@
 //! The storage interface for agents that implement a log.
 //!
-//! Most agents just propose records and do not know which log stores them. An agent that *implements* a log,
-//! such as a replicated one, needs more. It has to truncate the log, read parts of it, persist a small hard
-//! state (a term and a vote), and know exactly what is durable. Such an agent sends [`Write`]s and [`Read`]s.
-//! The host executes them in order, batches pending writes into one disk access, and responds with
-//! [`Stored`](super::Input::Stored) and [`Found`](super::Input::Found).
+//! Most agents just propose records and do not know which log stores them. But an agent that *implements* a
+//! log, such as a replicated one, needs more. It has to truncate the log, read parts of it, persist a small
+//! hard state (a term and a vote), and know exactly what is durable. Such an agent sends [`Write`]s and
+//! [`Read`]s. Its host (the server or simulator that runs it) executes them in order, batches pending writes
+//! into one disk access, and responds with [`Stored`](super::Input::Stored) and
+//! [`Found`](super::Input::Found).
 //!
 //! **Guarantees.**
 //! - Writes become durable in order. `Stored { upto }` covers every write up to that number. After a crash,
@@ -78,8 +79,8 @@ pub struct Row {
     pub value: Option<Bytes>,
 }
 
-/// Snapshot metadata: the last entry that the rows cover. A log can continue from there without the earlier
-/// entries.
+/// Snapshot metadata: the last entry whose effect is included in the snapshot's rows. The rows are said to
+/// *cover* all entries up to that one. A log can continue from there without the earlier entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
     /// The index of the last entry that the rows cover.
@@ -109,7 +110,7 @@ pub enum Write {
         /// The first entry to remove.
         from: Index,
     },
-    /// Atomically updates rows and records the last entry that they now cover.
+    /// Atomically updates rows, together with the position of the last entry that they cover.
     Apply {
         /// The last entry that the rows cover after this write.
         applied: Applied,

@@ -1,4 +1,5 @@
-//! Time as nanoseconds since the host started. This module never reads a clock. The host passes the time in.
+//! Time as nanoseconds since the start of the host, the server or simulator that runs an agent. This module
+//! never reads a clock, because the host passes the time in.
 
 use std::ops::{Add, Sub};
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl Calendar {
         Self { unix_ms_at_start: Arc::new(AtomicU64::new(unix_ms_at_start)) }
     }
 
-    /// Sets the Unix time at `now`, in milliseconds (UTC).
+    /// Sets the calendar so that `now` corresponds to the Unix time `unix_ms`, in milliseconds (UTC).
     pub fn set(&self, now: Time, unix_ms: u64) {
         self.unix_ms_at_start.store(unix_ms.wrapping_sub(now.0 / NANOSECONDS_PER_MS), Ordering::Relaxed);
     }

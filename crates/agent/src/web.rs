@@ -1,9 +1,9 @@
 //! The assets that all web pages share, and helpers for serving pages.
 //!
-//! A page consists of the files in `web/` and the files next to the module that serves it. There is no build
-//! step, no framework, and no request to another host. Every page includes `style.css` and `script.js`. Pages
-//! that follow a running server also include `live.js`. The trace page inlines its assets, because it is a
-//! single file.
+//! A page consists of the shared files in `web/` and its own files, which are next to the module that serves
+//! it. There is no build step, no framework, and no request to another host. Every page includes `style.css`
+//! and `script.js`. Pages that show live data from a running server also include `live.js`. The trace page
+//! inlines its assets, because it is a single file.
 //!
 //! **Invariants.** A page runs only its own scripts ([`POLICY`]), and those scripts insert user text only as
 //! text, never as HTML.
@@ -15,7 +15,7 @@ pub const STYLE: &str = include_str!("web/style.css");
 /// The script that all pages share.
 pub const SCRIPT: &str = include_str!("web/script.js");
 
-/// The script for pages that follow a running server.
+/// The script for pages that show live data from a running server.
 pub const LIVE: &str = include_str!("web/live.js");
 
 /// The Content Security Policy. A page may load only its own files and inline images.

@@ -4,8 +4,9 @@
 //! The links of the chatroom lab carry two kinds of newline-terminated UTF-8 lines: the heartbeat
 //! `ping <sender>`, and the message `msg <sender> <contents>`. The first line on a link identifies the peer.
 //!
-//! Boxes exchange frames ([`frame`]). So do the servers of an overlay, which use [`LengthCutter`], or
-//! [`HyparFrame`] when they talk to `gen_hypar` nodes.
+//! Boxes (servers that host the agents of a configuration) exchange frames ([`frame`]). So do the servers of
+//! an overlay, which use [`LengthCutter`], or [`HyparFrame`] when they talk to nodes of `gen_hypar`, an
+//! Erlang implementation of the overlay.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 

@@ -1,5 +1,6 @@
-//! Work that takes too long for the event loop. The host runs computations one at a time on a separate
-//! thread. It runs host commands and HTTP requests concurrently.
+//! Work that takes too long for the event loop. An agent hands it to its host, the server that runs the
+//! agent. The host runs computations one at a time on a separate thread. It runs operating system commands
+//! and HTTP requests concurrently.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,8 +32,8 @@ pub struct PasswordCost {
 /// An operating system command. It runs in the host's working directory and inherits the host's environment.
 ///
 /// Background processes that the command starts keep running. They should not hold its output open: the host
-/// waits one second for the output to close, and then closes it. A command that is still running when the
-/// host exits also keeps running, with no time limit.
+/// waits only one second for them to close it, and then closes it itself. A command that is still running
+/// when the host exits also keeps running, with no time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostCommand {
     /// The program and its arguments. A name without `/` is looked up in the host's `PATH`.

@@ -10,14 +10,16 @@
 //! there can be any number of fronts, and any of them may crash.
 //!
 //! **Invariants.**
-//! - A request goes to the shard that owns its key, or to a previous owner, which redirects it
-//!   ([`super::shard`]). A new front starts with the first shard, which originally owned all keys.
-//! - If the routes name shards that own no keys yet, the front starts a migration and relays its batches
-//!   between the shards.
+//! - A request goes either to the shard that owns its key, or to a previous owner, which redirects it
+//!   ([`super::shard`]). A new front sends every request to the first shard at first, because that shard
+//!   originally owned all keys.
+//! - If the routes name shards that own no keys yet, the front starts a migration and relays the batches of
+//!   keys between the shards.
 //! - A client gets at most one response from a front each time it sends a request.
 //! - If a member refuses a request, the front holds the refusal back, so that the client's retry goes to
 //!   another member. The client sees a refusal only after three of them, or after one per member in a smaller
-//!   shard. A refusal with an unknown outcome takes precedence over a definite one.
+//!   shard. If any member said that the request's outcome is unknown, the client gets that refusal rather
+//!   than a definite one.
 //!
 //! **Routes.** The route `<port>/<shard>.<member>` leads to a client port of one member of a shard. Shards
 //! and members are numbered from 1. While a shard's leader is unknown, the front tries its members in
@@ -176,8 +178,8 @@ impl Front {
         self.calls.insert(number, call);
     }
 
-    /// Records that a request timed out or was refused. If several requests to the same member fail, they
-    /// cause only one failover.
+    /// Handles a request that timed out or was refused, by failing over to another member. If several
+    /// requests to the same member fail, they cause only one failover.
     fn failed(&mut self, now: Time, call: &Call) {
         if call.generation == self.shards[call.shard].generation {
             self.suspect(now, call.shard);
@@ -193,7 +195,7 @@ impl Front {
         message: AgentBytes,
         out: &mut Outbox<AgentBytes>,
     ) {
-        // A retried request may be answered twice.
+        // A retried request may be answered twice. The second response finds no pending call, and is dropped.
         let Some(mut call) = self.calls.remove(number) else { return };
         let mut answer = message;
         if outcome != Outcome::Final {
@@ -249,7 +251,8 @@ impl Agent for Front {
 
     fn handle(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         match input {
-            // A box's links come up after its agents have started. Each link is probed on `LinkUp`.
+            // Do not probe the shards yet, because a box's links come up only after its agents have started.
+            // Each link is probed on `LinkUp`.
             Input::Start => self.probe_at = Some(now + shards::PROBE_INTERVAL),
             Input::Timeout => {
                 if self.probe_at.is_some_and(|at| at <= now) {

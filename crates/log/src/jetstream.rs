@@ -17,11 +17,11 @@
 //!   enough.
 //! - Messages are applied in sequence order, without gaps.
 //! - A member publishes only to a stream whose history matches the messages it has applied ([`consumer`]).
-//! - A barrier completes once the member applies bytes that it first published after the barrier was
+//! - A read barrier completes once the member applies bytes that it first published after the barrier was
 //!   requested. This does not depend on clocks.
 //!
-//! **Time.** Timeouts are measured in ticks. So a member that resumes after being frozen reads from its
-//! connection before the connection can time out.
+//! **Time.** Timeouts are measured in ticks, and the ticks that a frozen process misses are not counted. So a
+//! member that resumes reads from its connection before the connection can time out.
 
 mod consumer;
 mod disk;
@@ -91,7 +91,7 @@ pub struct JetStream {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     New,
-    /// The service is being restored from the rows on disk.
+    /// The service is being restored from its snapshot on disk.
     Restoring,
     /// The messages after the snapshot are being replayed from disk.
     Replaying,
@@ -265,8 +265,8 @@ impl JetStream {
         self.problem = Some((problem, self.problem.take().map_or(self.clock, |(_, since)| since)));
     }
 
-    /// Returns the current problem once it has outlasted the grace period. Servers that have just started may
-    /// briefly report wrong information about a stream.
+    /// Returns the current problem, but only if it has outlasted the grace period, because NATS servers that
+    /// have just started may briefly report wrong information about a stream.
     fn lasting_problem(&self) -> Option<&Problem> {
         let (problem, since) = self.problem.as_ref()?;
         let since = if matches!(problem, Problem::Permanent(_)) { &self.permanent_since } else { since };

@@ -7,8 +7,9 @@
 //! **Invariants.** A line is acknowledged with its index once its record is committed. Reads and counts wait
 //! for a read barrier, so they reflect everything that was committed before the request.
 //!
-//! A record consists of a proposal ID followed by the line. The ID is the proposing ledger's incarnation and
-//! a counter. It lets each ledger recognise its own records and reply to the waiting client.
+//! A record consists of a proposal ID followed by the line. The ID is the proposing ledger's incarnation (a
+//! number that is unique to each run) and a counter. It lets each ledger recognise its own records and reply
+//! to the waiting client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -169,7 +170,8 @@ impl Ledger {
         out.reply(request, format!("error {word} {why}"));
     }
 
-    /// Records that the log has failed, and fails all requests that are waiting for a barrier.
+    /// Remembers that the log has failed, and replies with an error to all requests that are waiting for a
+    /// barrier.
     fn store_failed(&mut self, why: &str, out: &mut Outbox<NoMessage>) {
         self.failed = Some(why.to_owned());
         for (_, (request, ..)) in std::mem::take(&mut self.reading) {
@@ -209,7 +211,7 @@ impl Ledger {
         }
     }
 
-    /// Adds the line at `index`. Indexes may be skipped.
+    /// Adds the line at `index`, which may leave a gap after the previous line.
     fn add(&mut self, index: Index, line: &[u8]) {
         if index <= self.count {
             return;
@@ -233,8 +235,8 @@ impl Ledger {
     }
 
     /// Restores the lines from a snapshot. Pending appends fail with "unknown", because the snapshot may
-    /// already include them, in which case they are never delivered here as committed records. Barriers
-    /// complete after the last row.
+    /// already include them, in which case they are never delivered here as committed records. Pending
+    /// barriers are not affected, and complete after the last row.
     fn restore(&mut self, rows: &[Row], first: bool, out: &mut Outbox<NoMessage>) {
         if first {
             for (_, (request, _)) in std::mem::take(&mut self.appending) {

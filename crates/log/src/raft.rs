@@ -14,7 +14,7 @@
 //!   ensure that each record is applied once (thesis, section 6.3). A session's ID is the index of the entry
 //!   that opened it, so IDs are unique.
 //! - Heartbeats are separate messages, which followers answer without waiting for the disk. They carry the
-//!   round numbers that confirm reads.
+//!   round numbers with which a leader confirms its leadership before it answers a read.
 //! - A member with a damaged disk asks the leader to repair its log. The leader appends a no-op and commits
 //!   it without counting members under repair. The damaged member votes again only when it has the log up to
 //!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
@@ -25,10 +25,11 @@
 //!   vote takes longer than the initial timeout.
 //! - The membership is stored with the term and vote, so that a restart does not have to read the whole log.
 //!
-//! **How the host drives it.** Outgoing messages are batched. While a batch is pending,
-//! [`deadline`](ReplicatedLog::deadline) is no later than the time of the last input. The host passes in all
-//! inputs of one event loop iteration, followed by [`Timeout`](LogInput::Timeout). Together these inputs
-//! produce one message per member and one batch of writes.
+//! **How the host drives it.** The host is the code that passes in inputs and executes outputs. Outgoing
+//! messages are batched. While a batch is pending, [`deadline`](ReplicatedLog::deadline) is no later than the
+//! time of the last input, so a timeout is due immediately. The host passes in all inputs of one event loop
+//! iteration, followed by [`Timeout`](LogInput::Timeout). Together these inputs produce one message per
+//! member and one batch of writes.
 //!
 //! A service's snapshot is incremental and consists of key-value pairs, called rows. The log requests the
 //! changed rows with [`WantsRows`](LogOutput::WantsRows). The host first executes all outputs of that input,
@@ -432,7 +433,7 @@ impl Raft {
         }
     }
 
-    /// Runs the actions that were waiting for the writes up to `upto` to become durable.
+    /// Runs the actions that were waiting for a write, now that all writes up to `upto` are durable.
     fn stored(&mut self, upto: Lsn) {
         self.disk.advance(upto);
         while let Some(what) = self.disk.due() {

@@ -4,8 +4,8 @@
 //! it, each server runs the same service next to a member of the log. The service itself needs no changes.
 //!
 //! **State.** [`Replicated`] owns a log and a service. It turns the outputs of each into inputs for the
-//! other, or into outputs for the host. The log implements [`ReplicatedLog`], and is either the built-in
-//! [`Raft`](super::raft) or another engine.
+//! other, or into outputs for the host (the server that runs it). The log implements [`ReplicatedLog`], and
+//! is either the built-in [`Raft`](super::raft) or another engine.
 //!
 //! **Messages.** The log's messages arrive on [`Port::LOG`], and all other messages belong to the service. A
 //! member's name is its agent ID. Members learn which [`Peer`] is which member from a handshake,
@@ -16,7 +16,7 @@
 //! - All outputs of an input are executed in order before the same state machine (log or service) gets its
 //!   next input.
 //! - The log sees a member as up only while that member's agent is running and its messages arrive. A restart
-//!   is always reported as down, then up.
+//!   is always reported as the member going down and then coming up.
 //! - The service starts after its snapshot rows (key-value pairs) are restored. If a snapshot from another
 //!   server later replaces its state, the service gets no input that depends on that state until the restore
 //!   is complete.
@@ -76,8 +76,8 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     service: A,
     members: Members,
     phase: Phase,
-    /// The current links, which are reported to the service when it starts. `routes` holds any new routes
-    /// that are to be reported at the same point.
+    /// The current links, which are reported to the service when it starts. If the routes change before then,
+    /// `routes` holds the new ones, which are reported at the start too.
     links: BTreeMap<Peer, Epoch>,
     routes: Option<Vec<String>>,
     /// The service's requests that have not been passed to the log yet.
@@ -91,7 +91,7 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     /// Whether this member is the leader. `leads_reported` is the value last reported to the service.
     leads: bool,
     leads_reported: bool,
-    /// The commands that are waiting for the result of a change.
+    /// The commands that are waiting for the result of a membership change or leadership transfer.
     changes: BTreeMap<u64, Request>,
     last_change_id: u64,
     /// Set if this member is the preferred leader.
@@ -292,7 +292,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             Input::Computed { token, done } => {
                 self.pass_to_service(now, Input::Computed { token, done }, out);
             }
-            // These inputs come from a log that the host provides, and this agent has its own log.
+            // A host sends these inputs only to agents that use the host's log, but this agent implements its
+            // own.
             Input::Leads { .. }
             | Input::Looked { .. }
             | Input::Committed { .. }
@@ -357,7 +358,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             && let Some(preference) = &mut self.preference
             && let Some(change) = preference.change(now, &self.members.own().name, &self.log.status())
         {
-            // No request is registered, so the result is discarded.
+            // No command is waiting for this change, so its result is discarded.
             self.last_change_id += 1;
             self.pass_to_log(now, LogInput::Change { token: self.last_change_id, change }, out);
         }

@@ -5,9 +5,9 @@
 //! keys over to the new shards ([`Key::shard`]). No request may be lost or applied twice, and no key may be
 //! served by two shards. Such a migration is called a move.
 //!
-//! **State.** [`Shard`] wraps the service, and shares its log and its snapshot rows. An old shard works
-//! through its keys in order, one batch at a time (`ownership`). Keys before the current batch have moved,
-//! keys in it are frozen, and later keys are still served locally.
+//! **State.** [`Shard`] wraps the service, and stores its own data in the service's log and snapshot. An old
+//! shard works through its keys in order, one batch at a time (`ownership`). Keys before the current batch
+//! have moved, and later keys are still served locally. Keys in the batch are frozen: no shard serves them.
 //!
 //! **Messages.** Shards have no routes to each other, so [fronts](super::front), the proxies between clients
 //! and shards, start a move and relay its messages:
@@ -52,9 +52,10 @@ use self::transfer::Transfer;
 /// A service that a configuration can partition across `shards`. Its [`Configure::division`] must return
 /// [`division`].
 ///
-/// The service must propose every request that has a key, including reads, unchanged as a record, and respond
-/// when that record is committed. It must ignore empty records, which are placeholders for records that are
-/// not meant for it. If a request's key has moved away, every member gets [`Refusal::Busy`] for that record.
+/// The service must propose every request that has a key, even a read, as a record that contains the
+/// unchanged message. It must respond when that record is committed. It must ignore empty records, which are
+/// placeholders for records that are not meant for it. If a request's key has moved away, every member gets
+/// [`Refusal::Busy`] for that record.
 pub trait Divisible: Agent {
     /// Classifies a message as a request or a response, and returns its key. The result must depend only on
     /// the message.
@@ -134,7 +135,8 @@ pub struct Shard<A: Divisible> {
     leads: bool,
     /// The fronts that have probed this member.
     fronts: BTreeSet<Peer>,
-    /// The keys of the requests that hit the frozen batch, by call number.
+    /// The frozen keys that requests have asked for, by request ID. These requests are redirected
+    /// when the batch has moved.
     held: BTreeMap<u64, Key>,
     transfer: Option<Transfer>,
     /// The round-robin index into `fronts` of the front that relays parcels.
@@ -184,9 +186,9 @@ impl<A: Divisible> Shard<A> {
         self.service_out.drain().for_each(|output| out.push(output.map(ShardMessage::Service)));
     }
 
-    /// Returns whether the service may handle this message. If not, the fronts are redirected to the key's
-    /// owner, either now or when the current batch has moved. `from` is the sender if the message has just
-    /// arrived, or `None` for a committed record.
+    /// Returns whether the service may handle this message. If not, the fronts are told to redirect it to the
+    /// key's owner, either now or when the current batch has moved. `from` is the sender if the message has
+    /// just arrived, or `None` for a committed record.
     fn admits(&mut self, routed: Routed<&str>, from: Option<Peer>, out: &mut Out<A>) -> bool {
         let Routed::Request { key: Some(text), call } = routed else { return true };
         match self.ownership.find(text, self.number, self.progress()) {

@@ -45,7 +45,7 @@ pub struct AddressSwaps {
     per_step: Probability,
 }
 
-/// An arbitrary constant that separates this generator's seed from the world's.
+/// An arbitrary constant that makes this generator's seed differ from the simulated world's seed.
 const SEED_SALT: u64 = 0x6164_6472_6573_7365;
 
 impl AddressSwaps {

@@ -92,7 +92,8 @@ mod tests {
         let usual_excess = Duration::from_millis(1);
         let drawn = drawn(Delay::LongTailed { shortest: Duration::ZERO, usual_excess });
         let beyond = |factor: u32| drawn.iter().filter(|&&one| one > usual_excess * factor).count();
-        // Half of all draws double at least once, and half of those exceed the usual excess.
+        // In half of all draws, the upper bound of the excess is doubled at least once. At least half of
+        // those draws exceed the usual excess.
         assert!((6_000..8_000).contains(&beyond(1)), "{}", beyond(1));
         assert!((100..1_000).contains(&beyond(32)), "{}", beyond(32));
         assert!(beyond(1024) == 0);

@@ -41,7 +41,7 @@ pub trait Service {
     /// The agent type.
     type Agent: Agent;
 
-    /// Creates an agent, at the start of the run and after each crash. `seed` seeds the agent's random
+    /// Creates an agent, at the start of the run and after each crash. `seed` determines the agent's random
     /// choices until its next crash.
     fn make(&mut self, peer: Peer, seed: u64) -> Self::Agent;
 
@@ -110,7 +110,7 @@ pub fn run_service<S: Service>(service: &mut S, plan: &Plan, trace: Option<&mut 
     Outcome { figures: driver.world.figures(), violation }
 }
 
-/// An arbitrary constant that separates this generator's seed from the world's.
+/// An arbitrary constant that makes this generator's seed differ from the world's seed.
 const SEED_SALT: u64 = 0x6F76_6964_2E73_696D;
 
 struct Driver<'a, S: Service> {
@@ -200,12 +200,14 @@ impl<S: Service> Driver<'_, S> {
         Violation { checker, step, at_ns: self.world.now().as_nanos(), what }
     }
 
-    /// Runs until all liveness checkers pass. Checks may be expensive, so the interval between them doubles.
+    /// Runs until all liveness checkers pass. Checks may be expensive, so the interval between them doubles
+    /// each time, up to a limit.
     fn settle(&mut self, step: u64) -> Result<(), Violation> {
         let (healed_at, timeout) = (self.world.now(), self.service.patience());
         let mut wait = FIRST_SETTLED_CHECK;
         loop {
-            // Interactive edits count as faults, so the timeout starts only after the last one.
+            // A user who steps through the run can drop or delay messages. These edits count as faults, so
+            // the timeout starts only after the last one.
             let edited_until = self.world.edited_until();
             let give_up = healed_at.max(edited_until) + timeout;
             let unsettled = self.unsettled();

@@ -9,8 +9,9 @@
 //! invariants must also hold while a message is in flight.
 //!
 //! **Assumptions.** Clocks are not synchronised, so a timeout may fire at any point. A crash loses everything
-//! that is not yet on disk. With ordered links (the `stream` carrier), all other agents detect a crash before
-//! the crashed agent restarts, and any of its messages still in flight at that point are lost.
+//! that is not yet on disk. With ordered links (the kind of network, or *carrier*, called `stream`), all
+//! other agents detect a crash before the crashed agent restarts, and any of its messages still in flight at
+//! that point are lost.
 //!
 //! **State equality.** Agents are compared by their `Debug` output, with times taken relative to the agent's
 //! own clock. States are stored as 64-bit fingerprints. With ten million states, the probability of a
@@ -36,7 +37,8 @@ use crate::{Carrier, Fault, Plan};
 /// A service that can be model-checked. Keep the numbers of agents and commands small, because the state
 /// space grows exponentially.
 pub trait Model {
-    /// The agent type. Each state holds a clone of the agents that differ from its predecessor.
+    /// The agent type. A state clones only the agents that have changed since the previous state, and shares
+    /// the others.
     type Agent: Agent + Clone + Debug;
 
     /// The number of agents. Every agent can reach every other.

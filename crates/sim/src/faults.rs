@@ -29,7 +29,7 @@ impl Severity {
     /// most 0.1 s or 1 s. Up to a third of the agents, but at least one, may be down at a time.
     ///
     /// Some runs therefore have almost no faults, while others are rarely free of them. Each type of run
-    /// finds bugs that the other hides.
+    /// finds bugs that the other type misses.
     pub fn of(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed ^ SEED_SALT);
         let percent = [2, 5, 20][rng.index(3)];
@@ -44,7 +44,7 @@ impl Severity {
     }
 }
 
-/// An arbitrary constant that separates this generator's seed from the world's.
+/// An arbitrary constant that makes this generator's seed differ from the world's seed.
 const SEED_SALT: u64 = 0x7365_7665_7269_7479;
 
 /// Injects faults into a world, and heals each one when its duration ends.
@@ -196,7 +196,7 @@ impl Faults {
     }
 }
 
-/// A link or a connection between two agents.
+/// One of an agent's links to another agent, or one of its connections on the external network.
 #[derive(Clone, Copy, Debug)]
 enum Channel {
     Link(Peer),
@@ -223,7 +223,8 @@ impl Channel {
 }
 
 /// The faults that a step can inject, with disk faults last. Loss, duplication, reordering and clock drift
-/// are settings of the world instead, and torn writes result from crashes.
+/// are not in this list, because they are settings of the world. Nor are torn writes, which result from
+/// crashes.
 const STEP_FAULTS: [Fault; 8] = [
     Fault::Break,
     Fault::Stall,

@@ -129,7 +129,7 @@ impl Scenario for FloodScenario {
                 [Fault::Break, Fault::Stall, Fault::Partition, Fault::OneWay, Fault::Pause, Fault::Crash]
                     .into()
             }
-            // Agents do not retransmit, so loss would be permanent.
+            // Message loss is left out: agents do not retransmit, so a lost message would never be replaced.
             Carrier::Datagram => [Fault::Duplicate, Fault::Reorder, Fault::Pause].into(),
         }
     }
@@ -179,7 +179,8 @@ fn connect<A: Agent>(world: &mut World<A>, seed: u64) {
     // Offset 1 is always included, so the graph is connected.
     distances.insert(0, 1);
     distances.truncate(NEIGHBOURS as usize / 2);
-    // A small ring of even size also needs the opposite agent to reach the full degree.
+    // A small ring should be fully connected. If its size is even, that also needs the offset of the agent
+    // directly opposite.
     if len <= NEIGHBOURS as usize + 1 && len.is_multiple_of(2) {
         distances.push(len / 2);
     }

@@ -36,7 +36,7 @@ impl Histories {
         Some(Asked { key, call })
     }
 
-    /// Records a response. If the reply says that the outcome is unknown, the call stays pending.
+    /// Adds a response to the history. If it says that the outcome is unknown, the call stays pending.
     pub fn answer(&mut self, asked: &Asked, answer: &str) {
         if let (Some(output), Some(key)) = (RegisterOutput::of_answer(answer), self.keys.get_mut(&asked.key))
         {
@@ -99,7 +99,8 @@ mod tests {
     #[test]
     fn a_history_that_exceeds_the_work_limit_is_undecided() {
         let mut key = Key::default();
-        // Any of these writes may have taken effect last, and none of them wrote the value that was read.
+        // No write wrote the value that is read, so the search has to try every order of the writes before it
+        // can fail.
         let puts: Vec<CallId> =
             (0..20).map(|number| key.history.ask(RegisterInput::Put(number.to_string()))).collect();
         let read = key.history.ask(RegisterInput::Get);

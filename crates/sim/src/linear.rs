@@ -142,8 +142,8 @@ impl<M: Model> History<M> {
             Some(false) => {}
         }
         // If a prefix is not linearizable, no longer prefix is, so bisection finds the shortest such prefix.
-        // A search that exceeds the work limit counts as linearizable. The verdict then names a later
-        // response, which is still a valid witness.
+        // If the search of a prefix exceeds the work limit, that prefix counts as linearizable. The verdict
+        // may then name a later response, which is still a valid witness.
         let (mut good, mut bad) = (0, self.events.len());
         while bad - good > 1 {
             let middle = good.midpoint(bad);
@@ -180,7 +180,7 @@ struct Search<'a, M: Model> {
     /// The index of the first of `events` whose call is not linearized yet.
     first: usize,
     state: M::State,
-    /// The state before the last linearized call, if that call is pending.
+    /// The state before the most recently linearized call, if that call is a pending one.
     before: Option<M::State>,
     seen: BTreeSet<Seen<M::State>>,
 }
@@ -301,8 +301,8 @@ impl<'a, M: Model> Search<'a, M> {
     }
 
     /// Whether a pending call makes one of the calls in `next` legal, or changes that call's resulting state.
-    /// If not, the pending call can be linearized later or never. If pending calls can affect each other,
-    /// this is true for every pending call that changes the state.
+    /// If not, the pending call can be linearized later or never. That reasoning fails if pending calls can
+    /// affect each other, so in that case this returns true for every pending call that changes the state.
     fn may_help(&self, pending: CallId, next: &[CallId]) -> bool {
         let Some(state) = self.step(&self.state, pending).filter(|state| *state != self.state) else {
             return false;
@@ -318,8 +318,9 @@ impl<'a, M: Model> Search<'a, M> {
     fn linearize(&mut self, call: CallId) -> Option<Undo<M::State>> {
         let state = self.step(&self.state, call)?;
         let is_completed = self.completed[call.0];
-        // Skip a pending call if it changes nothing, or if the next call leads to the same state without it.
-        // This bounds the number of positions to try for a call that could have taken effect at any time.
+        // Prune two cases: this call is pending and changes nothing, or the previous call was pending and
+        // this call leads to the same state without it. This bounds the number of positions to try for a
+        // pending call, which could have taken effect at any time.
         if !is_completed && state == self.state {
             return None;
         }

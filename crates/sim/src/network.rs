@@ -125,7 +125,8 @@ impl<N, P> Network<N, P> {
         self.hosts.iter().enumerate().filter_map(|(number, host)| Some((number, host.node.as_ref()?)))
     }
 
-    /// Records a new link, unless there is one already. Links do not affect the delivery of packets.
+    /// Adds a link between two nodes, unless there is one already. Links are only bookkeeping for the test,
+    /// and do not affect the delivery of packets.
     pub fn link(&mut self, one: usize, other: usize) -> Option<Epoch> {
         if one == other || self.epoch(one, other).is_some() {
             return None;
@@ -142,7 +143,7 @@ impl<N, P> Network<N, P> {
         self.hosts[other].links.remove(&one)
     }
 
-    /// The epoch of the link between two nodes, if there is one.
+    /// The epoch (generation number) of the link between two nodes, if there is one.
     pub fn epoch(&self, one: usize, other: usize) -> Option<Epoch> {
         self.hosts[one].links.get(&other).copied()
     }

@@ -28,7 +28,7 @@ pub enum PlanError {
         /// The valid fault names.
         known: String,
     },
-    /// The scenario does not run on this carrier.
+    /// The scenario does not run on this carrier (kind of network).
     #[error("{scenario} does not run on the {} carrier; it runs on {known}", carrier.name())]
     UnfittingCarrier {
         /// The name of the scenario.
@@ -50,7 +50,7 @@ pub enum PlanError {
         /// The faults that the scenario supports on this carrier.
         known: String,
     },
-    /// Torn writes were requested without crashes, which cause them.
+    /// The plan has torn writes but no crashes, and only a crash can tear a write.
     #[error("torn writes need crashes: add crash to the faults")]
     TornWithoutCrash,
     /// The plan has no servers.
@@ -112,7 +112,7 @@ pub fn validate(scenario: &dyn Scenario, plan: &Plan) -> Result<(), PlanError> {
     Ok(())
 }
 
-/// Runs a plan. A panic is reported as a violation of the checker `panic`.
+/// Runs a plan. A panic is reported as a violation, with `panic` as the name of the checker.
 pub fn run_safely(scenario: &dyn Scenario, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
     let outcome = catch_unwind(AssertUnwindSafe(|| scenario.run(plan, trace)));
     outcome.unwrap_or_else(|panic| {

@@ -9,7 +9,7 @@ use crate::Exploration;
 /// The kind of network that carries the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
-    /// Ordered links that are reliable while they are up. They can break, stall and delay messages.
+    /// Ordered links that are reliable while they are up. A link can delay messages, stall or break.
     Stream,
     /// Individual messages, which may be lost, duplicated and reordered.
     Datagram,
@@ -57,15 +57,15 @@ impl FailureModel {
 /// A kind of fault that may occur in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
-    /// Messages are lost (datagram only).
+    /// Messages are lost (only on the `datagram` carrier).
     Loss,
-    /// Messages are delivered twice (datagram only).
+    /// Messages are delivered twice (only on the `datagram` carrier).
     Duplicate,
-    /// Messages are reordered (datagram only).
+    /// Messages are reordered (only on the `datagram` carrier).
     Reorder,
-    /// Links break and reconnect (stream only).
+    /// Links break and reconnect (only on the `stream` carrier).
     Break,
-    /// Links deliver nothing for a while (stream only).
+    /// Links deliver nothing for a while (only on the `stream` carrier).
     Stall,
     /// The network is partitioned between two groups of servers.
     Partition,

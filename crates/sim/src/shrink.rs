@@ -1,5 +1,5 @@
-//! Shrinks a failing plan to make it easier to debug: first fewer steps, then fewer kinds of faults, then
-//! fewer servers.
+//! Shrinks a failing plan (the parameters of a simulated run) to make it easier to debug: first fewer steps,
+//! then fewer kinds of faults, then fewer servers.
 
 use std::collections::BTreeSet;
 
@@ -66,7 +66,8 @@ impl<V: Fn(&Plan) -> bool, R: FnMut(&Plan) -> Option<Violation>> Search<V, R> {
 
     /// Reduces the number of steps. First drops the steps after the violation, which cannot affect it because
     /// a shorter plan runs a prefix of the longer one. Then bisects. If failure is not monotonic in the
-    /// number of steps, the result is a local minimum: the run with one step fewer passes.
+    /// number of steps, the result is a local minimum: the run with one step fewer passes, but an even
+    /// shorter run might fail.
     fn fewer_steps(&mut self) {
         let steps = |best: &Shrunk| best.plan.steps.min(best.violation.step.saturating_add(1));
         let first = steps(&self.best);

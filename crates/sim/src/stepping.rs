@@ -6,8 +6,8 @@
 //! would have arrived.
 //!
 //! Scenarios create their own worlds and are unaware of stepping. Thread-local variables therefore pass the
-//! edits to the world and return its recording. Only `World` reads them, so simulations of whole servers
-//! (`sim::servers`) cannot be edited.
+//! edits to the world and return its recording. Only `World`, which runs bare agents, reads these variables,
+//! so simulations of whole servers (`sim::servers`) cannot be edited.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -45,7 +45,7 @@ pub struct SteppedRun {
     pub outcome: Outcome,
     /// The trace. Inputs that ordinary traces omit, such as timeouts, appear as notes if they had any effect.
     pub events: Vec<Event>,
-    /// `None` if the scenario runs whole servers.
+    /// The data for stepping, or `None` if the scenario simulates whole servers instead of a `World`.
     pub steps: Option<Steps>,
 }
 
@@ -74,7 +74,8 @@ pub struct StateChange {
 thread_local! {
     /// The edits for the next world on this thread, or `None` if stepping was not requested.
     static REQUESTED: RefCell<Option<Edits>> = const { RefCell::new(None) };
-    /// That world's recording, with any trace events that were not taken from it.
+    /// The recording of the world that received the edits, and any trace events that the scenario did not
+    /// take from that world.
     static RECORDED: RefCell<Option<(Steps, Vec<Event>)>> = const { RefCell::new(None) };
 }
 

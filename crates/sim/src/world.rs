@@ -3,9 +3,9 @@
 //! the kind of network between the agents.
 //!
 //! **The `stream` carrier.** An agent can reach the peers to which it has a link that is up. An *epoch* lasts
-//! from when a link comes up until it goes down. Within one epoch, messages arrive in order and exactly once,
-//! and none arrives after [`Input::LinkDown`](ovid_agent::Input::LinkDown). Partitions and stalls delay
-//! messages. A broken link or a crash of the receiver drops the messages in flight.
+//! from when a link comes up until it goes down. Within one epoch, messages arrive in order, without gaps or
+//! duplicates, and none arrives after [`Input::LinkDown`](ovid_agent::Input::LinkDown). Partitions and stalls
+//! delay messages. A broken link or a crash of the receiver drops the messages in flight.
 //!
 //! Links added by the caller ([`World::link`]) are persistent: they reconnect whenever they go down. Links
 //! opened by an agent ([`Output::Link`](ovid_agent::Output::Link)) do not.
@@ -150,8 +150,8 @@ struct Node<A> {
     paused: bool,
     /// `None` while the agent is down.
     agent: Option<A>,
-    /// The time of the latest timeout and how many fired at that instant. Used to detect an agent whose
-    /// deadline never advances.
+    /// The time of the latest timeout, and how many timeouts fired at that instant. Used to detect an agent
+    /// whose deadline never advances.
     timeouts: (Time, u32),
     held: Vec<Held>,
     routes: Vec<Route>,
@@ -391,7 +391,7 @@ impl<A: Agent> World<A> {
 
     /// Defers an event if the agent is paused. Returns whether it was deferred.
     fn hold(&mut self, peer: Peer, event: Event) -> bool {
-        // The external program has no node and is never paused.
+        // The simulated external program is not in `nodes`, and is never paused.
         let Some(node) = self.nodes.get_mut(peer.index()) else { return false };
         if node.paused {
             node.held.push(Held::Event(event));

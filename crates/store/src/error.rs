@@ -20,7 +20,7 @@ pub enum StoreError {
         /// The underlying error.
         source: io::Error,
     },
-    /// Another process has the log open. Nothing has changed. Stop the other process, or give this box a
+    /// Another process has the log open. Nothing has changed. Stop the other process, or give this server a
     /// different data folder.
     #[error("{0} is in use by another process: stop that process, or choose another data folder")]
     InUse(PathBuf),

@@ -1,5 +1,5 @@
-//! The file system interface: every system call that a store makes. Tests substitute files that fail, tear
-//! and lose writes.
+//! The file system interface: every system call that a store makes. Tests replace it with an implementation
+//! that returns errors, and that can tear or lose writes.
 
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions};
@@ -12,7 +12,7 @@ use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 
 use super::error::StoreError;
 
-/// The files in one folder. File contents are durable after [`Files::sync`], and file names after
+/// The files in one folder. File contents are durable after [`Files::sync`], and file names are durable after
 /// [`Files::sync_folder`].
 pub trait Files: Clone + Debug + Send + Sync + 'static {
     /// An open file.
@@ -176,7 +176,7 @@ pub fn create_folder(folder: &Path) -> Result<(), StoreError> {
     }
     match fs::create_dir(folder) {
         Ok(()) => {}
-        // Another box of the same grid may have created it concurrently.
+        // Another server on this machine may have created it concurrently.
         Err(error) if error.kind() == ErrorKind::AlreadyExists && folder.is_dir() => {}
         Err(source) => {
             return Err(StoreError::Io { doing: "create the folder", path: folder.to_owned(), source });

@@ -1,4 +1,5 @@
-//! Reads a file's byte-stuffed items sequentially, keeping only part of the file in memory.
+//! Reads a file's items sequentially, keeping only part of the file in memory. Items are separated by zero
+//! bytes, the delimiters, and are encoded so that they contain no zeros themselves (byte stuffing).
 
 use std::io;
 

@@ -14,8 +14,8 @@ use super::record::{Scan, scan};
 
 impl LogStore {
     /// Opens the store like [`LogStore::open`], first importing the legacy log at `former` if there is one.
-    /// Its records become the store's first entries, and `.taken` is appended to the file's name. The import
-    /// is crash-safe: the next call resumes it.
+    /// The legacy log's records become the store's first entries, and `.taken` is appended to its file name.
+    /// The import is crash-safe: if it is interrupted, the next call resumes it.
     ///
     /// Fails if the file is damaged, or if the store already holds different records, because there is no way
     /// to tell which of the two is right.

@@ -1,4 +1,5 @@
-//! Read-only inspection of a store's contents and damage.
+//! Read-only inspection of a store's contents and damage. A store is the folder that holds one log: its
+//! entries in segment files, its hard state (Raft's term and vote), and its snapshot.
 
 use std::io;
 use std::path::Path;
@@ -35,7 +36,7 @@ pub struct Inspection {
     pub torn_bytes: u64,
     /// The inclusive index ranges of lost entries.
     pub damaged: Vec<(u64, u64)>,
-    /// Whether entries may have been lost whose indexes are unknown.
+    /// Whether further entries may have been lost, whose indexes are unknown.
     pub suspect: bool,
     /// A description of each fault, with its location.
     pub faults: Vec<String>,
@@ -68,7 +69,7 @@ pub struct SegmentView {
 /// The hard state in the log, and its backup copies.
 #[derive(Clone, Debug, Serialize)]
 pub struct StateView {
-    /// The version. Version 1 is the initial, empty state.
+    /// The version of the hard state. Version 1 is the initial, empty state.
     pub version: u64,
     /// The state's length in bytes.
     pub bytes: u64,
@@ -161,7 +162,7 @@ impl Inspection {
             && self.state.slots.iter().any(|slot| matches!(slot, SlotView::Unreadable | SlotView::Newer))
     }
 
-    /// Whether the rows are unreadable, or do not cover all entries that the log has compacted.
+    /// Whether the rows are unreadable, or do not cover all entries that compaction has deleted from the log.
     pub fn rows_are_unsure(&self) -> bool {
         let applied = self.rows.map_or(0, |rows| rows.applied);
         !self.in_use

@@ -1,5 +1,5 @@
 //! Encodes and decodes items, the units in which a log's segment files are written. An item is a segment
-//! header, an entry, a truncation or a hard state (Raft's term and vote). This module does no I/O.
+//! header, an entry, a truncation marker or a hard state (Raft's term and vote). This module does no I/O.
 //!
 //! **Format.** An item is a zero byte, the byte-stuffed body, a two-byte trailer, and another zero byte. The
 //! body consists of:
@@ -9,10 +9,10 @@
 //!   number whose meaning depends on the kind, and the payload length;
 //! - the payload.
 //!
-//! A stuffed body contains no zeros. So a reader can find the next item however badly this one is damaged,
-//! and the zeros in a preallocated file are just delimiters. Sequence numbers are consecutive over the life
-//! of the log, so a gap shows how many items were lost. The trailer distinguishes a damaged item from a torn
-//! write.
+//! Byte stuffing encodes the body so that it contains no zeros. So a reader can find the next item however
+//! badly this one is damaged, and the zeros in a preallocated file are just delimiters. Sequence numbers are
+//! consecutive over the life of the log, so a gap shows how many items were lost. The trailer distinguishes a
+//! damaged item from a torn write.
 
 use ovid_agent::wire::{NUMBER_BYTES_MAX, NumberError, put_number, take_number};
 use ovid_agent::{Index, Term};
@@ -57,7 +57,7 @@ pub(super) struct Header<'a> {
     pub(super) restart: bool,
     /// Whether entries with unknown indexes may have been lost before this segment.
     pub(super) suspect: bool,
-    /// Whether a newer hard state may have been lost.
+    /// Whether a hard state newer than `state` may have been lost.
     pub(super) unsure: bool,
     /// The number of snapshots installed so far.
     pub(super) installs: u64,
@@ -67,7 +67,7 @@ pub(super) struct Header<'a> {
     pub(super) state: &'a [u8],
 }
 
-/// The result of decoding a frame.
+/// The result of decoding a frame, which is the bytes between two delimiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decoded<'a> {
     /// An intact item.

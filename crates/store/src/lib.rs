@@ -2,7 +2,8 @@
 //!
 //! A [`LogStore`] is the on-disk storage of one log: either an agent's own log, or one member's copy of a
 //! replicated log. It has three parts:
-//! - The *entries* are stored in segments. They can be truncated at the end and compacted at the front.
+//! - The *entries* are stored in segment files. Entries can be removed from the end (truncation) and from the
+//!   front (compaction).
 //! - The *hard state*, or just *state*, is a few bytes in which a Raft member keeps its term and vote.
 //! - The *rows* are a key-value database that holds the snapshot of the applied entries.
 //!
@@ -15,14 +16,15 @@
 //!
 //! **Invariants.**
 //! - An appended record can be read back unchanged as long as its own bytes are intact.
-//! - A torn write at the end of the log is detected and truncated. It was never acknowledged as durable.
+//! - A torn write at the end of the log is detected and truncated. This is safe, because it was never
+//!   acknowledged as durable.
 //! - A corrupted record is never returned. It is reported with its location and left in the file for
 //!   inspection. The records before and after it remain readable.
-//! - Truncated entries never reappear. A truncation is itself an item in the log, and items have sequence
-//!   numbers, so a lost truncation is detected.
+//! - Truncated entries never reappear. A truncation is written to the log as a marker, and everything in the
+//!   log has sequence numbers, so a lost marker is detected.
 //! - Reading arbitrary bytes never panics.
 //!
-//! One kind of loss is undetectable: whole records at the end of the log that are missing or zeroed, because
+//! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,
 //! no later item reveals the gap.
 
 mod copy_on_write;

@@ -1,11 +1,11 @@
 //! The storage of an agent that manages its own log: the log segments, the hard state (Raft's term and vote),
 //! and the rows (the key-value pairs of the snapshot).
 //!
-//! **Crash consistency.** Entries are durable before the rows that result from them. When a snapshot from
-//! another server is installed, it is made durable first, and then the log is reset to continue after it. The
-//! rows and the log each count the installed snapshots, so recovery detects a crash between those two steps
-//! and completes the reset. The hard state is durable in the log before it is copied to the slots, two backup
-//! copies in a separate file.
+//! **Crash consistency.** Entries are made durable before the rows that result from them are written. When a
+//! snapshot from another server is installed, it is made durable first, and then the log is reset to continue
+//! after it. The rows and the log each count the installed snapshots, so recovery detects a crash between
+//! those two steps and completes the reset. The hard state is durable in the log before it is copied to the
+//! slots, two backup copies in a separate file.
 //!
 //! **Data loss** is summarized in the last element of `Opened::faults`, together with the remedy: recovery
 //! from other servers or from a backup. If the rows are unreadable, no data is lost as long as the log still
@@ -104,8 +104,8 @@ impl<F: Files> LogStore<F> {
         let (version, state) = (version, state.to_vec());
         let log_is_behind = newest.as_ref().is_some_and(|(slot, _)| *slot > version);
         let missed = self.log.is_unsure();
-        // Each state is written to the log first. So if the log is behind the slots without a known gap, it
-        // has lost its tail.
+        // Each state is written to the log before the slots. So if the slots hold a newer state, although no
+        // gap was found in the log, the log has lost its tail.
         let end_lost = log_is_behind && !missed || new && newest.is_some();
         if end_lost {
             faults.push("the end of the log is missing: the state file is newer than the log".to_owned());
@@ -139,8 +139,8 @@ impl<F: Files> LogStore<F> {
         Ok(false)
     }
 
-    /// Retries rows that were previously set aside as unreadable, if the log no longer has all the entries
-    /// needed to rebuild them.
+    /// Tries again to open a rows file that was previously set aside as unreadable. This is done only if the
+    /// log no longer has all the entries needed to rebuild the rows.
     fn reopen_damaged_rows(&mut self, faults: &mut Vec<String>) -> Result<(), FileError> {
         let (map, installs) = (self.log.map(), self.log.installs());
         let (first, next) = (map.first(), map.next());
@@ -219,8 +219,8 @@ impl<F: Files> LogStore<F> {
             lost.push(format!("the rows produced by {}", range(applied.index.0 + 1, first.0 - 1)));
         }
         lost.extend(damaged.iter().map(|(first, last)| range(first.0, last.0)));
-        // An unreplicated log stays marked as suspect (possibly missing entries) forever, because nothing can
-        // restore its lost entries.
+        // Nothing can restore the lost entries of an unreplicated log, so it stays marked as suspect
+        // (possibly missing entries) forever. The mark alone is therefore reported only for a replicated log.
         if lost.is_empty() && (*state_lost || *suspect && (is_replicated || log_damaged)) {
             lost.push("possibly data that cannot be identified".to_owned());
         }

@@ -4,8 +4,9 @@
 //! CRC-32 of the rest of the body (4 bytes), the record's length (4 bytes), its index (8 bytes), and the
 //! record itself. All integers are little-endian.
 //!
-//! A stuffed body contains no zeros, so a reader can find the next record however badly this one is damaged.
-//! Each record has its own delimiter on both sides, so a damaged delimiter loses only one record.
+//! Byte stuffing (COBS) encodes the body so that it contains no zeros. So a reader can find the next record
+//! however badly this one is damaged. Each record has its own delimiter on both sides, so a damaged delimiter
+//! loses only one record.
 
 use std::fmt;
 
@@ -272,7 +273,7 @@ mod tests {
 
     #[test]
     fn a_truncated_log_keeps_its_complete_records_and_is_not_damaged() {
-        // The last record ends exactly at a group boundary.
+        // The last record ends exactly at the end of a COBS group.
         let (bytes, records, ends) = log(&[small(), vec![vec![6; 254]]].concat());
         for cut in 0..=bytes.len() {
             let scan = scan(&bytes[..cut]);

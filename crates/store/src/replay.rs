@@ -1,14 +1,15 @@
 //! Reconstructs a log by replaying the [items](crate::item) of all segments in order. Used at startup and for
 //! inspection.
 //!
-//! **Lost entries** are computed, not guessed. Each item has a sequence number and records the log's next
-//! index at the time it was written. Suppose that `lost` sequence numbers are missing between two intact
+//! **Lost entries** are computed, not guessed. Each item has a sequence number, and also stores the log's
+//! next index at the time it was written. Suppose that `lost` sequence numbers are missing between two intact
 //! items, and that the next index has grown by `grown` between them:
 //! - If `lost` equals `grown`, each lost item was an entry, and its index is known.
 //! - If one item is lost and the index is unchanged, that item was a hard state (Raft's term and vote). If
 //!   the index has decreased, it was a truncation.
-//! - Otherwise, at most `lost - 1` entries were written after a truncation. That many entries before the next
-//!   index may have been replaced, so they count as lost too. Earlier entries cannot have changed.
+//! - Otherwise, the lost items may have been a truncation followed by up to `lost - 1` new entries. The last
+//!   `lost - 1` entries before the next index may therefore have been replaced, so they count as lost too.
+//!   Earlier entries cannot have changed.
 //!
 //! Only damage at the end of the log, with no intact item after it, cannot be resolved. The log is then
 //! marked as suspect, which means that entries with unknown indexes may have been lost.
@@ -97,7 +98,7 @@ pub(super) struct Replay {
     /// The version of the hard state.
     pub(super) version: u64,
     pub(super) state: Vec<u8>,
-    /// Whether a newer hard state may have been lost.
+    /// Whether a hard state newer than `state` may have been lost.
     pub(super) state_unsure: bool,
     /// Whether entries with unknown indexes may have been lost.
     pub(super) suspect: bool,
@@ -285,8 +286,8 @@ impl Replay {
                 entries = Some((doubtful, Index(next.0 - 1)));
                 self.map.damage(doubtful, Index(next.0 - 1));
             }
-            // More entries than items are missing, so within the gap a snapshot reset the log to an unknown
-            // index.
+            // More entries than items are missing. That is possible only if a snapshot was installed within
+            // the gap, which reset the log to an unknown index.
             self.suspect |= next.0 > before.0 + lost;
         }
         self.map.require_point();

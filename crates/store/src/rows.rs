@@ -348,8 +348,8 @@ fn create_database(backend: impl StorageBackend, progress: &Progress) -> io::Res
 
 fn open_database(backend: impl StorageBackend) -> io::Result<(Database, Progress)> {
     let bytes = backend.len()?;
-    // `redb` calls this periodically during a full repair scan. Such a scan follows a crash of an older
-    // `redb` version, or a crash of this version before its first write.
+    // `redb` calls this periodically during a full repair scan. Such a scan is needed if the process crashed
+    // while it was using an older `redb` version, or before its first write with this version.
     let report_progress = move |repair: &mut RepairSession| {
         if bytes >= LARGE_FILE_BYTES {
             let done = repair.progress() * 100.0;
@@ -517,7 +517,8 @@ const ROWS: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefini
 const RECEIVED: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("received");
 const ABOUT: TableDefinition<'static, &'static [u8], &'static [u8]> = TableDefinition::new("about");
 const PROGRESS: &[u8] = b"reach";
-/// Repair scans of files at least this large log their progress, so that the server does not appear to hang.
+/// For a file at least this large, the progress of a repair scan is logged, so that the server does not
+/// appear to hang.
 const LARGE_FILE_BYTES: u64 = 256 * 1024 * 1024;
 /// The `redb` page size. A database file's length is always a multiple of it.
 const PAGE_BYTES: u64 = 4096;

@@ -1,4 +1,5 @@
-//! A segmented log: preallocated files in one folder, created in sequence and written sequentially.
+//! A segmented log: preallocated files in one folder, created in sequence and written sequentially. They
+//! contain *items*: entries, truncation markers, hard states (Raft's term and vote) and segment headers.
 //!
 //! A new segment is started only when all earlier segments are durable, so only the last segment can end in a
 //! torn write. A segment's file gets its final name once its header is durable. A torn tail is never
@@ -28,7 +29,7 @@ pub(super) struct Segments<F: Files> {
     version: u64,
     state: Vec<u8>,
     suspect: bool,
-    /// Whether a newer hard state (Raft's term and vote) may have been lost.
+    /// Whether a hard state newer than `state` may have been lost.
     unsure: bool,
     /// Encoded items that have not been written to the last segment yet.
     buffer: Vec<u8>,
@@ -131,8 +132,8 @@ impl<F: Files> Segments<F> {
                 .set_len(&last.file, last.used)
                 .map_err(file_error("truncate the torn tail of", &name))?;
         }
-        // If only the process crashed, the bytes just read may still be only in the page cache. Make them
-        // durable before anything relies on them.
+        // If the process crashed but the machine did not, the bytes just read may still be only in the page
+        // cache. Make them durable before anything relies on them.
         self.files.sync(&last.file).map_err(file_error("sync", &name))?;
         self.files.sync_folder().map_err(file_error("sync", "the folder"))?;
         if let Tail::Damaged = tail {
@@ -144,7 +145,7 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Returns the index of the log's entries.
+    /// Returns the sparse index, which maps the log's entries to their locations.
     pub(super) fn map(&self) -> &SparseIndex {
         &self.map
     }
@@ -164,17 +165,17 @@ impl<F: Files> Segments<F> {
         self.suspect
     }
 
-    /// Whether a newer hard state may have been lost.
+    /// Whether a hard state newer than the current one may have been lost.
     pub(super) fn is_unsure(&self) -> bool {
         self.unsure
     }
 
-    /// Durably marks the log as suspect until it is truncated or restarted.
+    /// Durably marks the log as suspect. The mark stays until the log is truncated or reset by `restart`.
     pub(super) fn mark_suspect(&mut self) -> Result<(), FileError> {
         if std::mem::replace(&mut self.suspect, true) { Ok(()) } else { self.begin_segment(false, 0) }
     }
 
-    /// Durably marks the hard state as possibly stale until a new one is written.
+    /// Durably marks the hard state as possibly stale. The mark stays until a new state is written.
     pub(super) fn mark_state_unsure(&mut self) -> Result<(), FileError> {
         if std::mem::replace(&mut self.unsure, true) { Ok(()) } else { self.begin_segment(false, 0) }
     }
@@ -372,8 +373,8 @@ impl<F: Files> Segments<F> {
         let end = last.used + self.buffer.len() as u64;
         if end > last.blocks_written {
             // The first write to a block also updates file system metadata, which slows the sync. So write
-            // zeros far ahead, which makes the following syncs fast. Large writes skip this, because it would
-            // only make them larger.
+            // zeros far ahead, which makes the following syncs fast. A large write skips this, because the
+            // zeros would only make it larger.
             let short = (self.buffer.len() as u64) < ZERO_AHEAD_BYTES / 8;
             let ahead = if short { ZERO_AHEAD_BYTES.min(last.len / 4) } else { 0 };
             last.blocks_written = (end + ahead).min(last.len);

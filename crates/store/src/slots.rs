@@ -61,7 +61,8 @@ impl<F: Files> Slots<F> {
     /// Durably writes a state to its slot. The state must already be durable in the log.
     pub(super) fn write(&mut self, version: u64, state: &[u8]) -> Result<(), FileError> {
         self.put(version, state)?;
-        // Also overwrite an unreadable slot, because recovery could not rule out that it held a newer state.
+        // If the other slot is unreadable, overwrite it too. Otherwise recovery could not rule out that it
+        // held a newer state.
         if self.pair.iter().any(Option::is_none) {
             self.put(version - 1, state)?;
         }

@@ -1,5 +1,6 @@
-//! A sparse index from log entries to their locations in the segments. It has an index point at regular byte
-//! intervals, and wherever scanning forward from the previous point would give the wrong result.
+//! A sparse index from log entries to their locations in the segments. It stores the locations of only some
+//! entries, called index points, and the others are found by scanning forward. There is a point at regular
+//! byte intervals, and wherever scanning forward from the previous point would give the wrong result.
 
 use std::collections::VecDeque;
 
@@ -21,8 +22,8 @@ pub(super) struct Point {
     pub(super) location: Location,
 }
 
-/// The range, terms and locations of a log's entries. An index that was truncated and then rewritten occurs
-/// twice in the segments, but at most once between two adjacent points.
+/// The range, terms and locations of a log's entries. If an entry was truncated and then rewritten, its log
+/// index occurs twice in the segments, but at most once between two adjacent points.
 #[derive(Clone, Debug)]
 pub(super) struct SparseIndex {
     first: Index,
@@ -126,7 +127,7 @@ impl SparseIndex {
         }
     }
 
-    /// Marks the entries `first..=last` as lost. No later entry may be marked yet.
+    /// Marks the entries `first..=last` as lost. No entry after `last` may be marked as lost yet.
     pub(super) fn damage(&mut self, mut first: Index, mut last: Index) {
         self.point_due = true;
         while let Some(&(begin, end)) = self.damaged.last()

@@ -53,7 +53,7 @@ impl StoppedStore {
         if is_outdated { covered } else { covered.max(Index(self.log.map().next().0 - 1)) }
     }
 
-    /// Returns the hard state, if there is one.
+    /// Returns the hard state (Raft's term and vote), if there is one.
     pub fn state(&self) -> Option<Bytes> {
         let (version, state) = self.log.state();
         (version > NO_STATE).then(|| Bytes::copy_from_slice(state))

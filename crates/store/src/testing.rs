@@ -43,7 +43,7 @@ struct Inner {
     renamed: Vec<BTreeMap<String, usize>>,
     /// The number of mutating calls so far.
     calls: u64,
-    /// The call that fails. If `power_fails` is set, all later calls fail too.
+    /// The number of the call that fails. If `power_fails` is set, all later calls fail too.
     fails_at: Option<u64>,
     power_fails: bool,
 }
@@ -103,8 +103,7 @@ impl Disk {
 }
 
 impl Memory {
-    /// Makes mutating call number `call`, counted from now, fail. If `power_fails` is set, all later calls
-    /// fail too.
+    /// Makes the `call`-th mutating call from now fail. If `power_fails` is set, all later calls fail too.
     pub(super) fn fail_at(&self, call: u64, power_fails: bool) {
         let mut inner = self.inner();
         (inner.calls, inner.fails_at, inner.power_fails) = (0, Some(call), power_fails);

@@ -13,8 +13,8 @@ use super::hosts;
 /// an IPv4-mapped IPv6 address becomes the IPv4 address, and an IPv6 address has a single spelling. Of each
 /// pair of boxes, the one with the higher address dials.
 ///
-/// The host may be a name ([`BoxAddress::read`]). The IP address is then a placeholder ([`hosts`]), which is
-/// displayed as the name.
+/// The host may be given by name ([`BoxAddress::read`]). The IP address is then a placeholder ([`hosts`]),
+/// which is displayed as the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BoxAddress {
     ip: IpAddr,

@@ -1,8 +1,9 @@
 //! Support for host names in places that expect an IP address.
 //!
 //! Each name maps to a placeholder address in `100::/64`, the discard-only prefix (RFC 6666). The placeholder
-//! is a hash of the name, so it is the same in every process. The name is resolved anew for each connection
-//! (`reactor/names.rs`). So a name can be used before it resolves, and its address may change at any time.
+//! is a hash of the name, so it is the same in every process. The name's real address is looked up anew for
+//! each connection (`reactor/names.rs`). So a name can be configured before it exists in DNS, and its real
+//! address may change at any time.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};

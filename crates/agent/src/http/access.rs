@@ -1,10 +1,11 @@
-//! Access control for HTTP ports. All hosts use this module, so the rules are the same in simulation.
+//! Access control for HTTP ports. Agents run on a host, which is either a real server or the simulator. Both
+//! use this module, so the rules are the same.
 //!
 //! **Cross-site requests.** Any page that a user has open can send requests to this port, using the user's
 //! network access and stored password (CSRF). So a request is rejected if the browser reports that it comes
 //! from another site, unless the user followed a link. On a loopback address, the `Host` header must also
-//! name this machine. Otherwise another site could point its own name at this address and count as the same
-//! origin (DNS rebinding).
+//! name this machine. Without that check, another site could point its own name at this address and count as
+//! the same origin (DNS rebinding).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -78,8 +79,8 @@ impl HttpSettings {
 
 /// Behaviour that all hosts share.
 impl HttpSettings {
-    /// Validates a request and converts it to the form that the agent receives. For hosts that have the whole
-    /// request up front. The error is the response to send to the client.
+    /// Validates a request and converts it to the form that the agent receives. This is for hosts that have
+    /// the whole request up front. The error is the response to send to the client.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {

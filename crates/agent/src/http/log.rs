@@ -1,4 +1,4 @@
-//! HTTP requests that go through an agent's log.
+//! HTTP requests that an agent commits to its durable log before it executes them.
 
 use bytes::Bytes;
 use memchr::memchr;
@@ -25,8 +25,8 @@ impl<M> Outbox<M> {
     /// A `GET` is read-only and is returned immediately. Any other request is proposed as a record and
     /// returned when that record is committed, so a crash cannot undo an acknowledged request. After a
     /// restart, all committed requests are returned again in the same order, which rebuilds the agent's
-    /// state. Their clients are gone, so the host drops the responses. If the log refuses a record, the
-    /// client gets an error.
+    /// state. The clients that sent them are gone, so the host drops the responses. If the log refuses a
+    /// record, the client gets an error.
     ///
     /// The agent must execute logged requests deterministically, using only its state, the request and the
     /// index. If several servers share the log, each executes every write, and a lagging server may serve

@@ -10,7 +10,7 @@ use super::output::mark_closed;
 /// Returns `text` as a single line that is safe for a terminal. Characters that would control the terminal,
 /// or reorder or hide text, are replaced with escapes such as `\u{1b}`.
 ///
-/// Characters in `keep` stay unchanged. Pass a newline to allow several lines.
+/// Characters in `keep` stay unchanged. To allow several lines after all, include a newline in `keep`.
 pub fn printable<'t>(text: &'t str, keep: &str) -> Cow<'t, str> {
     let stays = |character: char| is_harmless(character) || keep.contains(character);
     if text.chars().all(stays) {
@@ -91,7 +91,7 @@ pub fn stdout() -> Shown<io::Stdout> {
     Shown::new(stdout, is_terminal)
 }
 
-/// A writer that escapes text for a terminal, and passes it on unchanged otherwise.
+/// A writer that escapes text if the output is a terminal, and otherwise passes it on unchanged.
 #[derive(Debug)]
 pub struct Shown<W> {
     out: W,

@@ -1,5 +1,5 @@
-//! Standard output and standard error of commands, whose reader may close them at any time, as in
-//! `ovid ... | head`.
+//! Writing to the standard output and standard error of a command. The reading process may close them at any
+//! time, as in `ovid ... | head`.
 
 use std::error::Error;
 use std::io::{self, Write};

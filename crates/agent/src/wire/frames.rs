@@ -1,4 +1,4 @@
-//! The frames and heartbeats between the boxes of a configuration.
+//! The frames and heartbeats between boxes, the servers that host the agents of a configuration.
 //!
 //! A heartbeat is the line `ping <box>`. A frame is the line `frame <sender> <destination> <port> <length>`,
 //! followed by `length` bytes. The sender and destination are agent IDs. After an invalid header, the start
@@ -57,8 +57,8 @@ enum Front<'a> {
 /// Splits one stream into frames. Pass each read to [`FrameCutter::cut`], in order.
 #[derive(Debug)]
 pub struct FrameCutter {
-    /// The buffered prefix of an incomplete frame. The first `used` bytes are the frame that the last call
-    /// returned.
+    /// The buffered prefix of an incomplete frame. If `used` is not zero, the first `used` bytes are instead
+    /// the complete frame that the last call returned.
     partial: Vec<u8>,
     used: usize,
     body_bytes_max: usize,

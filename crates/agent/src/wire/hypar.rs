@@ -5,8 +5,8 @@
 //! consists of the length of its body (four bytes in network order), a tag, and the fields. A node's ID is
 //! six bytes: the IPv4 address and the port on which it listens.
 //!
-//! The meaning of a frame depends on its position. The reply to `NEIGHBOUR` is a one-byte body, 1 or 0, but 1
-//! is also the tag of `MESSAGE`. So a [`HyparCutter`] tracks the state of its connection.
+//! The meaning of a frame depends on its position in the connection. The reply to `NEIGHBOUR` is a one-byte
+//! body, 1 or 0, but 1 is also the tag of `MESSAGE`. So a [`HyparCutter`] tracks the state of its connection.
 
 mod cutter;
 
@@ -40,7 +40,8 @@ pub enum HyparFrame<'a> {
         /// The number of hops left.
         ttl: u8,
     },
-    /// 4 `JOINREPLY`: the receiver's forward join has ended at the sender. Never answered.
+    /// 4 `JOINREPLY`: the `FORWARDJOIN` that announced the receiver has made its last hop, to the sender.
+    /// Never answered.
     JoinReply(SocketAddrV4),
     /// 5 and 6 `NEIGHBOUR`: the sender asks to become a neighbour.
     Neighbour {
@@ -54,7 +55,7 @@ pub enum HyparFrame<'a> {
         /// Whether the two nodes are neighbours now.
         accept: bool,
     },
-    /// 7 `SHUFFLE`: a sample of the origin's views.
+    /// 7 `SHUFFLE`: a sample of the nodes that the origin knows (its active and passive views).
     Shuffle {
         /// The node that started the shuffle.
         origin: SocketAddrV4,
@@ -119,7 +120,7 @@ mod tag {
     pub(super) const SHUFFLE_REPLY: u8 = 8;
     pub(super) const DISCONNECT: u8 = 9;
     pub(super) const KEEP_ALIVE: u8 = 10;
-    /// The tags below are the entire body of a `NEIGHBOUR` reply.
+    /// Each of the two tags below is the entire body of a `NEIGHBOUR` reply.
     pub(super) const DECLINE: u8 = 0;
     pub(super) const ACCEPT: u8 = 1;
 }

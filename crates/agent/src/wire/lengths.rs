@@ -92,7 +92,7 @@ impl LengthCutter {
             let (frames, rest) = LengthFrames::split(bytes, self.frame_bytes_max)?;
             if length_at(rest).is_some_and(|length| length > self.frame_bytes_max) {
                 // Leave the oversized frame for the next call to report, so that the earlier frames are
-                // delivered however the stream was split.
+                // delivered no matter how the stream was split into reads.
                 *bytes = rest;
                 return Ok(frames);
             }

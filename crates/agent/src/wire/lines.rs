@@ -218,7 +218,8 @@ mod tests {
             let reads: Vec<&[u8]> = stream.chunks(read_bytes).collect();
             let (lines, too_long) = lines_of(&reads, 16);
             let short = lengths.iter().filter(|length| **length <= 16).count();
-            // A line within a single read may exceed the limit, but these reads are shorter than the limit.
+            // The cutter lets an oversized line through if it arrives within a single read. That cannot
+            // happen here, because the reads are shorter than the limit.
             prop_assert_eq!(lines.len(), short);
             prop_assert_eq!(too_long, lengths.len() - short);
         }

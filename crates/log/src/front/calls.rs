@@ -1,4 +1,5 @@
-//! The requests that a front has forwarded and that still await a response.
+//! The requests that a front (the proxy between clients and a service's shards) has forwarded and that still
+//! await a response. The code refers to them as calls.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,8 @@ pub(super) struct Call {
     pub(super) message: AgentBytes,
     /// When the client last sent the request.
     pub(super) since: Time,
-    /// The generation of the `ShardView` when the request was forwarded.
+    /// The `generation` of the shard's `ShardView` when the request was forwarded. It changes whenever
+    /// requests switch to another member of the shard.
     pub(super) generation: u64,
     /// The number of refusals so far. `refusal` holds the most severe one.
     pub(super) refusals: u32,

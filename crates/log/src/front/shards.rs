@@ -1,4 +1,5 @@
-//! A front's view of the shards: their leaders and the progress of key migration.
+//! What a front (the proxy between clients and a service's shards) knows about the shards: their leaders and
+//! the progress of key migration.
 
 use std::time::Duration;
 
@@ -19,8 +20,8 @@ pub(super) struct ShardView {
     pub(super) generation: u64,
     progress: Option<Progress>,
     /// The member that sent the last parcel (a batch of migrating keys). The receipts that acknowledge
-    /// parcels go to this member even if it seems to have failed: requests for the migrating keys keep
-    /// failing until the receipts arrive.
+    /// parcels go to this member even if it seems to have failed. It may seem so only because requests for
+    /// the migrating keys keep failing until the receipts arrive.
     sender: Option<Peer>,
 }
 
@@ -111,7 +112,7 @@ impl Front {
         }
     }
 
-    /// Records a shard's migration progress, and tells it to begin the next migration if one is due.
+    /// Stores a shard's migration progress, and tells the shard to begin the next migration if one is due.
     fn on_progress(&mut self, shard: usize, progress: Progress, out: &mut Outbox<AgentBytes>) {
         self.shards[shard].progress = self.shards[shard].progress.max(Some(progress));
         let Some(latest) = self.shards.iter().filter_map(|view| view.progress).max() else { return };

@@ -1,10 +1,10 @@
 //! Reading the stream: a member requests the stream info, creates a consumer, and applies the delivered
 //! messages.
 //!
-//! The consumer is ephemeral: it lives in one server's memory and uses no acknowledgements. After a gap, a
-//! timeout or a reconnect, the member creates a new consumer. Each consumer starts at the last message that
-//! the member has already applied. If that message has changed, the stream was replaced, or it lost its tail
-//! and grew again.
+//! The consumer is ephemeral: it lives in one NATS server's memory and uses no acknowledgements. After a gap,
+//! a timeout or a reconnect, the member creates a new consumer. Each consumer starts at the last message that
+//! the member has already applied, so that the member can compare it with its own copy. If the two differ,
+//! either the stream was replaced, or it lost its tail and grew again.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -102,8 +102,8 @@ impl JetStream {
         }
     }
 
-    /// Reconnects to the next server. Even a responsive server may be partitioned from the rest of its
-    /// cluster.
+    /// Reconnects to the next server. This can help even if the current server responds, because it may be
+    /// partitioned from the rest of its cluster.
     pub(super) fn try_another_server(&mut self) {
         self.stop_consumer();
         self.connection.close(self.clock);
@@ -120,7 +120,7 @@ impl JetStream {
 
     fn stop_consumer(&mut self) {
         if let Stage::Consuming(consumer) = std::mem::take(&mut self.reading.stage) {
-            // The servers delete a consumer that has no subscriber.
+            // Unsubscribing is enough, because the servers delete a consumer that has no subscriber.
             self.connection.unsubscribe(consumer.subscription);
         }
         self.reading.until = self.clock;

@@ -1,9 +1,10 @@
 //! A member's local storage: a copy of the stream, and the service's snapshot, which consists of key-value
 //! pairs called rows.
 //!
-//! An entry's index is the sequence number of its message. Its record is the digest of all earlier messages,
-//! followed by the message. The digest ensures that an entry is only applied after the right history, even on
-//! another member. Damaged entries are truncated and read from the stream again.
+//! Each message is stored as a log entry, whose index is the message's sequence number. The entry's record is
+//! the digest of all earlier messages, followed by the message. The digest ensures that an entry is only
+//! applied after the same earlier messages, even if it is copied to another member. Damaged entries are
+//! truncated and read from the stream again.
 
 use std::collections::VecDeque;
 
@@ -22,7 +23,7 @@ pub(super) struct Disk {
     pub(super) first: Index,
     pub(super) stored: Index,
     pub(super) kept: Index,
-    /// The writes that recovery found necessary. They are issued at startup.
+    /// The writes that are needed to complete recovery. They are issued at startup.
     repairs: Vec<Write>,
     written: Lsn,
     durable: Lsn,
@@ -73,7 +74,8 @@ impl JetStream {
     pub(super) fn recover(&mut self, recovered: &Recovered) -> Result<(), String> {
         let Recovered { applied, first, last, damaged, .. } = recovered;
         let is_marked = recovered.state.as_deref() == Some(JETSTREAM_STATE);
-        // Only Raft entries have non-zero terms, which identifies a Raft log even if its state is lost.
+        // Only Raft entries have non-zero terms, so the terms identify a Raft log even if its hard state
+        // (term and vote) is lost.
         if !is_marked && (recovered.state.is_some() || recovered.terms.iter().any(|(_, term)| term.0 > 0)) {
             return Err("its folder has a log of the built-in Raft, which cannot move to JetStream: remove \"jetstream\", \
                  or move the folder away to start without its records"
@@ -166,7 +168,8 @@ impl JetStream {
         self.replay();
     }
 
-    /// Applies the next message and writes it to disk, unless applying it has failed the member.
+    /// Applies the next message and writes it to disk. The write is skipped if the message has put the member
+    /// into the failed state.
     pub(super) fn append(&mut self, message: &[u8]) {
         let record = Bytes::from([&self.state.digest.to_be_bytes(), message].concat());
         self.apply(&record.slice(DIGEST_BYTES..));

@@ -1,9 +1,9 @@
 //! Leader election among the members, and changes requested by operators.
 //!
-//! The log itself needs no leader, but services have tasks that only one member should run. The first claim
-//! to a term in the stream wins. The leader sends its heartbeats through core NATS, which does not store
-//! them. So a leader is replaced when it loses contact with the NATS servers, but not when members only lose
-//! contact with each other.
+//! The log itself needs no leader, but services have tasks that only one member should run. A member claims
+//! leadership of a term by publishing to the stream, and the first claim for each term wins. The leader sends
+//! its heartbeats through core NATS, which does not store them. So a leader is replaced when it loses contact
+//! with the NATS servers, but not when members only lose contact with each other.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use crate::replicated::{Change, ChangeError, LogOutput, MemberId};
 pub(super) struct Leadership {
     /// The term for which the service was told that it is the leader.
     reported: Option<Term>,
-    /// The election timer. When the time is reached, this member claims leadership of the term that follows
-    /// the stored term.
+    /// The election timer, as a term and a time. At that time, this member claims leadership of the term
+    /// after that one.
     claim: Option<(Term, Time)>,
     change: Option<PendingChange>,
 }

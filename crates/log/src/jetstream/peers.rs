@@ -1,10 +1,10 @@
 //! Direct communication between members.
 //!
-//! - Each member reports its log ID and position. This keeps a member with an empty disk from mistaking a
-//!   lost stream for a new one.
+//! - Each member reports its log ID and its position, which is the last message that it has applied. This
+//!   keeps a member with an empty disk from mistaking a lost stream for a new one.
 //! - If the stream has dropped messages that a member needs, the member fetches them from a peer: as entries,
-//!   or as a snapshot if the peer has compacted them. It requests the next chunk only when the previous one
-//!   is on disk.
+//!   or as a snapshot if the peer has compacted them. The member requests the next chunk only when the
+//!   previous one is on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -54,7 +54,8 @@ pub enum Message {
     },
 }
 
-// Raft uses none of these tags, so members with different engines cannot misinterpret each other.
+// The built-in Raft uses none of these tags, so a Raft member and a JetStream member cannot misinterpret each
+// other.
 encoded! {
     enum Message {
         200 "position" => Position { log as Fixed, position },
@@ -151,7 +152,8 @@ impl JetStream {
         }
     }
 
-    /// Sends the member list to the connected peers. The others read it from their configuration at startup.
+    /// Sends the member list to the connected peers. Members that are not connected read the list from their
+    /// configuration at startup.
     pub(super) fn announce_members(&mut self, names: Vec<String>) {
         for id in self.peers.up.keys() {
             self.out.push(LogOutput::Send(*id, Message::Members { names: names.clone() }));
@@ -211,8 +213,8 @@ impl JetStream {
     }
 
     /// Checks whether this member may join the log in the stream, or bootstrap one if the stream has none. As
-    /// with Raft, bootstrapping requires all members to report that they have no log. After `BOOTSTRAP_WAIT`,
-    /// a majority is enough.
+    /// with the built-in Raft, bootstrapping requires all members to report that they have no log. After
+    /// `BOOTSTRAP_WAIT`, a majority is enough.
     pub(super) fn check_log_with_peers(&self) -> Result<(), Problem> {
         let logs = || self.peers.up.values().flatten().map(|(log, _)| *log);
         let same = logs().filter(|log| *log == self.state.log).count();

@@ -1,5 +1,5 @@
 //! This member's pending records and read barriers. The member tracks them until it reads them back from the
-//! stream. If none comes back for a while, it republishes all of them.
+//! stream. If none of them comes back for a while, the member republishes all of them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -194,11 +194,13 @@ impl JetStream {
     }
 }
 
-/// A small window makes batches grow under load. That matters because the servers fsync every message.
+/// The maximum number of messages in flight. It is small, so that under load more records wait and go into
+/// each message. That matters because the servers fsync every message.
 const IN_FLIGHT_MAX: usize = 4;
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum number of pending records, and also of pending barriers.
 const PENDING_MAX: usize = 65_536;
 const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
-/// This must be longer than a leader election among the NATS servers.
+/// After this long without progress, the member tries another server. This must be longer than a leader
+/// election among the NATS servers.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);

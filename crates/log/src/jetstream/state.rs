@@ -2,9 +2,9 @@
 //!
 //! A member opens a new session each time it starts. The session's records form a byte stream, in which each
 //! record has a length prefix. Like a TCP segment, a message carries a range of that byte stream together
-//! with its offset. Only bytes that continue the byte stream are accepted. So duplicate and late messages are
-//! harmless, and a record may span several messages. JetStream's own deduplication is not used, because its
-//! window expires and it does not preserve order when a message is lost.
+//! with its offset. Only bytes that directly follow the ones accepted so far are accepted. So duplicate and
+//! late messages are harmless, and a record may span several messages. JetStream's own deduplication is not
+//! used, because its window expires and it does not preserve order when a message is lost.
 
 use std::collections::BTreeMap;
 
@@ -177,7 +177,8 @@ pub(super) fn decode<T: Encoded>(bytes: &Bytes) -> Result<T, WireError> {
     reader.read_all()
 }
 
-/// Whether `bytes` has a newer format version. Skipping such a message would lose its records.
+/// Whether `bytes` has a newer format version. Such a message must not be skipped like other undecodable
+/// ones, because that would lose its records.
 pub(super) fn is_newer(bytes: &[u8]) -> bool {
     bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORMAT_VERSION)
 }

@@ -10,7 +10,8 @@ use self::cluster::{Cluster, MEMBERS, SERVER};
 use self::server::Store;
 use crate::raft::{Options, Raft, later_records};
 
-/// Returns a cluster that holds some records. With `keeps_rows`, the first records are already compacted.
+/// Returns a cluster that holds some records. With `keeps_rows`, the service takes snapshots, and the first
+/// records are already compacted.
 fn filled(keeps_rows: bool) -> Cluster {
     let mut cluster = Cluster::new(1, keeps_rows);
     cluster.settle();
@@ -32,7 +33,8 @@ fn inject_fault(cluster: &mut Cluster) {
     let peer = *cluster.rng.pick(&[SERVER, MEMBERS[0], MEMBERS[1], MEMBERS[2]]).unwrap();
     match cluster.rng.below(6) {
         0 => cluster.restart(peer, None),
-        // The first member's disk is never damaged, so it can always supply purged messages.
+        // The first member's disk is never damaged, so that member can always supply the messages that were
+        // purged from the stream.
         1 if peer > MEMBERS[0] => {
             let last = cluster.world.durable(peer).unwrap().last();
             let all = [Damage::Everything, Damage::State, Damage::Entries { from: last, upto: last }];

@@ -65,17 +65,19 @@ impl Raft {
                 }
                 self.ensure_session();
             }
-            // A membership takes effect when it is appended, not when it is committed (Raft, section 6).
+            // Nothing to do here: a membership takes effect when it is appended, not when it is committed
+            // (Raft, section 6).
             Ok(Payload::NoOp | Payload::Members(_)) => {}
             Ok(Payload::Log(number)) => self.adopt_log_id(number),
             Err(error) => {
-                // Skipping is deterministic, because all members read the same bytes.
+                // Skipping the entry is safe, because all members read the same bytes and skip it too.
                 self.out.note(|| format!("raft: cannot decode entry {}: {error}", entry.index));
             }
         }
     }
 
-    /// Requests a new session if this member's session has been evicted.
+    /// Requests a new client session if this member's session, which deduplicates its proposals, has been
+    /// evicted.
     fn ensure_session(&mut self) {
         if let Some(session) = self.proposals.session()
             && self.applying.sessions.next(session).is_none()
@@ -95,8 +97,8 @@ impl Raft {
         }
     }
 
-    /// Called when all entries of earlier terms are applied, so that each session's next record number is
-    /// known.
+    /// Called on a new leader when it has applied all entries of earlier terms. Only then does it know each
+    /// session's next record number.
     fn on_leadership_ready(&mut self) {
         self.batch.is_due = true;
         self.assign_log_id();

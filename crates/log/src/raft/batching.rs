@@ -24,7 +24,7 @@ impl Raft {
         }
     }
 
-    /// Accounts for `bytes` of new records in the batch, and flushes it early if it is full.
+    /// Adds `bytes` of new records to the size of the batch, and flushes the batch early if it is full.
     pub(super) fn add_to_batch(&mut self, bytes: usize) {
         self.batch.is_due = true;
         self.batch.bytes += bytes;

@@ -121,8 +121,9 @@ impl Raft {
     }
 
     /// Whether to withhold the handshake from `member`. This applies when this member has lost its persistent
-    /// state, including the list of founders. A peer that is still waiting for bootstrap would conclude from
-    /// the empty list that it is not a founder, so that peer must first get the handshake of another member.
+    /// state, including the list of founders. A peer that is still waiting for bootstrap would wrongly
+    /// conclude from the empty list that it is not a founder, so that peer must first get the handshake of
+    /// another member.
     fn hides_log_from(&self, member: MemberId) -> bool {
         let own = &self.identity.own;
         let has_forgotten = own.begun && own.founders.is_empty() && self.repair.is_some();
@@ -229,7 +230,7 @@ impl Raft {
         self.disk.defer(self.state_lsn, Deferred::Elect);
     }
 
-    /// Records that this member has joined the log.
+    /// Marks this member as having joined the log, and persists that.
     fn enter_log(&mut self) {
         self.identity.own.begun = true;
         self.identity.greet_at = None;
@@ -291,8 +292,8 @@ impl Raft {
             return self.assign_log_id();
         }
         let is_unused = self.term == Term(0) && self.log.last() == Index(0);
-        // Two members may have bootstrapped concurrently, or a founder may have lost its disk before anyone
-        // joined its log.
+        // There are two harmless ways to get two logs: two members bootstrapped concurrently, or a founder
+        // lost its disk before anyone joined its log.
         let has_other_disk = !own.has_founder(from, theirs.disk);
         let was_replaced =
             is_unused && theirs.has_founder(self.id, own.disk) && (has_other_disk || theirs.log < own.log);
@@ -315,7 +316,7 @@ impl Raft {
         }
     }
 
-    /// Forces a new single-member log that keeps this member's data. The other members have to be added
+    /// Turns this member's data into a new log whose only member it is. The other members have to be added
     /// again.
     pub(super) fn continue_alone(&mut self, name: &str) -> Result<(), String> {
         if MemberId::of(name) != self.id {
@@ -395,7 +396,7 @@ impl Raft {
 
 /// How long bootstrap waits for all initial voters before a majority is enough.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
-/// The additional wait for each earlier voter, in name order, that is missing.
+/// A voter waits this much longer for each missing voter whose name sorts before its own.
 const BOOTSTRAP_STAGGER: Duration = Duration::from_secs(2);
 /// The number of handshake rounds before the first warning. They take about 8 s with the default timeouts.
 const GREETINGS_BEFORE_WARNING: u64 = 16;

@@ -1,4 +1,5 @@
-//! Membership changes by joint consensus (Raft, section 6), and leadership transfer (thesis, section 3.10).
+//! Membership changes by joint consensus (Raft, section 6), and leadership transfer (section 3.10 of Ongaro's
+//! thesis, "Consensus: Bridging Theory and Practice").
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -66,7 +67,8 @@ struct CatchUp {
     reached_at: Time,
 }
 
-/// The changes requested at this member, and the replies that it owes as a current or former leader.
+/// The changes that were requested at this member, and the replies that it sends as a current or former
+/// leader.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// The unanswered requests by ID, each with the caller's token.
@@ -123,8 +125,8 @@ impl Raft {
         }
     }
 
-    /// Completes the pending changes when a new leader emerges. A transfer to that leader has succeeded. The
-    /// outcome of any other change is unknown.
+    /// Ends the pending changes when this member learns of a new leader. A transfer to that leader has
+    /// succeeded. The outcome of any other change is unknown.
     pub(super) fn resolve_changes(&mut self, leader: MemberId) {
         if let Some((requester, to)) = self.changes.transferred.take() {
             let result = if to == leader { Ok(()) } else { Err(ChangeError::NoLeader) };

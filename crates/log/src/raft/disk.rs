@@ -20,7 +20,7 @@ pub(super) enum Deferred {
     Send(MemberId, Message),
     /// Request votes, now that this member's own vote is durable.
     Campaign(Term),
-    /// Record that the snapshot on disk covers the log up to this index.
+    /// Note that the snapshot on disk now covers the log up to this index.
     RowsStored(Index),
     /// Send the handshake to all peers, now that the random ID of this member's disk, which the handshake
     /// carries, is durable.
@@ -114,7 +114,7 @@ impl Disk {
         self.stored_index = Index(0);
     }
 
-    /// Records that a snapshot covering the log up to `index` is durable.
+    /// Advances the last durable index, now that a snapshot that covers the log up to `index` is durable.
     pub(super) fn installed(&mut self, index: Index) {
         self.stored_index = self.stored_index.max(index);
     }
@@ -124,7 +124,7 @@ impl Disk {
         self.deferred.push_back((until, what));
     }
 
-    /// Records that all writes up to `upto` are durable.
+    /// Marks all writes up to `upto` as durable.
     pub(super) fn advance(&mut self, upto: Lsn) {
         self.stored = self.stored.max(upto);
         while let Some(run) = self.appends.front() {

@@ -1,5 +1,5 @@
-//! Leader election: timeouts, pre-votes and votes (Raft, sections 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2
-//! and 9.6).
+//! Leader election: timeouts, pre-votes and votes (Raft paper, sections 5.2 and 5.4.1; Ongaro's thesis,
+//! sections 4.2.3, 6.2 and 9.6).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use crate::replicated::{ChangeError, MemberId};
 pub(super) struct Ballot {
     /// Whether this is a pre-vote, which does not change any member's term.
     pub(super) pre: bool,
-    /// Whether this election is a leadership transfer. If so, voters ignore their recent contact with the
-    /// leader.
+    /// Whether this election is a leadership transfer. If so, members vote even if they have had recent
+    /// contact with the leader.
     transfer: bool,
     granted: BTreeSet<MemberId>,
     refused: BTreeSet<MemberId>,
@@ -33,7 +33,8 @@ impl Raft {
     /// Starts a pre-vote, because the leader has gone silent or the last election had no winner.
     pub(super) fn election_timeout(&mut self) {
         self.set_election_timer();
-        // If the last vote is still being written, a new one would only queue behind it.
+        // Do not start an election while the last vote is still being written, because the new vote would
+        // only queue behind it.
         if self.leads() || !self.may_campaign() || self.is_writing_vote() {
             return;
         }
@@ -113,7 +114,7 @@ impl Raft {
     }
 
     /// Starts a new term and votes for this member. Vote requests wait until that vote is on disk: after a
-    /// crash, a server that forgot it could stand twice in one term, with two different logs.
+    /// crash, a server that forgot it could be a candidate twice in one term, with two different logs.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.set_term(self.term.next());
         self.voted_for = Some(self.id);
@@ -207,8 +208,8 @@ impl Raft {
         }
     }
 
-    /// Shortens the election timeout when the link to the leader goes down. Without leases there is no need
-    /// to wait: if the leader is alive, the other members reject the pre-vote. With leases, the leader's
+    /// Shortens the election timeout when the link to the leader goes down. Without lease reads there is no
+    /// need to wait: if the leader is alive, the other members reject the pre-vote. With leases, the leader's
     /// lease has to expire first.
     pub(super) fn on_leader_link_down(&mut self) {
         let election = self.options.election;
@@ -284,7 +285,7 @@ impl Raft {
         let mut founding = self.identity.own.clone();
         if self.members.history().len() > 1 {
             // During a membership change, the hard state has no room for the list of members that
-            // bootstrapped the log. That list is only needed during bootstrap.
+            // bootstrapped the log. Dropping it is safe, because it is only needed during bootstrap.
             founding.founders.clear();
         }
         let state = HardState {

@@ -13,7 +13,7 @@ pub(super) enum Payload {
     NoOp,
     /// A record proposed by a service.
     Record {
-        /// The session of the member that proposed it.
+        /// The client session of the member that proposed it. Sessions deduplicate retransmitted records.
         session: u64,
         /// The record's sequence number within its session, starting at 1.
         number: u64,

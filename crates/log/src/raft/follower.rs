@@ -67,8 +67,8 @@ impl Raft {
         }
     }
 
-    /// Records that the log matches the leader's up to `agreed`, and advances the commit index towards
-    /// `committed`.
+    /// Notes that this log matches the leader's up to `agreed`. Then advances the commit index to
+    /// `committed`, but not past the last matching entry.
     pub(super) fn agree(&mut self, agreed: Index, committed: Index) {
         self.follower.agreed = self.follower.agreed.max(agreed);
         let committed = committed.min(self.follower.agreed);

@@ -7,8 +7,8 @@
 //! **Rules.**
 //! - The log is bootstrapped only when every possible member has reported that it knows of no log. The
 //!   possible members are the voters and the standbys, which hold no data but may become voters later. The
-//!   first possible member bootstraps the log, whether or not it is a voter. The others learn the initial
-//!   voters from a member that already knows them ([`Message::Joining`]).
+//!   possible member that was added first bootstraps the log, whether or not it is a voter. The others learn
+//!   the initial voters from a member that already knows them ([`Message::Joining`]).
 //! - Only the leader changes the voters. It uses joint consensus, and waits until all voters in its goal have
 //!   the log.
 //! - A member that should not be a voter and hears from no leader asks whether it is still needed. The leader
@@ -40,7 +40,8 @@ pub(super) struct GoalState {
 impl GoalState {
     pub(super) fn of(goal: &Goal) -> Self {
         let all = goal.voters.iter().chain(&goal.standbys);
-        // Names differ only in a number, which is higher for members that were added later.
+        // The founder is the member that bootstraps the log. Names differ only in a number, which is higher
+        // for members that were added later, so this picks the oldest member.
         let founder = all.clone().min_by_key(|name| (name.len(), *name)).map(|name| MemberId::of(name));
         let (voters, possible) = (Membership::of_voters(&goal.voters), Membership::of_voters(all));
         Self { voters, possible, founder, attempt_at: Time::ZERO }
@@ -68,8 +69,9 @@ impl Raft {
         }
     }
 
-    /// Joins the log with `members`, which is the initial membership or a committed one. A majority of a
-    /// committed membership has entries, so it will not elect a member with an empty log.
+    /// Joins the log with `members`, which is the initial membership or a committed one. The latter is safe
+    /// too: a majority of a committed membership has entries, so it will not elect a member with an empty
+    /// log.
     pub(super) fn on_joining(&mut self, founding: &Founding, members: Membership) {
         if self.identity.is_waiting() {
             self.members = Memberships::new(Index(0), members);
@@ -92,8 +94,9 @@ impl Raft {
         }
     }
 
-    /// Returns the voters that must catch up before a change. With a goal, that means all of them: no
-    /// operator supervises the change, and a voter under repair must not become necessary for a quorum.
+    /// Returns the voters that must catch up before a change. Normally those are only the new voters. With a
+    /// goal, all voters must catch up, because no operator supervises the change, and a voter under repair
+    /// must not become necessary for a quorum.
     pub(super) fn voters_to_await(&self, after: &Membership, new: BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         if self.goal.is_none() {
             return new;

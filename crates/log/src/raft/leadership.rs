@@ -26,15 +26,18 @@ pub(super) struct Leadership {
     pub(super) unconfirmed_reads: Vec<UnconfirmedRead>,
     /// The next expected record number of each session that has proposed in this term.
     pub(super) expected: BTreeMap<u64, u64>,
-    /// The nonces for which a session was opened in this term.
+    /// The nonces of the session requests that were granted in this term, so that a retried request opens no
+    /// second session.
     pub(super) opened: BTreeSet<u64>,
     /// The requests that arrived before the leader was ready. `early_bytes` is their total size.
     pub(super) early: Vec<(MemberId, Message)>,
     pub(super) early_bytes: usize,
     pub(super) change: Option<Change>,
-    /// For each member under repair, the nonce of its request and the index of the no-op appended for it.
+    /// For each member whose damaged log is being repaired, the nonce of its repair request and the index of
+    /// the no-op appended for it.
     pub(super) repairs: BTreeMap<MemberId, (u64, Index)>,
-    /// Set once another member has been asked to take over, which disables leases (thesis, section 6.4.1).
+    /// Set once another member has been asked to take over, which disables lease reads (Ongaro's thesis,
+    /// section 6.4.1).
     pub(super) no_lease: bool,
     /// Whether this leader has appended the entry that assigns the log ID.
     pub(super) has_assigned_log_id: bool,

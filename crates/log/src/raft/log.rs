@@ -10,7 +10,8 @@ use ovid_agent::{Entry, Index, Term};
 pub(super) struct Log {
     /// The index just before the first readable entry. Only its term is known.
     base: Index,
-    /// The first index of each term, in ascending order. The first run starts at `base`.
+    /// Each run of entries with the same term, as its first index and the term, in ascending order. The first
+    /// run starts at `base`.
     runs: Vec<(Index, Term)>,
     last: Index,
     cache: VecDeque<Entry>,

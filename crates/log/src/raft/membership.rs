@@ -1,5 +1,5 @@
-//! The cluster membership (Raft's "configuration"): voters, learners and quorums (Raft, section 6; thesis,
-//! chapter 4).
+//! The cluster membership (Raft's "configuration"): voters, learners and quorums (Raft paper, section 6;
+//! Ongaro's thesis, chapter 4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ impl Membership {
         members
     }
 
-    /// Records a member's name and returns its id.
+    /// Stores a member's name and returns its id.
     pub(super) fn register(&mut self, name: &str) -> MemberId {
         let id = MemberId::of(name);
         self.names.insert(id, name.to_owned());
@@ -162,7 +162,7 @@ impl Memberships {
 
     /// Drops the memberships at or after `from`, and returns whether any were dropped. If that would leave
     /// none, the oldest is kept: a stale list of peers to contact is better than none, and a member that has
-    /// lost this much does not participate until it is repaired.
+    /// lost its committed entries does not participate until it is repaired.
     pub(super) fn truncate(&mut self, from: Index) -> bool {
         let before = self.history.len();
         let oldest = self.history[0].clone();

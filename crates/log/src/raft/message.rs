@@ -29,7 +29,7 @@ pub enum Message {
     },
     /// Entries to append (`AppendEntries`; Raft, section 5.3).
     Append(Append),
-    /// The leader's log is durable on the sender's disk up to `stored`.
+    /// Reports that the sender has the leader's entries up to `stored` on its disk.
     Appended {
         term: Term,
         stored: Index,
@@ -74,17 +74,18 @@ pub enum Message {
         first: u64,
         records: Vec<Bytes>,
     },
-    /// Reports a gap in the session: the leader needs record `next` before any later record.
+    /// Reports a gap in the session's records: the leader needs record `next` before any later record.
     ForwardReply {
         session: u64,
         next: u64,
     },
-    /// Requests a session.
+    /// Requests a client session, which lets the leader deduplicate the sender's proposals.
     Open {
         /// Lets the sender recognise the entry that opens its session.
         nonce: u64,
     },
-    /// Requests the read index, which a member must apply before it serves a read (thesis, section 6.4).
+    /// Requests the read index. A member must apply the log up to that index before it serves a read (thesis,
+    /// section 6.4).
     ReadIndex {
         id: u64,
     },

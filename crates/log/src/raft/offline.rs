@@ -69,13 +69,14 @@ impl RecordReader {
 
     /// Returns the next entry's record, or `None` if the entry has no record or is a duplicate.
     pub fn read(&mut self, entry: &Entry) -> Option<Bytes> {
-        // Members skip an entry that they cannot decode.
+        // Running members skip an entry that they cannot decode, so skip it here too.
         match Payload::decode(&entry.record).ok()? {
             Payload::Record { session, number, record } => {
                 self.0.take(session, number, entry.index).then_some(record)
             }
             Payload::Open { .. } => {
-                // Only the latest sessions matter here, so none has to be evicted.
+                // Running members evict old sessions, but only the latest sessions matter here, so no limit
+                // is needed.
                 self.0.open(entry.index, usize::MAX);
                 None
             }

@@ -27,8 +27,8 @@ pub struct Options {
     pub pending_bytes_max: usize,
     /// The maximum number of this member's uncommitted proposals.
     pub pending_records_max: usize,
-    /// The compaction threshold. When the entries that the snapshot covers reach this many bytes, the older
-    /// half of them may be removed from the log.
+    /// The compaction threshold. When the entries that are both in the log and covered by the snapshot add up
+    /// to this many bytes, the older half of them may be removed from the log.
     pub compact_bytes: u64,
     /// The delay between applying a record and asking the service for the changes to its snapshot. The
     /// service is asked earlier if 4 MiB of records have been applied.

@@ -17,7 +17,8 @@ pub(super) struct Progress {
     pub(super) flow: Flow,
     /// The last index of each unacknowledged message.
     pub(super) inflight: VecDeque<Index>,
-    /// The match index as reported while the member was not under repair. Only this counts towards a quorum.
+    /// The match index, but ignoring reports that the member sent while its damaged log was under repair.
+    /// Only this index counts towards a quorum.
     pub(super) counted: Index,
     /// When the member last replied. `round` is the last heartbeat round that it answered. Neither advances
     /// while the member is under repair.
@@ -25,9 +26,9 @@ pub(super) struct Progress {
     pub(super) round: u64,
     /// The last commit index that was sent to the member.
     pub(super) commit_sent: Index,
-    /// An unanswered heartbeat round, and the value of `next` when it was sent. The reply reveals whether an
-    /// earlier message was lost. Later rounds do not overwrite this, because a reply may take longer than the
-    /// heartbeat interval.
+    /// An unanswered heartbeat round, and the value of `next` when it was sent. Comparing the reply with that
+    /// value reveals whether an earlier message was lost. Later rounds do not overwrite this, because a reply
+    /// may take longer than the heartbeat interval.
     pub(super) mark: Option<(u64, Index)>,
     /// When the member was removed. The leader keeps replicating to it briefly, so that it learns of its
     /// removal.
@@ -75,7 +76,7 @@ impl Progress {
         }
     }
 
-    /// Records that the log is durable on the member up to `stored`.
+    /// Handles the member's report that its log is durable up to `stored`.
     pub(super) fn acknowledge(&mut self, stored: Index) {
         self.matched = self.matched.max(stored);
         while self.inflight.front().is_some_and(|last| *last <= stored) {

@@ -1,5 +1,6 @@
 //! Proposals. A member keeps its own service's proposals until they are applied, and resends them if
-//! necessary. The leader also handles the proposals that followers forward.
+//! necessary. The leader also handles the proposals that followers forward. Each member numbers its records
+//! within a client session, so that resent records can be deduplicated.
 
 use std::collections::VecDeque;
 
@@ -237,7 +238,7 @@ impl Raft {
         let expected = match (self.leadership.as_ref()?.expected.get(&session), known) {
             (Some(expected), _) => *expected,
             (None, Some(next)) => next,
-            // The session was evicted. Its owner finds that out when it applies the log.
+            // The session was evicted. The member that used it finds that out when it applies the log.
             (None, None) => return None,
         };
         let expected = if self.rules.sessions { expected } else { first };

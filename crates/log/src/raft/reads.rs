@@ -1,5 +1,6 @@
-//! Linearizable reads that bypass the log (thesis, section 6.4). The leader confirms its leadership and
-//! returns the read index. A member serves the read once it has applied the log up to that index.
+//! Linearizable reads that bypass the log (Ongaro's thesis, section 6.4). A service requests such a read with
+//! a read barrier. The leader confirms its leadership and returns the read index. A member serves the read
+//! once it has applied the log up to that index.
 
 use std::collections::BTreeMap;
 
@@ -139,7 +140,8 @@ impl Raft {
         self.members.latest().quorum_value(answered).unwrap_or(0)
     }
 
-    /// Answers the reads that arrived before the last confirmed heartbeat round.
+    /// Answers the reads that arrived before the start of the last heartbeat round that a quorum has
+    /// answered.
     pub(super) fn confirm_reads(&mut self) {
         let confirmed = self.confirmed_round();
         let Some(leadership) = &mut self.leadership else { return };
@@ -185,8 +187,8 @@ impl Raft {
         }
     }
 
-    /// Treats a restart as contact with a leader, because this member may have granted a lease just before it
-    /// stopped.
+    /// Treats a restart as contact with a leader, because this member may have granted a leader a lease (a
+    /// promise not to vote for a while) just before it stopped.
     pub(super) fn honour_lease_at_start(&mut self, now: Time) {
         if self.options.reads == Reads::Lease {
             self.follower.last_contact = Some(now);

@@ -119,8 +119,8 @@ impl Raft {
         } else if before == Index(0) {
             runs.insert(0, (before, Term(0)));
         } else {
-            // The term before the first entry is unknown, so the first entry becomes the base, and only its
-            // term is used.
+            // The term before the first entry is unknown, so the first entry becomes the log's base (the
+            // position before the first readable entry), and only its term is used.
             runs[0] = (begin.max(first), first_term);
         }
         self.log = Log::recovered(runs, last, cache_bytes_max);
@@ -132,7 +132,8 @@ impl Raft {
     fn examine_damage(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) {
         let applied = recovered.applied.index;
         if recovered.damaged.iter().any(|(first, last)| *first <= applied && *last > applied) {
-            // Of the entries that the snapshot covers, only the last has a term that is known for certain.
+            // The damage spans the end of the snapshot. So restart the log at the snapshot's last entry, the
+            // only one whose term is known for certain.
             self.log = Log::new(applied, recovered.applied.term, self.options.cache_bytes_max);
             self.disk = Disk::new(applied);
             (plan.truncate_from, plan.compact_upto) = (Some(Index(applied.0 + 1)), Some(applied));

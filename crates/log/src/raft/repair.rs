@@ -110,8 +110,8 @@ impl Raft {
                 self.members = known;
             }
         }
-        // The forgotten vote may have gone to this leader. If it went to another candidate, that candidate
-        // can no longer win this term.
+        // Count this term's vote as given to this leader. If the forgotten vote actually went to another
+        // candidate, that candidate can no longer win this term.
         self.voted_for.get_or_insert(from);
         self.persist();
         self.check_repaired();
@@ -130,7 +130,7 @@ impl Raft {
         }
     }
 
-    /// Handles the requests that were waiting for a new leader.
+    /// Called when this member learns of a new leader. Handles the requests that were waiting for one.
     pub(super) fn on_new_leader(&mut self, leader: MemberId) {
         self.request_repair();
         self.resolve_changes(leader);

@@ -1,7 +1,7 @@
 //! The leader's side of log replication (Raft, section 5.3), and the commit rule (section 5.4.2).
 //!
 //! The leader replicates entries in parallel with writing them to its own disk. It counts itself towards a
-//! quorum only once they are durable (thesis, section 10.2.1).
+//! quorum only once they are durable (Ongaro's thesis, section 10.2.1).
 
 use bytes::Bytes;
 use ovid_agent::{Entry, Index, Read, Term};
@@ -143,7 +143,8 @@ impl Raft {
         }
     }
 
-    /// Returns to probing a member, because the messages in flight to it may have been lost.
+    /// Switches a member back to probing (one message at a time, until the logs are known to match), because
+    /// the messages in flight to it may have been lost.
     pub(super) fn probe(&mut self, id: MemberId) {
         let Some(progress) = self.leadership.as_mut().and_then(|leadership| leadership.progress.get_mut(&id))
         else {
@@ -372,7 +373,7 @@ impl Raft {
         }
         if agreed < progress.matched {
             // The member restarted without the leader noticing. It still has its log, but no longer knows
-            // that it matches the leader's.
+            // that the log matches the leader's.
             progress.probe_from(progress.next.min(Index(progress.matched.0 + 1)));
             self.batch.is_due = true;
         } else if agreed.0 + 1 < next.0 {
@@ -384,7 +385,7 @@ impl Raft {
         }
     }
 
-    /// Records that a member that is not under repair has answered a heartbeat round.
+    /// Handles the reply to a heartbeat round from a member that is not under repair.
     pub(super) fn on_round(&mut self, from: MemberId, term: Term, round: u64) {
         if let Some(progress) = self.progress_of(from, term) {
             progress.round = progress.round.max(round);

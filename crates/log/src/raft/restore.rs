@@ -11,7 +11,8 @@ use super::message::Founding;
 use super::rows::Meta;
 use super::sessions::Sessions;
 
-/// Returns the log ID in an encoded hard state, or 0 if the log has no ID yet.
+/// Returns the log ID in an encoded hard state (Raft's persistent state apart from the entries), or 0 if the
+/// log has no ID yet.
 pub fn log_number(state: &Bytes) -> Result<u64, WireError> {
     Ok(HardState::decode(state)?.founding.map_or(0, |founding| founding.log))
 }
@@ -20,7 +21,7 @@ pub fn log_number(state: &Bytes) -> Result<u64, WireError> {
 /// last entry has index `last` and term `term`.
 ///
 /// The disks of all `voters` must get the same entries and the same ID. The ID must never have been used by
-/// another log, so that surviving members with different entries are rejected.
+/// another log, so that any surviving members of the old log, which have different entries, are rejected.
 pub fn found_restored(last: Index, term: Term, voters: &[&str], number: u64) -> [Write; 2] {
     let (index, term, members) = (Index(last.0 + 1), term.next(), Membership::of_voters(voters));
     let number = number.max(1);

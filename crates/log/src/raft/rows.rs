@@ -174,7 +174,7 @@ impl Raft {
         self.disk.defer(lsn, Deferred::RowsStored(self.applying.applied));
     }
 
-    /// Handles a snapshot up to `index` becoming durable, and compacts the log if it is large enough.
+    /// Called when the snapshot up to `index` has become durable. Compacts the log if it is large enough.
     pub(super) fn on_rows_stored(&mut self, index: Index) {
         self.applying.rows.kept = self.applying.rows.kept.max(index);
         if let Some(upto) = self.applying.rows.compactable()

@@ -1,5 +1,6 @@
 //! Switches for Raft's safety rules. The simulation disables one rule at a time to prove that its checkers
-//! detect the resulting violations.
+//! detect the resulting violations. Section numbers refer to the Raft paper, unless they are marked as being
+//! from Ongaro's thesis.
 
 /// The safety rules that a member follows. Servers use [`RuleSwitches::ALL`]. Only tests of the checkers
 /// disable a rule.
@@ -9,7 +10,8 @@
     reason = "the switches are independent, and tests turn off one at a time"
 )]
 pub struct RuleSwitches {
-    /// A leader counts replicas only for entries of its own term (Raft, section 5.4.2).
+    /// A leader commits an entry by counting its replicas only if the entry is from its own term (Raft,
+    /// section 5.4.2).
     pub commit_needs_current_term: bool,
     /// A vote goes only to a candidate whose log is at least as up to date (section 5.4.1).
     pub vote_checks_log: bool,

@@ -1,5 +1,5 @@
-//! Client sessions, which deduplicate records (thesis, section 6.3). They are part of the replicated state,
-//! so only applied entries change them.
+//! Client sessions, which deduplicate records (Ongaro's Raft thesis, section 6.3). They are part of the
+//! replicated state, so only applied entries change them.
 
 use std::collections::BTreeMap;
 
@@ -34,8 +34,8 @@ impl Sessions {
     pub(super) fn open(&mut self, index: Index, sessions_max: usize) {
         self.known.insert(index.0, Session { next: 1, used: index });
         while self.known.len() > sessions_max {
-            // A linear search is fine here, because sessions are rarely opened. It keeps the per-record path
-            // cheap.
+            // A linear search is fine here, because sessions are rarely opened. It needs no LRU list, which
+            // keeps the per-record path cheap.
             let oldest = self.known.iter().min_by_key(|(_, session)| session.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
@@ -44,7 +44,7 @@ impl Sessions {
     }
 
     /// Accepts record `number` of a session if it is the next expected one, and returns whether it was.
-    /// `index` is the record's entry.
+    /// `index` is the index of the record's entry.
     pub(super) fn take(&mut self, session: u64, number: u64, index: Index) -> bool {
         match self.known.get_mut(&session) {
             Some(known) if known.next == number => {

@@ -5,8 +5,8 @@
 //! on, and that a healthy majority makes progress.
 //!
 //! All kinds of faults are injected, with one limit: only a few servers at a time have a damaged or failed
-//! disk, so that a majority of every voter set stays intact. The limit is one server in runs with membership
-//! changes (half of all runs), and a minority of the voters in other runs.
+//! disk, so that a majority of every voter set stays intact. At most one server is affected in runs with
+//! membership changes (half of all runs), and a minority of the voters in other runs.
 
 mod counter;
 mod logs;
@@ -114,7 +114,7 @@ struct Parameters {
     counts: u64,
 }
 
-/// The session that sends the commands of the simulation's random steps.
+/// The client session that sends the commands of the simulation's random steps.
 const USER: Session = Session(1);
 /// The session for the final commands, which are sent after all faults have ended.
 const USER_LAST: Session = Session(2);

@@ -20,7 +20,8 @@ pub(super) struct Incoming {
     next: u64,
 }
 
-/// The number of low bits of a token that hold the transfer's sequence number. The high bits hold the term.
+/// A token identifies one transfer. This many low bits hold the transfer's sequence number, and the high bits
+/// hold the term.
 const TOKEN_BITS: u32 = 24;
 
 /// A special value of `next` in a reply: the member already has everything that the snapshot covers.
@@ -137,7 +138,8 @@ impl Raft {
         }
         let (term, token, part) = (self.term, snapshot.token, snapshot.part);
         let applied = &snapshot.applied;
-        // Acknowledged entries must not be discarded, so keep the log if it matches up to the snapshot.
+        // Acknowledged entries must not be discarded. So if the log already contains the snapshot's last
+        // entry, keep the log and ignore the snapshot.
         if applied.index <= self.committed || self.log.term(applied.index) == Some(applied.term) {
             // A late chunk must not cancel the transfer of a different snapshot.
             if self.applying.incoming.as_ref().is_some_and(|known| known.token == token) {

@@ -34,7 +34,8 @@ pub(super) struct Node {
     synced: Lsn,
     /// Whether `settle` makes writes durable.
     pub(super) syncs: bool,
-    /// Whether the service takes snapshots. If so, it stores each record as a row, keyed by its index.
+    /// Whether the service takes snapshots. If so, it stores each record as a row (a key-value pair of the
+    /// snapshot), keyed by its index.
     pub(super) keeps_rows: bool,
     /// The rows that changed since the last request for rows.
     fresh: Vec<Row>,
@@ -48,7 +49,7 @@ pub(super) struct Node {
     pub(super) barriers: Vec<u64>,
     pub(super) changed: Vec<(u64, Result<(), ChangeError>)>,
     pub(super) notes: Vec<String>,
-    /// The values of `Leads` that the service received.
+    /// The values of the `Leads` outputs, which tell the service whether this member is the leader.
     pub(super) leads: Vec<bool>,
     pub(super) scanned: Vec<RangeRows>,
     pub(super) rows_requests: u64,

@@ -60,8 +60,8 @@ pub(super) fn parse(
     Ok(LogCommand::Change(change))
 }
 
-/// Checks that each of `ids` names a known server: one that has sent this member a handshake, or that already
-/// belongs to the log.
+/// Checks that each of `ids` names a known server: one that has sent this member a handshake, or one that
+/// already belongs to the log.
 fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), String> {
     let belongs = |id: &str| {
         let mut all = status.voters.iter().chain(&status.learners);

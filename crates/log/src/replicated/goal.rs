@@ -17,7 +17,8 @@ impl Goal {
     }
 
     /// Encodes the goal as a list of fake route names. A running agent only learns of a new configuration
-    /// through [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the host adds these names to that input.
+    /// through [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the server that runs the agent adds these
+    /// names to that input.
     pub fn routes(&self) -> impl Iterator<Item = String> {
         let voters = self.voters.iter().map(|name| format!("{VOTER}{name}"));
         let standbys = self.standbys.iter().map(|name| format!("{STANDBY}{name}"));

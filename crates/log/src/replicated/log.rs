@@ -14,8 +14,8 @@ use thiserror::Error;
 
 use super::Goal;
 
-/// A log that several servers agree on. Like an agent, it is sans-io: the host passes one input and executes
-/// all its outputs in order before passing the next.
+/// A log that several servers agree on. Like an agent, it does no I/O: its host (the code that runs it)
+/// passes one input and executes all its outputs in order before passing the next.
 ///
 /// **Every implementation guarantees the following.**
 /// - All members apply the same records with the same indexes, counting from 1 without gaps.
@@ -32,8 +32,8 @@ pub trait ReplicatedLog {
     /// Handles one input and appends the outputs to `out`.
     fn handle(&mut self, now: Time, input: LogInput<'_, Self::Msg>, out: &mut LogOutbox<Self::Msg>);
 
-    /// Offers a host event to a log that uses external servers. Returns whether the event results from one of
-    /// the log's own [`HostRequest`]s. If not, the event goes to the service.
+    /// Offers a network event or a computation result to a log that uses external servers. Returns whether
+    /// the event results from one of the log's own [`HostRequest`]s. If not, the event goes to the service.
     fn handle_host_event(
         &mut self,
         _now: Time,
@@ -49,7 +49,7 @@ pub trait ReplicatedLog {
         None
     }
 
-    /// Returns when the log needs its next [`LogInput::Timeout`].
+    /// Returns the time at which the log needs its next [`LogInput::Timeout`].
     fn deadline(&self) -> Option<Time>;
 
     /// Returns this member's status, for operators and checkers.
@@ -147,7 +147,7 @@ pub enum LogInput<'a, M> {
     /// The service scans a range of its stored rows. The scan gets no response if a [`LogOutput::Restore`] is
     /// about to replace the rows.
     Scan(RangeScan),
-    /// All writes up to this LSN are durable.
+    /// All writes up to this log sequence number are durable.
     Stored(Lsn),
     /// The disk has failed permanently.
     StoreFailed(&'a str),
@@ -205,7 +205,7 @@ pub enum LogOutput<M> {
         token: u64,
         result: Result<(), ChangeError>,
     },
-    /// This server has left a log that has a [`Goal`], so its data can be deleted.
+    /// This server is no longer a member, because the log's [`Goal`] excludes it. Its data can be deleted.
     Left,
     /// A note for the trace.
     Note(String),

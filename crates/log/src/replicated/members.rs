@@ -1,5 +1,5 @@
-//! Maps peers to members of the log, and tracks which members are reachable. Members identify themselves with
-//! a handshake message, `Hello`, which the code calls a greeting.
+//! Maps peers (the addresses of other agents) to members of the log, and tracks which members are reachable.
+//! Members identify themselves with a handshake message, `Hello`, which the code calls a greeting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -123,12 +123,14 @@ impl Members {
         }
     }
 
-    /// Records that `member` runs at `peer`, which was previously unknown or had a different member.
+    /// Updates the tables for a `member` found at `peer`, where that peer was previously unknown or had a
+    /// different member.
     fn found_at(&mut self, now: Time, peer: Peer, member: MemberId, life: Option<u64>) -> Change {
         let replaced = self.known.insert(peer, PeerState { member, life, up: true });
         if let Some(replaced) = &replaced {
             self.peers.remove(&replaced.member);
-            // A delayed message may have caused this, so resume sending `Hello` to find the displaced member.
+            // The change may be a false one, caused by a delayed message. So resume sending `Hello` to find
+            // the displaced member.
             self.greet_at = self.own.greets.map(|(every, _)| now + every);
         }
         let moved = self.peers.insert(member, peer).and_then(|before| self.known.remove(&before));

@@ -22,8 +22,8 @@ pub enum ReplicatedMessage<L, S> {
 }
 
 impl<L: Wire, S: Wire> Wire for ReplicatedMessage<L, S> {
-    /// The log's messages start with a tag byte. The service encodes its own messages. The port tells the two
-    /// apart.
+    /// The log's messages start with a tag byte, but the service's messages are encoded by the service and
+    /// have no tag. The receiver tells the two kinds apart by the port that they arrive on.
     fn encode(&self, bytes: &mut Vec<u8>) {
         match self {
             Self::Hello { name, life, answer } => {

@@ -1,5 +1,5 @@
-//! Executes the outputs of the log and the service. Each output becomes an input for the other, or goes to
-//! the host.
+//! Executes the outputs of the log and the service. An output of one either becomes an input for the other,
+//! or goes to the host (the server that runs both).
 
 use bytes::Bytes;
 use log::{info, warn};
@@ -44,7 +44,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 HostRequest::Compute { token, work } => out.compute(token, work),
             }
         }
-        // The outbox can be taken, because the log gets no input while its outputs are being executed.
+        // It is safe to move the outbox out temporarily, because the log gets no input while its outputs are
+        // being executed.
         let mut outputs = std::mem::replace(&mut self.log_out, LogOutbox::new(false));
         for output in outputs.drain() {
             self.execute(now, output, out);
@@ -189,8 +190,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Passes all of the service's queued requests to the log. Rows go first, so that they reflect exactly
-    /// the records applied so far.
+    /// Passes all of the service's queued requests to the log. If the log wants the service's changed rows
+    /// (the key-value pairs of its snapshot), those go first, so that they reflect exactly the records
+    /// applied so far.
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         loop {
             if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {

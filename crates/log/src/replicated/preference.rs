@@ -8,7 +8,7 @@ use ovid_agent::time::Time;
 
 use super::{Change, MemberRole, Status};
 
-/// The timer after which a preferred leader checks whether it is the leader.
+/// A timer. Whenever it expires, the preferred leader checks whether it actually is the leader.
 #[derive(Debug)]
 pub(super) struct Preference {
     pub(super) at: Time,

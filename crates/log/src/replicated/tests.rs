@@ -10,10 +10,10 @@ const REQUEST: Request = Request { session: Session(1), number: 7 };
 const BOB: Peer = Peer(2);
 
 /// A fake log that applies a proposal as soon as it is stored, and answers barriers and scans immediately. It
-/// requests rows after every record.
+/// requests the service's rows (the key-value pairs of its snapshot) after every record.
 ///
-/// Tests control it with messages: `lead` and `follow` change the leadership, `first` and `last` deliver the
-/// first and last chunk of a snapshot, and `late` answers the delayed scans.
+/// Tests control it with text messages: `lead` and `follow` change the leadership, `first` and `last` deliver
+/// the first and last chunk of a snapshot, and `late` answers the delayed scans.
 #[derive(Debug, Default)]
 struct FakeLog {
     last: u64,
@@ -310,7 +310,7 @@ fn commands_get_an_error_after_the_disk_has_failed() {
     let mut harness = Harness::started();
     harness.input(Input::StoreFailed { why: "no space" });
     assert_eq!(harness.agent.service.inputs, ["storefailed { why: \"no space\" }"]);
-    // A service that is being restored cannot reply itself, so the wrapper does.
+    // A service that is being restored cannot reply, so `Replicated` replies for it.
     let mut harness = Harness::new();
     let applied = Applied { index: Index(4), term: Term(1), meta: Bytes::new() };
     harness.input(Input::Recovered { recovered: &Recovered { applied, ..Recovered::default() } });

@@ -1,5 +1,6 @@
-//! Checks that backups of the shards' logs are mutually consistent. Each shard's backup is cut off at a time
-//! measured by a different clock, so one shard may have deleted keys that another has not yet received.
+//! Checks that backups of the shards' logs are mutually consistent. All backups are cut off at the same time,
+//! but each shard's time is measured by a different clock. So in the backups, one shard may have deleted keys
+//! that another has not yet received.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ impl MoveHistory {
 
     /// Checks the histories of all shards of a service, given in shard order. They must agree on the last
     /// move. Each new shard must have every batch that the old shards have deleted, and may also have the
-    /// frozen batch.
+    /// batch that is currently being moved.
     pub fn check(shards: &[Self]) -> Result<(), Misfit> {
         let last = shards.iter().filter_map(|shard| shard.last).max();
         let (to, from) = last.unwrap_or_default();

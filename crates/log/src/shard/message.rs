@@ -1,6 +1,6 @@
-//! The control messages between shards and [fronts](crate::front), and the log records of a move (a migration
-//! of keys to new shards). They are interleaved with the service's own messages and records, and are
-//! distinguished by the prefix [`MARK`].
+//! The control messages between shards and [fronts](crate::front) (the proxies between clients and shards),
+//! and the log records of a move (a migration of keys to new shards). They are interleaved with the service's
+//! own messages and records, and are distinguished by the prefix [`MARK`].
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
@@ -54,7 +54,7 @@ pub struct Progress {
     pub finished: bool,
 }
 
-/// The keys of one batch that go to one shard.
+/// The keys of one batch that go to one new shard. A move hands keys over one batch at a time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parcel {
     pub source: u32,
@@ -64,7 +64,8 @@ pub struct Parcel {
     pub exported: Bytes,
 }
 
-/// The limits of a batch. They are stored in the log, so that all members freeze the same keys.
+/// The limits of a batch. They are stored in the log, so that all members of the shard put the same keys into
+/// each batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSize {
     /// The maximum number of keys to examine, whether or not they move.

@@ -71,7 +71,8 @@ impl Ownership {
     pub(super) fn find(&self, key: &str, own: u32, progress: Progress) -> KeyLocation {
         let before = Key::of(key).shard(progress.from);
         match &self.last {
-            // Only the key's previous owner knows whether it has handed the key over.
+            // Only the shard that owned the key before the move knows whether it has handed the key over, so
+            // send the request there.
             _ if before > own => KeyLocation::Shard(before),
             Some(last) if last.moves(key) && is_before(key, last.first.as_deref()) => {
                 KeyLocation::Shard(Key::of(key).shard(last.to))
@@ -138,5 +139,5 @@ fn is_before(key: &str, bound: Option<&str>) -> bool {
     bound.is_none_or(|bound| key < bound)
 }
 
-/// The per-key overhead in a parcel, excluding the key and its data.
+/// The per-key overhead in the message that carries a batch, excluding the key and its data.
 const KEY_OVERHEAD_BYTES: usize = 8;

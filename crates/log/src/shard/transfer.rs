@@ -20,7 +20,7 @@ pub(super) struct Transfer {
 }
 
 impl<A: Divisible> Shard<A> {
-    /// Starts sending the frozen batch from scratch, if there is one and this member is the leader.
+    /// Starts sending the current batch from scratch, if there is one and this member is the leader.
     pub(super) fn restart_transfer(&mut self, now: Time, out: &mut Out<A>) {
         let progress = self.progress();
         self.transfer = self.ownership.batch().filter(|_| self.leads && self.has_started).map(|batch| {
@@ -31,7 +31,8 @@ impl<A: Divisible> Shard<A> {
         self.send_unconfirmed(out);
     }
 
-    /// Retransmits the unacknowledged parcels through another front, once the timeout has expired.
+    /// Retransmits the unacknowledged parcels once the timeout has expired. Parcels are relayed by fronts
+    /// (the service's proxies), and each retransmission uses the next front.
     pub(super) fn retransmit(&mut self, now: Time, out: &mut Out<A>) {
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.retransmit_at <= now) {
             transfer.retransmit_at = now + RETRANSMIT_TIMEOUT;

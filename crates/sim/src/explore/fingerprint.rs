@@ -20,7 +20,7 @@ pub(super) fn fingerprint(value: &impl Debug, now: Time) -> u64 {
 const TEXT_BYTES_USUAL: usize = 2_000;
 
 /// Collects `Debug` output and rewrites the times in it. `Debug` writes a [`Time`] as three pieces: `Time`,
-/// `(` and a number. The output is buffered because hashing it at once is cheaper than hashing many short
+/// `(` and a number. The output is buffered because hashing it in one go is cheaper than hashing many short
 /// pieces.
 struct DebugBuffer {
     text: Vec<u8>,

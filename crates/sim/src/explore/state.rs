@@ -29,7 +29,7 @@ pub(super) enum Choice {
 /// All agents, and everything in flight between them. States share their unchanged parts.
 pub(super) struct State<A: Agent> {
     nodes: Vec<Rc<Node<A>>>,
-    /// In the order of sending.
+    /// The inputs in flight, in the order in which they were sent.
     pending: Vec<Rc<Pending<A::Msg>>>,
     commands_given: usize,
 }
@@ -69,7 +69,7 @@ enum Arrival<M> {
     Record(Vec<u8>),
 }
 
-/// Agents that are not idle after this many startup events are assumed never to become idle.
+/// If the agents are not idle after this many startup events, they are assumed never to become idle.
 const SETTLING_EVENTS_MAX: u32 = 10_000;
 
 /// The trace being recorded, if any.

@@ -1,5 +1,5 @@
-//! The `two-phase` scenario: two-phase commit, as an example for [`explore`]. It is small enough to explore
-//! exhaustively.
+//! The `two-phase` scenario: two-phase commit, as an example for [`explore`]. Its state space is small enough
+//! to explore exhaustively.
 //!
 //! Agent 0 is the coordinator. It sends `Prepare` to the participants and commits if all of them vote yes. A
 //! participant that times out before it receives `Prepare` aborts unilaterally and later votes no. A

@@ -112,7 +112,8 @@ fn a_value_that_was_never_written_is_found() {
 
 #[test]
 fn rewriting_the_current_value_is_not_treated_as_a_read() {
-    // Each delete removes the value of a different write.
+    // The second write stores the value that is already there, but it is needed: each of the two deletes
+    // removes the value of a different write.
     let twice = history(&[
         done(put("a"), 1, Done, 2),
         done(put("a"), 3, Done, 10),

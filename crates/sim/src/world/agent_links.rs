@@ -1,8 +1,8 @@
 //! Links that agents open and close. Unlike the persistent links that a test adds, they are removed once they
 //! are down.
 //!
-//! All of an agent's outputs are applied before any agent handles another input. A notification caused by an
-//! output is therefore queued as a [`PendingLinkDown`] until the next event.
+//! All of an agent's outputs are applied before any agent handles another input. A link-down notification
+//! caused by an output is therefore queued as a [`PendingLinkDown`] until the next event.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub(super) struct PendingLinkDown {
     to: Peer,
-    /// The incarnation that the notification is addressed to.
+    /// The receiver's incarnation (crash count). If the receiver crashes first, the notification is dropped.
     incarnation: u32,
     peer: Peer,
     epoch: Epoch,
@@ -54,7 +54,7 @@ impl<A: Agent> World<A> {
         }
         link.requested[end] = true;
         if link.closing_end.is_some() {
-            // The previous epoch has to end first.
+            // The link is still closing, and can reconnect only after that.
             self.start_connect_timeout(id);
         } else if !link.connecting && !link.has_connect_timeout {
             self.begin_to_connect(id);

@@ -1,6 +1,6 @@
-//! The disk contents of an agent that implements its own log: the log entries, the state stored alongside
-//! them, and the *rows* (the key-value pairs of the service's snapshot). This is pure data, with no latency
-//! or random faults.
+//! The disk contents of an agent that implements its own log: the log entries, the hard state (Raft's term
+//! and vote), and the *rows* (the key-value pairs of the service's snapshot). This is pure data, with no
+//! latency or random faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -51,14 +51,14 @@ pub enum Damage {
         /// The first lost entry.
         from: Index,
     },
-    /// The state stored alongside the log becomes unreadable.
+    /// The hard state becomes unreadable.
     State,
     /// Everything is lost, as if the disk had been replaced.
     Everything,
 }
 
 impl Contents {
-    /// The state stored alongside the log.
+    /// The hard state.
     pub fn state(&self) -> Option<&Bytes> {
         self.state.as_ref()
     }
@@ -251,7 +251,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Reads entries. Rows are read in parts from a [`RowSnapshot`].
+    /// Reads log entries. To read rows instead, use a [`RowSnapshot`].
     #[doc(hidden)]
     pub fn read(&self, from: Index, upto: Index, bytes_max: usize) -> Found {
         let (mut entries, mut bytes) = (Vec::new(), 0);
@@ -322,7 +322,7 @@ impl Contents {
 }
 
 impl RowSnapshot {
-    /// Reads the next part.
+    /// Reads the next chunk of rows, which is called a part.
     pub fn next(&mut self, token: u64, part: u64, bytes_max: usize) -> Found {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some(row) = self.rows.get(self.place) {

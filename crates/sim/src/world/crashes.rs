@@ -28,7 +28,8 @@ impl<A: Agent> World<A> {
         self.crash_disk(peer);
         self.crash_worker(peer);
         self.crash_outside(peer);
-        // Copy the list, because the notified agents may open and close links.
+        // Copy the list of links, because the agents that learn of the crash may open and close links during
+        // the loop.
         let links: Vec<LinkId> = self.links.of(peer).iter().map(|&(_, link)| link).collect();
         for link in links {
             if self.links.exists(link) && self.links.get(link).ends.contains(&peer) {
@@ -46,7 +47,8 @@ impl<A: Agent> World<A> {
         let node = self.node_mut(peer);
         assert!(node.agent.is_none(), "agent {peer} has not crashed, so it cannot restart");
         node.agent = Some(agent);
-        // Trace the start first, because the log replay belongs to the new incarnation.
+        // Add the start to the trace first, so that the log replay appears as part of the restarted agent's
+        // life.
         self.trace_event(peer, |_| What::Start);
         self.replay_disk(peer);
         self.begin(peer);

@@ -67,8 +67,8 @@ impl<A: Agent> World<A> {
         if lane.chain.len() >= self.settings.queue_messages_max {
             let generation = link.generation;
             self.record_drop(flight.from, flight.to, flight.id, "the queue is full");
-            // The agent's outputs are still being applied, so the notification has to wait for the next
-            // event.
+            // The agent's outputs are still being applied, so taking the link down and notifying the agent
+            // has to wait for the next event.
             return self.push(self.now, Event::Full { link: id, generation });
         }
         flight.arrives = self.now + self.settings.travel(&mut self.network, flight.from, flight.to);
@@ -90,7 +90,8 @@ impl<A: Agent> World<A> {
         }
         let arrives = match self.flights.first_arrives(&state.chain) {
             Some(arrives) => arrives,
-            // The close arrives after the last message.
+            // The sender has closed the link and its last message has arrived, so the close itself is due
+            // now.
             None if link_ends => self.now,
             None => return,
         };
@@ -134,7 +135,7 @@ impl<A: Agent> World<A> {
     }
 
     /// Applies [`Output::Post`](ovid_agent::Output::Post), which sends a one-shot message without a link.
-    /// Such a message uses its own connection, so it also pays the connection latency.
+    /// Such a message uses its own connection, so the time to connect is added to its latency.
     pub(super) fn post(&mut self, from: Peer, to: Peer, port: Port, message: A::Msg) {
         if from == to || to.index() >= self.nodes.len() || self.settings.carrier == Carrier::Datagram {
             return self.send(from, to, port, message);

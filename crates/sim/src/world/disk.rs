@@ -1,9 +1,10 @@
-//! Simulated disks for agents that use a host-provided log. The log has the same file format as a real one.
+//! Simulated disks for agents that use a log provided by their host, instead of implementing their own. The
+//! log is kept in the store's legacy single-file format.
 //!
 //! A proposed record is written immediately. After a delay, everything written so far is synced together. The
-//! log is not replicated, so the agent is then told that these records are committed. A crash keeps the
-//! synced data. The unsynced data is lost, except that [`Settings::torn`](super::Settings::torn) keeps a
-//! random prefix of it.
+//! log is not replicated, so a synced record is committed, and the agent is told so. A crash keeps the synced
+//! data. The unsynced data is lost, but if [`Settings::torn`](super::Settings::torn) is set, a random prefix
+//! of it survives.
 
 use std::collections::VecDeque;
 
@@ -29,7 +30,7 @@ pub(super) struct Disk {
     written: VecDeque<Written>,
     /// Rejected proposals that the agent has not been told about yet.
     refused: VecDeque<(Vec<u8>, Refusal)>,
-    /// The tokens of pending barriers.
+    /// The tokens of pending barriers (requests to catch up with all committed records).
     barriers: VecDeque<u64>,
     /// The store of an agent that implements its own log.
     pub(super) store: Option<Box<Store>>,

@@ -6,7 +6,8 @@ use super::flights::Slot;
 use super::links::LinkId;
 use super::outside::{ConnectionId, RequestId};
 
-/// A scheduled event. Events that can become stale before they are due carry a generation or an incarnation.
+/// A scheduled event. Some events can become stale before they are due. To detect that, they carry the
+/// `generation` of their link or timer, or the `incarnation` (crash count) of their agent.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Start {
@@ -51,12 +52,12 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// An agent learns that its proposal was refused.
+    /// An agent learns that its log has refused a record that it proposed.
     Refused {
         peer: Peer,
         incarnation: u32,
     },
-    /// An agent's barrier on its log completes.
+    /// An agent's read barrier completes, which confirms that it has caught up with its log.
     Barrier {
         peer: Peer,
         incarnation: u32,
@@ -86,7 +87,7 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// A dial attempt completes.
+    /// An outgoing connection attempt completes.
     Dial {
         dial: u32,
     },
@@ -126,7 +127,7 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// A host command or outgoing HTTP request finishes.
+    /// An agent's operating system command or outgoing HTTP request finishes.
     Ran {
         peer: Peer,
         number: u64,

@@ -1,4 +1,4 @@
-//! The record of recent changes that checkers inspect.
+//! The list of recent changes in the simulated world. Checkers inspect it after each event.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{HttpReply, OutsideEvent, SentRequest};
 pub struct ReceivedCommand {
     /// The agent that received it.
     pub to: Peer,
-    /// The session that sent it.
+    /// The session (client) that sent it.
     pub session: Session,
     /// The command line, without its newline.
     pub line: String,
@@ -50,7 +50,7 @@ pub struct Happened {
     pub answers: Vec<Answer>,
     /// The lines that agents sent to all their sessions.
     pub said: Vec<Announcement>,
-    /// The committed records, as the proposing agent and the index in its log.
+    /// The committed records, each given as the proposing agent and the record's index in that agent's log.
     pub committed: Vec<(Peer, Index)>,
     /// The writes of agents that implement their own log.
     pub written: Vec<(Peer, Write)>,

@@ -1,5 +1,5 @@
-//! The agent host. It passes one input to an agent and applies all its outputs in order before the next
-//! input.
+//! The part of the simulator that hosts agents. It passes one input to an agent and applies all the agent's
+//! outputs in order before the next input.
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
@@ -84,7 +84,7 @@ impl<A: Agent> World<A> {
         self.begin(peer);
     }
 
-    /// Delivers an agent's startup inputs. The caller has already traced the start.
+    /// Delivers an agent's startup inputs. The caller has already added the start to the trace.
     pub(super) fn begin(&mut self, peer: Peer) {
         self.nodes[peer.index()].started = true;
         self.happened.started.push(peer);
@@ -144,7 +144,8 @@ impl<A: Agent> World<A> {
                 Output::Unlink { peer: other } => self.close_link(peer, other),
                 Output::Post { to: (to, port), message } => self.post(peer, to, port, message),
                 Output::Barrier { token } => self.barrier(peer, token),
-                // The simulator never compacts a host-provided log, so there are no snapshot rows to scan.
+                // A scan reads the key-value pairs of the agent's snapshot. The simulator takes no snapshots
+                // for the logs that it provides, so the result is empty.
                 Output::Look(scan) => self.answer_empty_scan(peer, scan.token),
                 Output::Outside(request) => self.handle_request(peer, request),
                 Output::Compute { token, work } => self.start_work(peer, token, work),

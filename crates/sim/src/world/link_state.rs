@@ -31,7 +31,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Builds a full mesh. Each agent also gets a route `name` that leads to `port` on all other agents.
+    /// Links every pair of agents. Each agent also gets a route `name` that leads to `port` on all other
+    /// agents.
     pub fn mesh(&mut self, name: &str, port: Port) {
         let peers: Vec<Peer> = self.peers().collect();
         for &peer in &peers {
@@ -145,7 +146,8 @@ impl<A: Agent> World<A> {
         self.push(self.now + after, Event::Connect { link: id, generation });
     }
 
-    /// Whether both ends are running and can reach each other. A failed attempt is retried when that changes.
+    /// Whether both ends are running and can reach each other. If not, the link tries to connect again when
+    /// the fault ends.
     fn can_connect(&self, id: LinkId) -> bool {
         let [low, high] = self.links.get(id).ends;
         let runs = |peer: Peer| self.node(peer).agent.is_some() && !self.node(peer).paused;
@@ -249,7 +251,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Handles the crash of one end of a link. The failure model decides whether the other end finds out now.
+    /// Handles the crash of one end of a link. The failure model decides whether the other end finds out now
+    /// (`rst`) or only when it next sends (`send`).
     pub(super) fn end_died(&mut self, id: LinkId, dead: Peer) {
         let model = self.settings.failure_model;
         let link = self.links.get_mut(id);
@@ -260,7 +263,7 @@ impl<A: Agent> World<A> {
             link.connecting = false;
         }
         if link.closed_by(dead_end) && model == FailureModel::Rst {
-            // The reset overtakes the graceful close.
+            // The dead end had already begun a graceful close, but the connection reset arrives first.
             link.closing_end = None;
         }
         self.drop_lane(LaneId { link: id, from_end: 1 - dead_end }, "the receiver crashed");
@@ -271,7 +274,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Called when the second end of a link also considers it down.
+    /// Called when both ends of a link have come to consider it down.
     pub(super) fn end_down(&mut self, id: LinkId) {
         let link = self.links.get_mut(id);
         if link.connecting && link.is_requested() {

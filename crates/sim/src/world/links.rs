@@ -18,8 +18,8 @@ pub(super) struct LaneId {
     pub(super) from_end: usize,
 }
 
-/// A link, whether up or down. It fits into one cache line, because with many links most messages find their
-/// link evicted from the CPU cache.
+/// A link, whether up or down. It is kept as small as one cache line, because with many links, most messages
+/// cause a cache miss on their link.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Link {
@@ -32,7 +32,7 @@ pub(super) struct Link {
     pub(super) up: [bool; 2],
     /// Whether a connection attempt is in progress.
     pub(super) connecting: bool,
-    /// Whether the caller added the link, in which case it reconnects whenever it goes down. Links opened by
+    /// Whether the test added the link, in which case it reconnects whenever it goes down. Links opened by
     /// agents are removed once they are down.
     pub(super) persistent: bool,
     /// Which ends have requested the link and are waiting for the outcome.
@@ -54,7 +54,7 @@ pub(super) struct Link {
 pub(super) struct Lane {
     pub(super) chain: Chain,
     /// Whether the arrival of the first message is scheduled. False while a partition or a pause blocks the
-    /// lane, because the duration of those faults is unknown.
+    /// lane, because the end time of those faults is not known in advance.
     pub(super) scheduled: bool,
 }
 

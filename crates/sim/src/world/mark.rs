@@ -1,4 +1,4 @@
-//! The tags that identify each kind of event in the digest.
+//! The tags that identify each kind of event in the digest, the hash that identifies a simulated run.
 
 pub(super) const START: u64 = 1;
 pub(super) const TIMEOUT: u64 = 2;

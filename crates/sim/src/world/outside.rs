@@ -1,6 +1,7 @@
 //! The external network, which agents use through [`NetworkRequest`] and [`NetworkEvent`]. On it, agents
-//! reach each other by address instead of by link. The caller controls all other endpoints: HTTP clients
-//! ([`World::request`]) and one external program with its own address ([`OUTSIDE`]).
+//! reach each other by address instead of by link. The caller (the test that uses the world) controls all
+//! other endpoints: HTTP clients ([`World::request`]) and one external program with its own address
+//! ([`OUTSIDE`]).
 //!
 //! Every agent has its own address ([`World::address`]), on which it can listen and which others can dial.
 //! Connections deliver bytes in order, in reads of arbitrary size: one read may contain several frames, and
@@ -11,9 +12,9 @@
 //! [`FailureModel`](crate::FailureModel). Partitions only separate agents from each other, never from the
 //! caller's endpoints.
 //!
-//! Datagrams are lost, duplicated and reordered according to the same [`Settings`](super::Settings) as
-//! messages on the `datagram` carrier, whichever carrier the world uses. Connections require the `stream`
-//! carrier, but HTTP does not.
+//! The world's *carrier* is the kind of network between its agents. Whichever carrier it uses, external
+//! datagrams are lost, duplicated and reordered according to the same [`Settings`](super::Settings) as
+//! messages on the `datagram` carrier. Connections require the `stream` carrier, but HTTP does not.
 //!
 //! All of an agent's outputs are applied before any agent handles another input. Notifications are therefore
 //! queued as [`PendingEvent`]s until the next event.
@@ -108,8 +109,8 @@ enum PendingEvent {
     HttpClosed {
         exchange: Exchange,
     },
-    /// The result of a range scan of the agent's snapshot rows. It is always empty, because the simulator
-    /// keeps no rows for host-provided logs.
+    /// The result of a range scan of the agent's rows (the key-value pairs of its snapshot). It is always
+    /// empty, because the simulator takes no snapshots for the logs that it provides.
     Looked {
         token: u64,
     },

@@ -1,5 +1,5 @@
 //! The trace of a world. When a user steps through the run, this also records the agents' inputs and states
-//! and applies the user's message edits; see [`stepping`].
+//! and applies the user's edits, which drop or delay single messages; see [`stepping`].
 
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Input, Peer};
@@ -38,7 +38,7 @@ impl Recording {
         Self { events: Vec::new(), stepping }
     }
 
-    /// Records that this message can be edited.
+    /// Marks this message as one that the user can edit.
     pub(super) fn note_message(&mut self, id: u64) {
         if let Some(stepping) = &mut self.stepping {
             stepping.steps.messages.push(id);
@@ -47,7 +47,7 @@ impl Recording {
 }
 
 impl Drop for Recording {
-    /// Hands the recording back on drop, so that it survives an agent's panic.
+    /// Hands the recording to the `stepping` module when it is dropped, so that it survives an agent's panic.
     fn drop(&mut self) {
         if let Some(stepping) = self.stepping.take() {
             stepping::finish(stepping.steps, std::mem::take(&mut self.events));
@@ -132,14 +132,14 @@ impl<A: Agent> World<A> {
         let has_changed = self.record_state(peer, pending.event);
         let Some(Recording { events, stepping: Some(stepping) }) = &mut self.trace else { return };
         if pending.is_extra && !has_changed && events.len() == pending.event + 1 {
-            // Most timeouts have no effect.
+            // The input had no effect, as is true of most timeouts, so remove its extra event again.
             events.pop();
         } else {
             stepping.steps.inputs.push(pending.event);
         }
     }
 
-    /// Records that a crash has cleared an agent's state.
+    /// Adds an empty state for an agent that has crashed.
     pub(super) fn record_end(&mut self, peer: Peer) {
         if let Some(last) = self.trace.as_ref().and_then(|trace| trace.events.len().checked_sub(1)) {
             self.record_state(peer, last);

@@ -35,7 +35,8 @@ pub struct Settings {
     pub loss: Probability,
     /// The probability that a datagram arrives twice.
     pub duplicate: Probability,
-    /// Whether datagrams between two agents may be reordered. If not, each pair of agents has a fixed delay.
+    /// Whether datagrams between two agents may be reordered. If not, each pair of agents has a fixed delay,
+    /// which keeps them in order.
     pub reorder: bool,
     /// Whether a crash may keep part of the unsynced data (torn writes).
     pub torn: bool,

@@ -1,8 +1,8 @@
 //! Simulated disks for agents that implement their own log ([`Write`] and [`Read`]).
 //!
 //! When a sync completes, all writes that preceded it become durable. A crash keeps the durable writes. The
-//! other writes are lost, except that [`Settings::torn`](super::Settings::torn) keeps a random prefix of
-//! them. Each write is atomic. A failed disk accepts no writes until its agent restarts.
+//! other writes are lost, but if [`Settings::torn`](super::Settings::torn) is set, a random prefix of
+//! them survives. Each write is atomic. A failed disk accepts no writes until its agent restarts.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -138,7 +138,7 @@ impl<A: Agent> World<A> {
     }
 
     /// Draws random damage for an agent's disk: usually one or a few entries, and less often the tail of the
-    /// log, the state stored alongside it, or everything.
+    /// log, the hard state (Raft's term and vote), or everything.
     pub(crate) fn some_damage(&self, peer: Peer, rng: &mut Rng) -> Option<Damage> {
         let contents = self.durable(peer)?;
         let (first, last) = (contents.first(), contents.last());
@@ -148,7 +148,7 @@ impl<A: Agent> World<A> {
         Some(match kind {
             0..=5 => Damage::Entries { from, upto: from },
             6..=7 => Damage::Entries { from, upto: Index(from.0 + length) },
-            // Never truncate applied entries, because the rows already reflect them.
+            // Never truncate applied entries, because the snapshot already reflects them.
             8 => Damage::Tail {
                 from: Index(last.0.saturating_sub(length)).max(Index(contents.applied().index.0 + 1)),
             },

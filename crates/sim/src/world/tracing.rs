@@ -1,4 +1,5 @@
-//! Records a run. The digest is always updated, and the trace only on request.
+//! Recording of a run, in two forms. The digest, a hash of all events, is always updated. The trace, a list
+//! of the events, is kept only on request.
 
 use ovid_agent::{Agent, Epoch, Outbox, Peer, Wire};
 use ovid_trace::{Event, What};
@@ -69,7 +70,7 @@ impl<A: Agent> World<A> {
         });
     }
 
-    /// Records that a message from `from` was dropped.
+    /// Notes in the digest and the trace that a message from `from` was dropped.
     pub(super) fn record_drop(&mut self, from: Peer, to: Peer, id: u64, why: &'static str) {
         self.digest(super::mark::DROP, from, id);
         self.trace_event(from, |world| What::Drop {
@@ -79,7 +80,7 @@ impl<A: Agent> World<A> {
         });
     }
 
-    /// The name of a link's current epoch; empty if there is no link.
+    /// The name of a link's current epoch (the period since it last came up); empty if there is no link.
     pub(super) fn link_name(&self, one: Peer, other: Peer) -> String {
         if one == other || other.index() >= self.nodes.len() {
             return String::new();

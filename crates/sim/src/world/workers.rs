@@ -1,4 +1,4 @@
-//! Background work for agents: long computations, host commands and outgoing HTTP requests.
+//! Background work for agents: long computations, operating system commands and outgoing HTTP requests.
 //!
 //! Each agent has one worker, which runs its computations sequentially. Commands and HTTP requests run
 //! concurrently. All durations are random.

@@ -8,7 +8,7 @@ use ovid_agent::{Found, Index};
 use super::{FileError, Files, LogStore, StoreError};
 
 impl<F: Files> LogStore<F> {
-    /// Returns the hard state.
+    /// Returns the hard state (Raft's term and vote).
     pub fn state(&self) -> Bytes {
         Bytes::copy_from_slice(self.log.state().1)
     }
@@ -33,8 +33,8 @@ impl<F: Files> LogStore<F> {
         if held_bytes <= bytes_max { spared } else { upto }
     }
 
-    /// Reads one chunk of the snapshot. An error does not fail the store, because the service may never need
-    /// the damaged row.
+    /// Reads one chunk of the snapshot. Unlike other read errors, an error here does not put the store into
+    /// the failed state, because the service may never need the damaged row.
     pub fn rows_for_backup(
         &mut self,
         token: u64,
@@ -46,8 +46,8 @@ impl<F: Files> LogStore<F> {
         found.inspect_err(|_| self.rows.close_reader(token)).map_err(|error| error.at(&self.path))
     }
 
-    /// Returns the ID that distinguishes this local log from the agent's earlier and later logs. If there is
-    /// no ID yet, stores and returns `fresh`.
+    /// Returns the ID that distinguishes this log from any other log that the same agent had before or will
+    /// have later. If there is no ID yet, stores and returns `fresh`.
     pub fn backup_identity(&self, fresh: u64) -> Result<u64, StoreError> {
         let read_or_write = || -> io::Result<u64> {
             let mut bytes = [0; 8];

@@ -114,7 +114,7 @@ impl Model {
     }
 }
 
-/// Returns a sequence of valid writes, and for each write whether a sync follows it.
+/// Returns a script: a sequence of valid writes, and for each write whether a sync follows it.
 fn script(seed: u64, length: usize, rows: bool) -> (Vec<Write>, Vec<bool>) {
     let mut rng = Rng::new(seed);
     let mut model = Model::default();
@@ -241,13 +241,14 @@ fn a_reopened_store_holds_everything_that_was_written() {
     }
 }
 
-/// Simulates a power failure at each call of a script in turn. The surviving contents must be a prefix that
-/// includes all durable writes.
+/// Runs a script repeatedly, with a power failure at a different file system call each time. The surviving
+/// contents must be the result of a prefix of the writes, and that prefix must include all durable writes.
 fn crash_everywhere(seed: u64, length: usize, rows: bool, losses: &[Loss]) {
     fail_everywhere(seed, length, rows, true, losses);
 }
 
-/// Fails each call of a script in turn, either with a single error or with a power failure.
+/// Runs a script repeatedly and makes a different file system call fail each time, either with a single error
+/// or with a power failure.
 fn fail_everywhere(seed: u64, length: usize, rows: bool, power_fails: bool, losses: &[Loss]) {
     let (writes, synced) = script(seed, length, rows);
     let models = models(&writes);

@@ -1,4 +1,5 @@
-//! Compares range scans of the rows with an in-memory ordered map.
+//! Compares range scans of the rows (the key-value pairs of a snapshot) with scans of an in-memory ordered
+//! map.
 
 mod redb_v2;
 
@@ -8,7 +9,7 @@ use proptest::prelude::*;
 use super::super::testing::Memory;
 use super::*;
 
-/// Short keys over a small alphabet, so that ranges and rows overlap.
+/// Generates short keys over a small alphabet, so that random ranges often contain rows.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     vec(0..4_u8, 0..4)
 }

@@ -1,4 +1,5 @@
-//! Splits a connection into the frames of `gen_hypar`.
+//! Splits a connection's bytes into the frames of `gen_hypar`, an Erlang implementation of the `HyParView`
+//! overlay.
 
 use super::{Expected, HYPAR_OPENER, HyparError, HyparFrame, ID_BYTES, IDS_MAX, LENGTH_BYTES, parse};
 
@@ -6,8 +7,8 @@ use super::{Expected, HYPAR_OPENER, HyparError, HyparFrame, ID_BYTES, IDS_MAX, L
 #[derive(Debug)]
 pub struct HyparCutter {
     expected: Expected,
-    /// The buffered prefix of an incomplete frame. The first `used` bytes are the frame that the last call
-    /// returned.
+    /// The buffered prefix of an incomplete frame. If `used` is not zero, the first `used` bytes are instead
+    /// the complete frame that the last call returned.
     partial: Vec<u8>,
     used: usize,
     frame_bytes_max: usize,
@@ -88,8 +89,9 @@ impl HyparCutter {
         *bytes = rest;
     }
 
-    /// Returns the length of the first frame including its prefix, or the size of the prefix if that is
-    /// incomplete. So the result either exceeds the available bytes or is the length of a complete frame.
+    /// Returns the length of the first frame in `front`, including its length prefix. If the prefix itself is
+    /// incomplete, returns the size of a prefix. So the frame is complete exactly if `front` has at least the
+    /// returned number of bytes.
     fn length_of(&self, front: &[u8]) -> Result<usize, HyparError> {
         let Some(length) = front.first_chunk() else { return Ok(LENGTH_BYTES) };
         let bytes_max = match self.expected {

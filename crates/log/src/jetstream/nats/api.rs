@@ -18,7 +18,8 @@ pub(in crate::jetstream) fn stream_info(settings: &Settings) -> Request {
     Request { subject: format!("$JS.API.STREAM.INFO.{}", settings.stream), body: String::new() }
 }
 
-/// Creates a stream whose first sequence number is `after + 1`. The response contains the stream info.
+/// Returns the request that creates a stream whose first sequence number is `after + 1`. The response
+/// contains the stream info.
 pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> Request {
     let mut config = json!({
         "name": settings.stream, "subjects": [settings.log_subject()], "num_replicas": settings.replicas,
@@ -33,7 +34,8 @@ pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> 
     Request { subject: format!("$JS.API.STREAM.CREATE.{}", settings.stream), body: config.to_string() }
 }
 
-/// Creates a push consumer that delivers each message once to `inbox`, starting at `first`.
+/// Returns the request that creates a push consumer. The consumer delivers each message once to `inbox`,
+/// starting at `first`.
 pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, first: Index) -> Request {
     let config = json!({
         "deliver_subject": inbox, "deliver_policy": "by_start_sequence", "opt_start_seq": first.0,

@@ -29,8 +29,8 @@ pub(in crate::jetstream) struct Connection {
     /// The token that identifies the latest dial. The log shares the token space with the service that runs
     /// on it, so the token starts at a random value to avoid collisions.
     token: u64,
-    /// The dials that the host has not reported as finished, including abandoned ones. `conns` tracks
-    /// connections in the same way.
+    /// The dials (connection attempts) whose result has not been reported yet, including abandoned ones.
+    /// `conns` tracks connections in the same way.
     dials: BTreeSet<u64>,
     conns: BTreeSet<Conn>,
     /// The prefix of this client's private inbox subjects.

@@ -21,8 +21,8 @@ pub(in crate::jetstream) struct Monitors {
 #[derive(Debug)]
 struct Monitor {
     url: String,
-    /// Identifies the HTTP request. It is random, to avoid colliding with the tokens of the service that runs
-    /// on the log.
+    /// Identifies the HTTP request. The log shares the token space with the service that runs on it, so the
+    /// token is random to avoid collisions.
     token: u64,
     /// The time of the next poll, or `None` while a request is in flight.
     poll_at: Option<Time>,

@@ -21,7 +21,7 @@ use crate::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 #[derive(Default)]
 pub(super) struct History {
     pub(super) records: Vec<Bytes>,
-    /// The number of applied records proposed by each incarnation of a service.
+    /// The number of applied records, for each incarnation (run) of a service that proposed them.
     applied: BTreeMap<u64, u64>,
 }
 

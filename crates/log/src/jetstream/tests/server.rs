@@ -1,4 +1,5 @@
-//! A simulated NATS server with one stream. It drops and delays published messages, and drops deliveries.
+//! A simulated NATS server with one stream. To inject faults, it randomly drops or delays published messages,
+//! and drops some deliveries to consumers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

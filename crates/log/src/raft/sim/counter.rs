@@ -19,12 +19,12 @@ pub(super) enum CounterEvent {
     Started { to: Peer },
     /// A committed record was applied.
     Record { to: Peer, index: Index, record: Bytes },
-    /// The state was restored from a snapshot. `last` is the last record according to the log, `counted` is
-    /// the last record according to the rows, and `latest` holds the latest records.
+    /// The state was restored from a snapshot. `last` is the index of the last record according to the log,
+    /// and `counted` is that index according to the rows. `latest` holds the latest records.
     State { to: Peer, last: Index, counted: Index, latest: Vec<Bytes> },
 }
 
-/// The service of one incarnation of a server.
+/// The service on one server, for one incarnation (from a start until the next crash).
 pub(super) struct Counter {
     own: Peer,
     incarnation: u64,

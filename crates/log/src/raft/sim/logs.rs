@@ -55,7 +55,8 @@ impl Checker<Node> for Matching {
         for (position, (peer, write)) in written.iter().enumerate() {
             match write {
                 Write::Append { entry } => {
-                    // The previous entry was written by the same event, or is in the log.
+                    // Find the previous entry's term. That entry was either written during the same event, or
+                    // is already in the log.
                     let previous = Index(entry.index.0 - 1);
                     let before = written[..position].iter().rev().find_map(|(other, write)| match write {
                         Write::Append { entry } if other == peer && entry.index == previous => {
@@ -63,7 +64,7 @@ impl Checker<Node> for Matching {
                         }
                         _ => None,
                     });
-                    // The log no longer has that entry if a later write truncated it.
+                    // The log no longer has that entry if a later write of this event truncated it.
                     let is_cut = |(other, write): &(Peer, Write)| {
                         other == peer && matches!(write, Write::Truncate { from } if *from <= previous)
                     };
@@ -220,7 +221,7 @@ impl Checker<Node> for Durable {
             let has =
                 |contents: &Contents| contents.term(index) == Some(term) || contents.applied().index >= index;
             let having = voters.iter().filter(|&&voter| {
-                // A damaged disk counts, because it may have held the entry before the damage.
+                // A damaged disk counts as having the entry, because it may have held it before the damage.
                 views.broken.contains(&voter)
                     || world.durable(voter).is_some_and(|contents| !contents.is_whole() || has(contents))
             });

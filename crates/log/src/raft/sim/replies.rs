@@ -200,7 +200,8 @@ impl Checker<Node> for Acknowledged {
         let views = self.views.borrow();
         let Some((_, leader)) = views.leader() else { return Err("there is no leader".to_owned()) };
         let voters: Vec<Peer> = views.voters(leader).collect();
-        // A membership change may take longer, because its new members have to catch up, which may fail.
+        // Membership changes need not be answered yet: their new members have to catch up, which takes longer
+        // and may fail.
         let due = |command: &PendingCommand| !command.line.starts_with("log ");
         let open = self.open.iter().find(|((peer, _), command)| voters.contains(peer) && due(command));
         match open {

@@ -27,7 +27,8 @@ fn caught(
     without(&mut rules);
     let found = (first_seed..first_seed + RUNS).find_map(|seed| {
         let violation = tuned(rules, tune, seed);
-        // Ignore liveness failures, because these are safety rules.
+        // Ignore liveness failures, because the disabled rules are safety rules and should cause a safety
+        // violation.
         violation
             .filter(|violation| !violation.what.contains("after healing"))
             .map(|violation| (seed, violation))
@@ -40,8 +41,8 @@ fn caught(
 
 fn tuned(rules: RuleSwitches, tune: fn(&mut Plan, &mut Cluster), seed: u64) -> Option<Violation> {
     let mut plan = plan(seed);
-    // Choose the parameters with all faults enabled, then narrow the plan to the faults that matter for the
-    // rule.
+    // Choose the cluster's parameters with all faults enabled. Only then narrow the plan to the faults that
+    // matter for the disabled rule.
     let mut cluster = Cluster::new(&plan, rules);
     tune(&mut plan, &mut cluster);
     run_service(&mut cluster, &plan, None).violation

@@ -23,7 +23,7 @@ pub(super) struct Views {
     pub(super) before: Vec<Option<Status>>,
     /// The servers that the last event touched, without duplicates.
     pub(super) touched: Vec<Peer>,
-    /// The counter events that the last event caused.
+    /// The events that the servers' `Counter` services reported during the last simulation event.
     pub(super) events: Vec<CounterEvent>,
     /// The servers whose disk was damaged or has failed, and that have not been repaired yet.
     pub(super) broken: BTreeSet<Peer>,
@@ -43,7 +43,7 @@ impl Views {
         }))
     }
 
-    /// Records that two servers have swapped addresses and kept their disks.
+    /// Updates `broken` after two servers have swapped addresses and kept their disks.
     pub(super) fn exchange(&mut self, pair: [Peer; 2]) {
         let broken = pair.map(|peer| self.broken.remove(&peer));
         self.broken
@@ -102,7 +102,7 @@ impl Checker<Node> for Watch {
             }
         }
         for &peer in &happened.crashed {
-            // The new incarnation must not be compared with the status from before the crash.
+            // A restarted server's status must not be compared with its status from before the crash.
             views.before[peer.index()] = None;
         }
         for position in 0..views.touched.len() {

@@ -159,7 +159,7 @@ fn a_server_that_lost_its_disk_recovers_without_an_election() {
 fn an_initial_member_that_learns_of_the_bootstrap_late_needs_no_repair() {
     let mut cluster = before_bootstrap(&["a", "b", "c"]);
     cluster.start_all();
-    // All members have exchanged handshakes, but c does not learn that the log was bootstrapped.
+    // All members have exchanged handshakes, but `c` does not learn that the log was bootstrapped.
     while !cluster.raft_of("a").identity.own.begun {
         for name in ["a", "b", "c"] {
             cluster.sync(name);
@@ -190,7 +190,7 @@ fn a_leader_that_had_lost_its_state_keeps_the_log_id() {
     cluster.node_mut("a").durable.state_lost = true;
     cluster.restart("a");
     cluster.advance(ms(1_000));
-    // Pretend that the handshakes with the log ID were lost.
+    // Pretend that `a` never received the handshakes that carry the log ID.
     cluster.act("a", |raft| raft.identity.own.log = 0);
     cluster.campaign("a");
     cluster.advance(ms(1_000));

@@ -1,4 +1,5 @@
-//! Proposals from any member are applied once and in order (Raft, section 8; thesis, section 6.3).
+//! Proposals from any member are applied once and in order (Raft paper, section 8; Ongaro's thesis, section
+//! 6.3).
 
 use ovid_agent::{Index, Refusal};
 

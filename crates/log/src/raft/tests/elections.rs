@@ -1,4 +1,4 @@
-//! Leader election (Raft, sections 5.2 and 5.4.1; thesis, sections 4.2.3, 6.2 and 9.6).
+//! Leader election (Raft paper, sections 5.2 and 5.4.1; Ongaro's thesis, sections 4.2.3, 6.2 and 9.6).
 
 use ovid_agent::{Index, Lsn, Term};
 
@@ -289,7 +289,8 @@ fn section_5_6_a_leader_is_elected_although_disks_take_longer_than_the_timeout()
         for name in ["a", "b", "c"] {
             cluster.node_mut(name).syncs = false;
         }
-        // Each disk syncs all the writes that arrived while it was busy in one batch.
+        // Simulate slow disks: each one syncs only once per round, and that sync covers all writes of the
+        // round.
         let mut waited = 0;
         while cluster.leaders().is_empty() || cluster.records("c").is_empty() {
             if waited == 0 {

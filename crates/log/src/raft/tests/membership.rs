@@ -1,4 +1,4 @@
-//! Membership changes (Raft, section 6; thesis, chapter 4).
+//! Membership changes (Raft paper, section 6; Ongaro's thesis, chapter 4).
 
 use ovid_agent::Index;
 
@@ -80,8 +80,8 @@ fn section_6_while_voters_change_both_majorities_are_needed() {
             cluster.change("a", 1, Change::AddLearner(spare.to_owned()));
             cluster.settle();
         }
-        // The new voters a, d and e can reach each other. Of the old voters, only a is on their side of the
-        // partition.
+        // The new voters `a`, `d` and `e` can reach each other. Of the old voters, only `a` is on their side
+        // of the partition.
         cluster.isolate("b");
         cluster.isolate("c");
         cluster.partition("b", "c");
@@ -91,7 +91,8 @@ fn section_6_while_voters_change_both_majorities_are_needed() {
         cluster.advance(ms(300));
         let is_done = cluster.node("a").changed.contains(&(2, Ok(())));
         assert_eq!(is_done, !joint_consensus);
-        // Meanwhile the old voters elect their own leader. This is why a one-step change is unsafe.
+        // Meanwhile the old voters `b` and `c` elect their own leader. Without joint consensus there are then
+        // two leaders, which is why a one-step change is unsafe.
         cluster.advance(ms(2000));
         let leaders = cluster.leaders().len();
         assert_eq!(leaders, if joint_consensus { 1 } else { 2 });

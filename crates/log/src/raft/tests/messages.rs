@@ -1,4 +1,5 @@
-//! Messages round-trip, decoding arbitrary bytes does not panic, and the encoding is stable.
+//! Tests that Raft's messages round-trip, that decoding arbitrary bytes does not panic, and that the encoding
+//! is stable.
 
 use std::collections::BTreeSet;
 
@@ -152,7 +153,8 @@ proptest! {
     }
 }
 
-/// Returns each kind of message with its expected encoding, which servers of different versions rely on.
+/// Returns each kind of message with its expected encoding. The encoding must not change, because servers of
+/// different versions rely on it.
 fn messages_with_their_bytes() -> Vec<(&'static str, Message)> {
     let (term, index, id) = (Term(300), Index(2), 3);
     let (nonce, granted, repairing) = (0x0102, true, true);

@@ -22,7 +22,7 @@ struct Run {
     known: Vec<Bytes>,
     proposed: BTreeMap<&'static str, u64>,
     tokens: u64,
-    /// For each barrier, the number of records that were known when it was requested.
+    /// For each read barrier, the length of `known` when the barrier was requested.
     barriers: BTreeMap<(&'static str, u64), usize>,
     /// Whether this run damages disks. If so, the voters do not change, because a log with two voters cannot
     /// make progress when one of them is damaged.

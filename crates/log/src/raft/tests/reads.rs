@@ -1,4 +1,4 @@
-//! Reads that bypass the log are never stale (thesis, section 6.4).
+//! Reads that bypass the log are never stale (Ongaro's Raft thesis, section 6.4).
 
 use crate::raft::message::Message;
 use crate::raft::testing::{Cluster, id, ms};
@@ -180,7 +180,7 @@ fn a_follower_that_returns_to_its_leader_continues_where_it_was() {
         cluster.heal();
         cluster.propose("a", "x");
         cluster.settle();
-        // c has the record, but does not know that it is committed.
+        // `c` has the record, but does not know that it is committed.
         cluster.cut.insert((id("a"), id("c")));
         cluster.node_mut("b").syncs = true;
         cluster.settle();

@@ -7,8 +7,8 @@ use crate::raft::testing::{Cluster, id, ms};
 use crate::raft::{Options, RuleSwitches};
 use crate::replicated::{LogInput, MemberRole};
 
-/// Returns a cluster in which a and b stored all records while c was offline. The log of b is then damaged in
-/// the middle.
+/// Returns a cluster in which `a` and `b` stored all records while `c` was offline. The log of `b` is then
+/// damaged in the middle.
 fn with_b_damaged(rules: RuleSwitches) -> Cluster {
     let mut cluster = Cluster::unstarted(&["a", "b", "c"], Options::default());
     cluster.with_rules(rules);
@@ -30,7 +30,7 @@ fn with_b_damaged(rules: RuleSwitches) -> Cluster {
 fn acknowledged_records_survive_a_damaged_log() {
     for damage_is_repaired in [true, false] {
         let mut cluster = with_b_damaged(RuleSwitches { damage_is_repaired, ..RuleSwitches::ALL });
-        // Of the two running members, c missed the records and b has lost some of them.
+        // Of the two running members, `c` missed the records and `b` has lost some of them.
         cluster.restart("b");
         cluster.restart("c");
         cluster.advance(ms(3000));
@@ -120,7 +120,8 @@ fn after_its_repair_a_member_counts_again() {
 
 #[test]
 fn a_member_that_forgot_its_vote_does_not_vote_twice() {
-    // c votes for b in term 7, and b waits for more votes. Then c loses its hard state.
+    // `c` votes for `b` in term 7, and `b` waits for more votes. Then `c` loses its hard state (term and
+    // vote).
     let mut cluster = Cluster::new(&["a", "b", "c", "d", "e"]);
     cluster.elect("a");
     cluster.propose("a", "x");
@@ -140,7 +141,8 @@ fn a_member_that_forgot_its_vote_does_not_vote_twice() {
     assert_eq!(cluster.status("c").role, MemberRole::Repairing);
     cluster.advance(ms(1000));
     assert_eq!(cluster.status("c").role, MemberRole::Follower);
-    // Before c may vote again, an entry must commit that the candidate for which c voted cannot have.
+    // Before `c` may vote again, a new entry must be committed. `b`, for which `c` voted, cannot have that
+    // entry, so it can no longer win.
     assert!(cluster.status("c").stored > before);
     let mut others = ["a", "d", "e"].map(|name| cluster.status(name).committed);
     others.sort_unstable();

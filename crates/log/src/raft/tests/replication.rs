@@ -144,7 +144,8 @@ fn section_5_4_2_entries_of_earlier_terms_are_committed_only_with_one_of_this_te
     cluster.node_mut("b").syncs = true;
     cluster.node_mut("c").syncs = false;
     cluster.settle();
-    // Entries 1 and 2 are durable on a majority, a and b. The entry of this term is durable only on b.
+    // Entries 1 and 2 are durable on a majority (`a` and `b`), but they are from earlier terms. The entry of
+    // this term is durable only on `b`, so nothing is committed yet.
     assert_eq!(cluster.status("a").committed, Index(0));
     cluster.sync("a");
     cluster.settle();

@@ -1,4 +1,5 @@
-//! Snapshots and log compaction (Raft, section 7; thesis, chapter 5).
+//! Snapshots and log compaction (Raft paper, section 7; Ongaro's thesis, chapter 5). A snapshot consists of
+//! key-value pairs, called rows.
 
 use bytes::Bytes;
 use ovid_agent::{Index, RangeScan, Read, Row};
@@ -12,7 +13,7 @@ fn small() -> Options {
     Options { compact_bytes: 1600, part_bytes_max: 300, cache_bytes_max: 2000, ..Options::default() }
 }
 
-/// Returns a cluster with snapshots enabled, in which c was offline while the others compacted entries that
+/// Returns a cluster with snapshots enabled, in which `c` was offline while the others compacted entries that
 /// it needs.
 fn with_c_behind() -> Cluster {
     let mut cluster = Cluster::with(&["a", "b", "c"], small());
@@ -222,7 +223,7 @@ fn proposals_that_a_snapshot_covers_are_not_applied_twice() {
     let mut cluster = with_c_behind();
     cluster.restart("c");
     cluster.advance(ms(1000));
-    // The proposals of c reach the leader, but c learns the result only from a snapshot.
+    // The proposals of `c` reach the leader, but `c` learns the result only from a snapshot.
     cluster.cut.insert((id("b"), id("c")));
     for number in 0..5 {
         cluster.propose("c", &format!("c{number}"));

@@ -1,4 +1,4 @@
-//! Leadership transfer (thesis, section 3.10).
+//! Leadership transfer (Ongaro's Raft thesis, section 3.10).
 
 use crate::raft::message::Message;
 use crate::raft::testing::{Cluster, id, ms};

@@ -1,5 +1,5 @@
-//! Unicast and multicast datagrams on the external network. Each copy of a multicast travels separately and
-//! has independent faults. All agents are on the same LAN.
+//! Unicast and multicast datagrams on the simulated external network, where agents are reached by IP address.
+//! Each copy of a multicast travels separately and has independent faults. All agents are on the same LAN.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Outgoing connection attempts, which succeed, are refused, or time out.
+//! Outgoing connection attempts (dials), which succeed, are refused, or time out.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct Dial {
 
 /// The current outcome of a dial.
 enum DialOutcome {
-    /// An agent is listening. Holds the accepting end.
+    /// An agent is listening. The fields are that agent and its end of the new connection.
     Port(Peer, Box<End>),
     /// The connection is refused, with the reason.
     Refused(&'static str),
@@ -81,7 +81,7 @@ impl<A: Agent> World<A> {
         }
         if self.nodes.get(to.index()).is_some_and(|node| node.agent.is_none()) {
             // Under the `rst` failure model, only the process is dead and its machine refuses the connection.
-            // Under `send`, the machine is dead too.
+            // Under the `send` model, the machine is dead too, so nothing answers.
             return match self.settings.failure_model {
                 FailureModel::Rst => DialOutcome::Refused("connection refused"),
                 FailureModel::Send => DialOutcome::Silence,

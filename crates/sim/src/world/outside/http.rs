@@ -1,9 +1,10 @@
-//! HTTP requests to agents. The caller acts as the clients, and the world acts as the agent's host: it
-//! validates requests, limits their concurrency, and responds on behalf of an agent that times out.
+//! HTTP requests to agents. The test acts as the clients, and the simulated world acts as the agent's HTTP
+//! server: it validates requests, limits their concurrency, and responds on behalf of an agent that times
+//! out.
 //!
 //! Each request has its own reliable connection. Pausing the agent delays the request. A crash closes the
-//! connection and loses any response data in flight. Under [`FailureModel::Send`], that data still arrives
-//! and the client then times out.
+//! connection and loses any response data in flight. The exception is [`FailureModel::Send`], under which a
+//! crashed machine just goes silent: the data still arrives, and the client then times out.
 
 mod client;
 
@@ -36,7 +37,8 @@ struct Call {
     stage: Stage,
     /// When the request arrives, unless a fault delays it.
     arrives: Time,
-    /// When the request times out, either waiting for admission or waiting for the agent.
+    /// When the request times out. Until then it waits either for the port to be below its concurrency limit,
+    /// or for the agent's response.
     late_at: Option<Time>,
     /// Whether the client has given up.
     given_up: bool,

@@ -58,7 +58,7 @@ pub(super) struct End {
     pub(super) peer: Peer,
     pub(super) by: Opening,
     pub(super) stage: Stage,
-    /// The framing state. `None` while a decoded frame is being delivered.
+    /// The state for splitting received bytes into frames. `None` while a decoded frame is being delivered.
     pub(super) cutter: Option<StreamCutter>,
     pub(super) lane: Lane,
     /// Set until a connection to a shared address has selected its port. Several ports can share an address,
@@ -108,7 +108,7 @@ pub(super) struct Lane {
     pub(super) scheduled: bool,
 }
 
-/// The bytes of one send.
+/// The bytes of one send request.
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) bytes: Bytes,

@@ -33,7 +33,8 @@ pub(super) struct Port {
 pub(super) enum Traffic {
     Connections {
         stream: Stream,
-        /// The name that selects this port, if its address is shared.
+        /// The name that selects this port, if several ports share its address. A client sends the name as
+        /// its first bytes.
         name: Option<u64>,
     },
     Http(Arc<HttpSettings>),
@@ -54,7 +55,7 @@ pub(super) enum Entrance {
     },
 }
 
-/// Connections and datagrams have separate port numbers.
+/// The protocol of a port. As with TCP and UDP, connections and datagrams have separate sets of port numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Connections,

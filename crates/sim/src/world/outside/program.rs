@@ -1,5 +1,5 @@
-//! The external program that the caller controls. It can act as a client of the agents, or as a server that
-//! they use.
+//! A simulated program that is not an agent, and that the test controls. It can act as a client of the
+//! agents, or as a server that they use.
 
 use std::net::SocketAddr;
 

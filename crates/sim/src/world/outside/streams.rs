@@ -90,9 +90,9 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Moves queued bytes into flight, in randomly sized chunks, until the window is full. Once the queue is
-    /// empty, sends the agent `Drained` if bytes had to queue or many bytes were sent, or `Closed` if the
-    /// agent has hung up.
+    /// Moves queued bytes into flight, in randomly sized chunks, until the limit on bytes in flight is
+    /// reached. Once the queue is empty, the sending agent may be notified. It gets `Closed` if it has hung
+    /// up. Otherwise it gets `Drained` if bytes had to wait in the queue or many bytes were sent.
     fn pump(&mut self, at: PipeEnd) {
         let Some(pipe) = self.outside.pipes.get_mut(at.pipe) else { return };
         let (from, to) = (pipe.ends[at.end].peer, pipe.ends[at.other().end].peer);
@@ -211,8 +211,8 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// On a shared address, reads the first bytes of a connection, which select the port. Returns whether the
-    /// connection is now bound to a port that can receive the remaining bytes.
+    /// If several ports share the address, reads the first bytes of a connection, which select the port.
+    /// Returns whether the connection is now bound to a port that can receive the remaining bytes.
     fn name_port(&mut self, at: PipeEnd, from: Peer, bytes: &mut &[u8]) -> bool {
         let Some(end) = self.outside.pipes.end_mut(at) else { return false };
         let (to, Some(naming)) = (end.peer, &mut end.naming) else { return true };

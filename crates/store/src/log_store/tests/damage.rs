@@ -119,7 +119,7 @@ fn a_missing_segment_loses_only_its_own_entries() {
     assert_eq!((recovered.damaged.len(), recovered.last), (1, Index(40)), "{faults:?}");
     assert_eq!(recovered.state.as_deref(), Some(&b"before"[..]));
     assert!(!recovered.suspect && !recovered.state_lost && faults[0].contains("missing"), "{faults:?}");
-    // Without the first segment, the state before the log's first entry is unknown.
+    // Without the first segment, nothing is known about the entries before the first remaining one.
     files.remove(&names[0]).expect("removed");
     let Opened { recovered, .. } = open(&files.copy()).expect("opened");
     assert!(recovered.first > Index(1) && recovered.suspect, "{recovered:?}");
@@ -156,7 +156,7 @@ fn the_state_is_lost_only_if_no_copy_is_known_to_be_the_newest() {
     flip_slot(&one, b"term 2");
     let lost = recovered(&one);
     assert!(lost.state_lost && lost.state.is_none(), "{lost:?}");
-    // The state stays lost until a new one is written.
+    // The hard state is reported as lost until a new one is written.
     let Opened { mut store, .. } = open(&one).expect("opened");
     let next = store.log.map().next();
     append(&mut store, next.0, 5);
@@ -176,7 +176,7 @@ fn a_lost_tail_makes_the_log_suspect_if_the_slots_reveal_it() {
     let Opened { mut store, recovered, .. } = open(&files).expect("opened");
     assert!(recovered.suspect, "{recovered:?}");
     assert_eq!(recovered.state.as_deref(), Some(&b"term 7"[..]));
-    // The log stays suspect until it is truncated.
+    // The log stays suspect (marked as possibly missing entries) until it is truncated.
     assert!(open(&files.copy()).expect("opened").recovered.suspect);
     store.write(&Write::Truncate { from: Index(recovered.last.0 + 1) }).expect("written");
     store.sync().expect("synced");

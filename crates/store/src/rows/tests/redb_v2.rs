@@ -1,5 +1,5 @@
-//! Checks that rows written by version 2 of `redb` can be opened without conversion, even after a crash in
-//! the middle of a write.
+//! Checks that rows (the key-value pairs of a snapshot) written by version 2 of `redb` can be opened without
+//! conversion, even after a crash in the middle of a write.
 
 use std::error::Error;
 
@@ -184,8 +184,8 @@ fn check(files: &Memory, states: &[Rowset], upto: usize, context: &str) -> usize
 
 #[test]
 fn rows_of_the_older_database_version_are_opened_after_any_crash() {
-    // Each crash point rewrites the file from scratch, which is slow. So by default only a sample of the
-    // calls is tested.
+    // The file is rewritten from scratch for each crash point, which is slow. So by default the crash is
+    // injected at only a sample of the file system calls.
     let (seeds, stride) = seeds().map_or((1, 17), |seeds| (seeds, 1));
     let mut crashes = 0_u64;
     for seed in 0..seeds {

@@ -1,4 +1,4 @@
-//! The simulated HTTP clients, which the caller controls.
+//! The simulated HTTP clients, which the test controls.
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -1,5 +1,5 @@
 //! Jepsen-style fault injection: real servers are killed, frozen and partitioned while clients use their
-//! service. Each system provides its own clients and checkers.
+//! service. Each service under test provides its own clients and checkers.
 //!
 //! Processes, disks, sockets, signals and the links between network namespaces are all real, so a run is not
 //! exactly reproducible: the schedule of [`faults`] comes from a seed, but its effects depend on timing.
@@ -36,8 +36,8 @@ pub struct Options {
     pub seed: u64,
     /// The kinds of faults to inject.
     pub kinds: Vec<FaultKind>,
-    /// The maximum number of operations per second for each client. For the chat service, this is the average
-    /// rate instead.
+    /// The maximum number of operations per second for each client. For the chat service, this is each
+    /// client's average rate instead.
     pub rate: u32,
     /// The folder for configuration, logs and data.
     pub folder: PathBuf,
@@ -49,7 +49,7 @@ pub struct Options {
 /// event.
 pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
-/// The address of the control port of the box (server process) at `on`.
+/// The address of the control port of the box (server process) whose own address is `on`.
 pub fn control_of(on: SocketAddr) -> SocketAddr {
     SocketAddr::new(on.ip(), on.port() + CONTROL_PORT_ABOVE)
 }

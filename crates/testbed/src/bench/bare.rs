@@ -1,11 +1,11 @@
-//! The *bare grid*: a minimal chat room server that has only the hot path, as fast as it can be made without
-//! tricks. It is the baseline for the cost of everything that a real server adds: heartbeats, failure
+//! The *bare grid*: a minimal chat room server that has only the hot path, and is as fast as it can be made
+//! without tricks. It is the baseline for the cost of everything that a real server adds: heartbeats, failure
 //! detection, limits and validation.
 //!
 //! It uses one thread, edge-triggered readiness and no locks. All lines of one read are framed into one
-//! reference-counted buffer, and each link gets a reference. Each socket is written immediately, and only the
-//! unwritten remainder is queued. The message log is stored comma-separated, which is the format of the
-//! response to `get`. Input is not validated.
+//! reference-counted buffer, and each link to a peer gets a reference to that buffer. Each socket is written
+//! immediately, and only the unwritten remainder is queued. The message log is stored comma-separated, which
+//! is the format of the response to `get`. Input is not validated.
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
@@ -23,7 +23,7 @@ use super::node::Node;
 /// The read buffer size: large enough to amortize the system call, small enough to fit in the L2 cache.
 pub(super) const READ_BYTES: usize = 64 * 1024;
 /// Reading from masters (the clients that send commands) pauses while any link has more than this many bytes
-/// queued, because queued data falls out of the CPU cache.
+/// queued, because a longer queue would fall out of the CPU cache.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 const DIAL_RETRY: Duration = Duration::from_millis(5);
 const MASTERS: Token = Token(0);
@@ -57,7 +57,7 @@ struct Bare {
     /// The message log, with a comma after every message.
     log: Vec<u8>,
     messages: u64,
-    /// The prefix `msg <id> ` of every message sent to peers.
+    /// The prefix `msg <id> ` of every message that this server sends to its peers.
     prefix: Vec<u8>,
     frames: BytesMut,
 }
@@ -75,7 +75,7 @@ struct Connection {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
     Master,
-    /// A link whose first line has not yet arrived.
+    /// A link whose first line, which names the peer, has not yet arrived.
     Unidentified,
     Peer(usize),
 }
@@ -330,7 +330,8 @@ impl Connection {
             match self.stream.write(&bytes[written..]) {
                 Ok(count) => written += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                // The read side sees the close and drops the connection.
+                // The error can be ignored, because the next read notices the closed socket and drops the
+                // connection.
                 Err(_) => return,
             }
         }

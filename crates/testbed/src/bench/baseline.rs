@@ -1,5 +1,6 @@
-//! The baseline servers. Each is a hidden subcommand that implements just enough of the chat room lab's
-//! protocol to be driven like any other server, and each fits in one short file.
+//! The baseline servers, which the benchmarks use for comparison and calibration. Each runs as a hidden
+//! subcommand and implements just enough of the chat room lab's protocol to be driven like any other server.
+//! Each fits in one short file.
 
 use std::io;
 use std::net::TcpListener;

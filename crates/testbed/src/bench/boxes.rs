@@ -13,13 +13,14 @@ pub struct BoxesFile {
 }
 
 impl BoxesFile {
-    /// Adds an agent on the box at `on`; `attrs` and `routes` are objects.
+    /// Adds an agent to the box whose address is `on`. `attrs` and `routes` must be JSON objects.
     pub fn agent(&mut self, id: &str, kind: &str, on: SocketAddr, attrs: &Value, routes: &Value) {
         let entry = json!({"type": kind, "box": on.to_string(), "attrs": attrs, "routes": routes});
         self.entries.insert(id.to_owned(), entry);
     }
 
-    /// Adds the settings of the box at `on`: its control address and, if given, its data folder.
+    /// Adds the settings of the box whose address is `on`: its control address and, if given, its data
+    /// folder.
     pub fn settings(&mut self, on: SocketAddr, control: SocketAddr, data: Option<&Path>) {
         let mut attrs = json!({"control": control.to_string()});
         if let Some(data) = data {

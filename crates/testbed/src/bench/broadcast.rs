@@ -26,12 +26,13 @@ use super::usage::Usage;
 use super::verify::{Expected, MESSAGE_BYTES_MIN, MESSAGES_MAX, push_message};
 use super::{Setup, nats, require};
 
-/// The target duration of a run, unless the logs would exceed their size limit first.
+/// The target duration of a run. A run is shorter if the message logs would otherwise exceed their size
+/// limit.
 const RUN_SECONDS: f64 = 1.0;
 const STATUS_INTERVAL: Duration = Duration::from_millis(2);
 const FIRST_DELIVERIES: u64 = 30_000;
-/// The load generator may be the bottleneck if its own maximum rate is less than this multiple of the grid's
-/// rate.
+/// The load generator may be the bottleneck if its own maximum rate is less than this multiple of the rate
+/// that it reaches against the servers.
 const HEADROOM_MIN: f64 = 2.0;
 
 /// The benchmark's options.

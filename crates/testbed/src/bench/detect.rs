@@ -57,11 +57,12 @@ struct Sample {
     event: Event,
     victim: usize,
     took: Duration,
-    /// The time since the previous polling round began, which bounds the measurement error.
+    /// The time from the start of the previous polling round until the change was seen. It bounds the
+    /// measurement error.
     resolution: Duration,
 }
 
-/// Measures each system on its own grids.
+/// Measures each system, on a fresh grid (set of servers) for each size.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let head = ["servers", "system", "event", "samples", "median ms", "worst ms", "resolution ms"];
     let facts = json!({"kills": options.kills, "stops": options.stops, "seed": SEED});
@@ -164,7 +165,7 @@ impl Grid {
     }
 
     /// Freezes a server until all others have noticed. Then resumes it and waits until every server,
-    /// including itself, reports all alive.
+    /// including the resumed one, reports all servers as alive.
     fn stop_and_continue(&mut self, victim: usize) -> anyhow::Result<[Sample; 2]> {
         self.desynchronize();
         let others = self.all_but(victim);
@@ -181,8 +182,8 @@ impl Grid {
     }
 
     /// Polls the servers `ids` in rounds until each has reported exactly `expected` as alive. An untimed
-    /// final round confirms that no answer has reverted. Returns the time since `start` and the time since
-    /// the previous round.
+    /// final round confirms that no answer has reverted. Returns two durations, both ending with the last
+    /// timed round: the time since `start`, and the time since the round before it began.
     fn await_view(
         &mut self,
         ids: &[usize],

@@ -10,7 +10,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The maximum size of one write. A socket accepts less than this anyway.
 const WRITE_BYTES: usize = 1024 * 1024;
-/// A grid that accepts no bytes for this long is considered hung.
+/// The servers are considered hung if none of them accepts any bytes for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why the load could not be delivered, and on which connection.
@@ -22,8 +22,8 @@ pub struct FeedError {
     source: io::Error,
 }
 
-/// Writes each load to its connection, and returns once the sockets have accepted everything. Leaves the
-/// connections nonblocking.
+/// Writes each of `loads` to the stream with the same index, and returns once the sockets have accepted
+/// everything. Leaves the streams in nonblocking mode.
 pub fn feed(streams: &[&TcpStream], loads: &[Vec<u8>]) -> Result<(), FeedError> {
     let blame = |connection| move |source| FeedError { connection, source };
     let mut poll = Poll::new().map_err(blame(0))?;

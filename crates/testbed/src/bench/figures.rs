@@ -1,4 +1,4 @@
-//! Collects measurements from several runs by name.
+//! Collects the measurements of several runs, grouped by metric name.
 
 /// A named metric: its measured values, and the number of decimals to show.
 #[derive(Debug, Clone)]

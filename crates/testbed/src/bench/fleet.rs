@@ -17,9 +17,10 @@ use super::master::Master;
 use super::system::{Ports, System};
 use super::usage::{Memory, Usage, is_stopped};
 
-/// How long the servers of a new grid may take to see each other.
+/// How long the servers of a new grid (one running system) may take to see each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The exit description of a start script that leaves its server running in the background.
+/// How a successful exit is described. Such an exit is not a failure, because a start script may exit and
+/// leave its server running in the background.
 const CLEAN_EXIT: &str = "exited with status 0";
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,7 +62,8 @@ impl Server {
         Ok(Self { group: start_quietly(command, stderr.try_clone()?)?, stderr })
     }
 
-    /// The tail of the server's standard error, read without moving the file offset that the process shares.
+    /// The tail of the server's standard error. Reading it does not move the file offset, which is shared
+    /// with the server's process.
     pub(super) fn tail(&self) -> String {
         let length = self.stderr.metadata().map_or(0, |metadata| metadata.len());
         let offset = length.saturating_sub(STDERR_BYTES_SHOWN as u64);

@@ -1,6 +1,6 @@
-//! Tracks the process groups that this program starts, so that none outlives it. A group is started and
-//! registered under one lock. The signal handler takes that lock, kills all groups, removes the temporary
-//! folders and exits.
+//! Tracks the process groups that this program starts, so that none outlives it. On a signal, the handler
+//! kills all groups, removes the temporary folders and exits. It cannot miss a group, because it takes the
+//! same lock that is held while a group is started and registered.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -79,8 +79,8 @@ impl Group {
         kill_process_group(self.pgid, signal).with_context(|| format!("cannot signal group {}", self.pgid()))
     }
 
-    /// Describes how the leader exited, or returns `None` while it runs. The leader is not reaped, so the
-    /// group id cannot be reused.
+    /// Describes how the leader exited, or returns `None` while it runs. This does not reap the leader, so
+    /// the operating system cannot reuse the group id yet.
     pub fn leader_end(&self) -> Option<String> {
         let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         let status = waitid(WaitId::Pid(self.pgid), options).ok()??;

@@ -1,4 +1,4 @@
-//! The cost of an idle grid: CPU time, memory and wake-ups.
+//! Measures the cost of an idle grid (a set of running servers): CPU time, memory and wake-ups.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -82,7 +82,7 @@ fn measure_all(setup: &Setup, seconds: f64, report: &mut Report) -> anyhow::Resu
 }
 
 fn measure(system: &System, n: usize, seconds: f64, ports: Ports) -> anyhow::Result<Sample> {
-    // The master connections stay open but carry no commands, like those of an idle test driver.
+    // Keep the test driver's connections (`_masters`) open without sending commands, as an idle driver would.
     let (fleet, _masters) = Fleet::launch(system, n, ports)?;
     thread::sleep(SETTLE);
     let before = fleet.usage()?;

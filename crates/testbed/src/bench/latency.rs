@@ -1,5 +1,5 @@
 //! The latency benchmark. Server 0 is told to broadcast single messages at a steady rate, and an *observer*,
-//! which joins the grid like a server, records when they arrive.
+//! which connects to the servers as one of their peers, records when the messages arrive.
 //!
 //! The load is open-loop: message `k` is due at `start + k / rate`, regardless of earlier messages. Latency
 //! is measured from that due time, so a stall shows up in every message that it delays and not only in the
@@ -50,7 +50,7 @@ struct Run {
     lateness: Vec<f64>,
 }
 
-/// One column of the table, with or without its ratio to the first system.
+/// One column of the table. If `has_ratio` is set, a second column compares it with the first system.
 struct Figure {
     head: &'static str,
     has_ratio: bool,
@@ -142,8 +142,8 @@ fn measure(system: &System, n: usize, options: &Options, ports: Ports) -> anyhow
     for id in 0..observer_id {
         fleet.start(id)?;
     }
-    // Connect first, because a server's startup error is more helpful than the observer's error about a
-    // missing link.
+    // Connect to the servers before the observer does. If a server fails to start, its own error is more
+    // helpful than the observer's error about a missing link.
     let deadline = Instant::now() + ARRIVAL_TIMEOUT;
     for id in 0..observer_id {
         fleet.connect(id, deadline).map_err(|error| fleet.explain(id, error))?;

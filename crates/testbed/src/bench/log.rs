@@ -53,8 +53,8 @@ const FILL_IN_FLIGHT: usize = 1024;
 /// record of our log.
 const RECORD_BYTES_MAX: usize = 8192;
 const PROBES: usize = 200;
-/// The election timeout for every engine that lets us set it; this is etcd's default. Each member waits a
-/// random time between one and two timeouts.
+/// The election timeout for every engine that lets us set it; this is etcd's default. Before it starts an
+/// election, each member waits a random time between one and two times this value.
 const ELECTION_MS: u32 = 1000;
 /// The leader's heartbeat interval for every engine that lets us set it.
 const HEARTBEAT_MS: u32 = 100;
@@ -303,8 +303,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// How many of the `all` faults to inject in this repeat, so that they are spread evenly over the
-    /// repeats.
+    /// How many faults to inject in this repeat, so that the total, `all`, is spread evenly over the repeats.
     fn share(&self, all: usize) -> usize {
         let repeats = self.options.repeats;
         all / repeats + usize::from(self.repeat < all % repeats)

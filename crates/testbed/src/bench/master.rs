@@ -61,8 +61,8 @@ impl Master {
         self.stream.write_all(lines).context("the server does not accept the master's commands")
     }
 
-    /// Reads the next line, without its newline. The timeout restarts with every received byte, so a long
-    /// response can complete while a hung server is still detected.
+    /// Reads the next line, without its newline. The timeout restarts with every received byte, so it detects
+    /// a hung server without cutting off a long response.
     pub fn answer(&mut self, timeout: Duration) -> anyhow::Result<Vec<u8>> {
         let mut searched = 0;
         let mut last_byte = Instant::now();

@@ -1,6 +1,7 @@
-//! The *naive grid*: a straightforward first implementation of a chat room server, which shows the value of
-//! batching. It has one thread per connection. It writes each message to each link separately, holding that
-//! link's lock. Its message log is a list of strings under another lock.
+//! The *naive grid*: a straightforward first implementation of a chat room server. It does no batching, so
+//! comparing other servers with it shows what batching gains. It has one thread per connection. It writes
+//! each message to each link separately, holding that link's lock. Its message log is a list of strings under
+//! another lock.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
@@ -54,8 +55,8 @@ pub(super) fn run(node: &Node) -> anyhow::Result<()> {
 }
 
 impl Naive {
-    /// Reads a peer's lines until it disconnects. The first line identifies the peer, which then starts
-    /// receiving broadcasts.
+    /// Reads a peer's lines until it disconnects. The first line identifies the peer, and from then on this
+    /// server sends its broadcasts to that peer.
     fn serve_link(&self, mut stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         stream.write_all(format!("ping {}\n", self.id).as_bytes())?;
@@ -105,7 +106,7 @@ impl Naive {
         let line = format!("msg {} {text}\n", self.id);
         let links: Vec<_> = locked(&self.links).values().cloned().collect();
         for link in links {
-            // A closed link is removed by the thread that reads it.
+            // The error can be ignored, because a closed link is removed by the thread that reads from it.
             let _ = locked(&link).write_all(line.as_bytes());
         }
     }

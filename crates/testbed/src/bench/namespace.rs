@@ -1,5 +1,5 @@
-//! A private network namespace for a benchmark, in which each member has its own address and all traffic can
-//! be counted.
+//! A private network namespace for a benchmark. Inside it, each member of the measured cluster has its own
+//! address, and all traffic can be counted.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;

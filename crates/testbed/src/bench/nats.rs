@@ -2,9 +2,9 @@
 //! clients subscribes to one subject and publishes its share of the messages, so every client receives every
 //! message, including its own.
 //!
-//! Core publish/subscribe is the broker's fastest mode. It stores nothing, so a late subscriber misses all
-//! earlier messages, whereas a grid keeps every message on every server. A delivery is one message frame that
-//! reaches a client.
+//! The benchmark uses core publish/subscribe, which is this broker's fastest mode. It stores nothing, so a
+//! late subscriber misses all earlier messages, whereas a grid keeps every message on every server. The unit
+//! of throughput, a *delivery*, is one message frame that reaches a client.
 
 pub(super) mod client;
 
@@ -72,8 +72,8 @@ impl Broker {
     fn drive(&self, cell: Cell, messages: u64) -> anyhow::Result<Run> {
         let expected = cell.expected(messages);
         let clients: Vec<TcpStream> = (0..cell.n).map(|_| self.join()).collect::<Result<_, _>>()?;
-        // The broker has read the file. Remove it now, or a signal that kills this process would leave it
-        // behind.
+        // The broker has read its configuration file by now. Remove the file early, because a signal that
+        // kills this process would leave it behind.
         let _ = fs::remove_file(&self.configuration);
         let loads: Vec<Vec<u8>> = expected
             .counts
@@ -208,7 +208,8 @@ fn receive_all(clients: &[TcpStream], total: u64, bytes: usize) -> anyhow::Resul
 /// chunks.
 struct Frames {
     count: u64,
-    /// The header line that all messages of the run share, matched as a prefix to avoid parsing.
+    /// The header line that all messages of the run share. Comparing the input with it is faster than
+    /// parsing.
     head: Vec<u8>,
     contents_bytes: usize,
     /// An incomplete header line.

@@ -1,4 +1,4 @@
-//! The id and the ports of a baseline server.
+//! The id and the ports of a baseline server (a minimal server that the benchmarks use for comparison).
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -9,7 +9,7 @@ use anyhow::Context;
 pub struct Node {
     /// The server's id, from 0 to `n - 1`.
     pub id: usize,
-    /// The number of servers in the grid.
+    /// The total number of servers.
     pub n: usize,
     /// The port on which the server accepts commands from its master (the test driver).
     pub port: u16,

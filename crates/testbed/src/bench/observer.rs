@@ -1,9 +1,9 @@
-//! A passive member of the grid that records when each message arrives. It speaks the servers' `ping` and
-//! `msg` protocol but never broadcasts.
+//! The *observer*: a passive peer of the measured servers that records when each message arrives. It speaks
+//! the servers' `ping` and `msg` protocol but never broadcasts.
 //!
 //! It has the highest id, so it dials all other servers and none has to dial it. Like a server, it sleeps
-//! until a socket is readable. The alternative, polling `get`, would disturb the servers and delay the
-//! observation.
+//! until a socket is readable. The alternative, polling the servers with the `get` command, would disturb the
+//! servers and delay the observation.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -25,7 +25,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(20);
 const DIAL_RETRY: Duration = Duration::from_millis(2);
 const READ_BYTES: usize = 64 * 1024;
 
-/// The state shared by the observer and the sender.
+/// The state that the observer shares with the thread that sends the broadcasts.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
     /// Tells the observer to stop.
@@ -51,8 +51,8 @@ struct Link {
 }
 
 impl Observer {
-    /// Joins a grid as server `id`: dials all lower ids, which must have been started, and sends a ping to
-    /// identify itself.
+    /// Joins the servers as server `id`: dials all servers with lower ids, which must have been started, and
+    /// identifies itself to them with a ping.
     pub(super) fn join(id: usize, ports: Ports) -> anyhow::Result<Self> {
         let poll = Poll::new()?;
         let deadline = Instant::now() + DIAL_TIMEOUT;

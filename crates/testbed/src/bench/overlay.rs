@@ -1,5 +1,5 @@
-//! Benchmarks grids that broadcast over an overlay, from joining through one contact node to recovering from
-//! a mass failure.
+//! Benchmarks grids (sets of servers) that broadcast over an overlay. It covers everything from joining
+//! through one contact node to recovering from a mass failure.
 //!
 //! Each run takes one grid through all [`phases`]: startup, idle, single broadcasts, pipelined broadcasts,
 //! and the simultaneous loss of many servers. Polling the servers for the arrival of a broadcast would wake
@@ -22,11 +22,11 @@ use super::{Setup, require};
 /// The benchmark's options.
 #[derive(Debug, Clone, Serialize)]
 pub struct Options {
-    /// How many broadcasts are sent one by one, by all servers in turn.
+    /// The total number of single broadcasts, which the servers take turns to send.
     pub broadcasts: u64,
     /// The rate of these broadcasts, per second.
     pub rate: f64,
-    /// How many broadcasts each master then sends as fast as its server accepts them.
+    /// How many broadcasts each server is then told to send, as fast as it accepts the commands.
     pub pipelined: u64,
     /// How long the grid stays idle, in seconds.
     pub seconds: f64,

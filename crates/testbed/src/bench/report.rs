@@ -18,7 +18,7 @@ pub struct Report {
     pub setup: Value,
     /// This benchmark's own options.
     pub options: Value,
-    /// The medians.
+    /// The table of medians.
     pub table: Table,
     /// The notes printed below the table.
     pub notes: Vec<String>,
@@ -120,7 +120,7 @@ pub fn spread(samples: &[f64], decimals: usize) -> String {
 pub struct Progress(ProgressBar);
 
 impl Progress {
-    /// Creates a bar for `steps` runs.
+    /// Creates a progress bar for a total of `steps` runs.
     pub fn new(steps: usize) -> Self {
         let bar = ProgressBar::with_draw_target(Some(steps as u64), ProgressDrawTarget::stderr_with_hz(4));
         let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} {msg} ({eta} left)")

@@ -1,4 +1,4 @@
-//! The parameters and results of a throughput run, for both grids and brokers.
+//! The parameters and results of a throughput run, whether it measures chat room servers or a message broker.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl Cell {
         (self.log_bytes_max / per_message).clamp(1, MESSAGES_MAX)
     }
 
-    /// The expected contents of every log after each sender has sent `messages`.
+    /// The expected contents of every message log after each sender has sent the given number of messages.
     pub(super) fn expected(self, messages: u64) -> Expected {
         let counts = (0..self.n).map(|id| if id < self.senders { messages } else { 0 }).collect();
         Expected { counts, bytes: self.bytes }

@@ -13,12 +13,12 @@ use super::system::{Ports, System};
 
 const SEED: u64 = 0x07_1d;
 
-/// The order in which a grid's servers are started.
+/// The order in which the servers are started. It matters because each server dials those with lower ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Order {
-    /// Each server only dials servers that already listen.
+    /// In order of id, so each server dials only servers that were started before it.
     Ascending,
-    /// Some servers dial servers that are not yet listening, and must retry.
+    /// In random order, so some servers dial servers that are not yet listening, and must retry.
     Shuffled,
 }
 

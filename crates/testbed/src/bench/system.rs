@@ -1,5 +1,6 @@
-//! The systems that can be measured: our servers, a baseline, any other implementation, or a broker with the
-//! same fan-out.
+//! The systems that can be measured: our chat room servers, a minimal baseline server, any other
+//! implementation, or a message broker that delivers each message to as many clients as there would be
+//! servers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -7,7 +8,7 @@ use std::process::Command;
 
 use anyhow::Context;
 
-/// The ports of a grid's servers.
+/// The ports of the measured servers.
 #[derive(Debug, Clone, Copy)]
 pub struct Ports {
     /// Server `i` listens for its master (the test driver) on this port plus `i`.
@@ -22,7 +23,7 @@ impl Ports {
         offset(self.master_base, id)
     }
 
-    /// The link port of a server.
+    /// The port on which a server listens for other servers.
     pub fn link(self, id: usize) -> anyhow::Result<u16> {
         offset(self.link_base, id)
     }

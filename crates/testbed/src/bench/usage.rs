@@ -2,8 +2,8 @@
 //! groups.
 //!
 //! CPU time comes from `/proc/<pid>/task/*/schedstat`, in nanoseconds, because the ticks in
-//! `/proc/<pid>/stat` are far too coarse for servers that run for microseconds. Threads that have exited are
-//! not counted.
+//! `/proc/<pid>/stat` are far too coarse for servers that wake for only microseconds at a time. Threads that
+//! have exited are not counted.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,8 +62,8 @@ impl Usage {
 pub struct Memory {
     /// Resident set size (RSS), in which shared pages count in full.
     pub resident_kib: u64,
-    /// Proportional set size (PSS), in which shared pages are divided among their processes. The sum over all
-    /// processes is their real footprint.
+    /// Proportional set size (PSS), in which each shared page is divided among the processes that share it.
+    /// The sum over all processes is their real footprint.
     pub proportional_kib: u64,
 }
 
@@ -108,8 +108,8 @@ pub fn is_stopped(pid: i32) -> bool {
     stat.rsplit_once(')').is_some_and(|(_, fields)| fields.trim_start().starts_with('T'))
 }
 
-/// Parses the process group from `/proc/<pid>/stat`. The command name before it may contain spaces and
-/// parentheses.
+/// Parses the process group from `/proc/<pid>/stat`. Fields are counted from the last `)`, because the
+/// command name that precedes it may contain spaces and parentheses.
 fn process_group(stat: &str) -> Option<i32> {
     let (_, fields) = stat.rsplit_once(')')?;
     fields.split_ascii_whitespace().nth(2)?.parse().ok()

@@ -21,7 +21,8 @@ pub fn push_message(to: &mut Vec<u8>, sender: usize, number: u64, bytes: usize) 
     to.resize(end, b'x');
 }
 
-/// Appends a zero-padded decimal. The standard library's formatting would take longer than the run itself.
+/// Appends a zero-padded decimal number. This is written by hand because formatting all messages with the
+/// standard library would take longer than the benchmark run itself.
 fn push_decimal(to: &mut Vec<u8>, value: u64, digits: usize) {
     let end = to.len() + digits;
     to.resize(end, b'0');

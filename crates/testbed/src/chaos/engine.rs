@@ -77,13 +77,14 @@ impl Engine {
         let has_ended = || ended.try_recv() == Err(TryRecvError::Disconnected);
         let progress = |at, fault: &str| progress(at, &format!("nats: {fault}"));
         let counts = cluster.servers.apply(schedule.steps(SLOWDOWN), Duration::MAX, has_ended, &progress);
-        // Check the cluster first, because its error quotes the server's log output.
+        // Check the cluster before `counts`, because the cluster's error quotes the failed server's log
+        // output.
         cluster.check()?;
         counts?.into_iter().for_each(|(kind, count)| *self.faults.entry(kind).or_default() += count);
         Ok(())
     }
 }
 
-/// Faults of the nats-servers, and the gaps between them, last this many times as long as for ovid's servers,
-/// because a NATS election starts only after 4 to 9 s.
+/// Faults of the nats-servers, and the gaps between them, last this many times as long as those of ovid's
+/// servers, because NATS starts an election only 4 to 9 s after it loses a leader.
 const SLOWDOWN: u32 = 6;

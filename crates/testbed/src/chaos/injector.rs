@@ -43,9 +43,9 @@ pub(super) trait Injector {
 
     /// Applies the steps in order, and counts the faults of each kind.
     ///
-    /// No fault is injected after `limit` or once `is_cancelled` returns true. Cancellation also performs the
-    /// next repair immediately. Use `limit` and cancellation only with schedules whose faults do not overlap,
-    /// since the remaining steps are dropped.
+    /// No fault is injected after `limit` or once `is_cancelled` returns true. On cancellation, an active
+    /// fault is also repaired immediately. Use `limit` and cancellation only with schedules whose faults do
+    /// not overlap, since the remaining steps are dropped and an overlapping fault would never be repaired.
     fn apply(
         &mut self,
         steps: impl IntoIterator<Item = Step<Self::Fault>>,

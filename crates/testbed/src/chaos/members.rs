@@ -1,4 +1,5 @@
-//! Runs the members of a peer-to-peer cluster as processes, one per host, and injects faults into them.
+//! Runs the members of a peer-to-peer cluster as processes, one per emulated host, and injects faults into
+//! them.
 //!
 //! With network namespaces, each host has its own network and address. Without them, all members run on this
 //! machine with different ports.
@@ -46,7 +47,8 @@ pub struct Members<S> {
     folder: PathBuf,
     network: Option<Arc<Network>>,
     servers: Servers,
-    /// The numbers of the unassigned addresses. The one that has been free longest is reused first.
+    /// The unassigned addresses, identified by number. The address that has been free longest is reused
+    /// first.
     free: VecDeque<usize>,
 }
 
@@ -96,7 +98,7 @@ impl<S: Service> Members<S> {
         self.servers.check()
     }
 
-    /// Injects and repairs all of `faults`. Returns the count of each kind.
+    /// Injects and repairs all of `faults`. Returns how many faults of each kind were injected.
     pub fn inject_all(
         &mut self,
         faults: &[PlannedFault],
@@ -150,7 +152,7 @@ impl<S: Service> Members<S> {
     fn start(&mut self, member: usize) -> anyhow::Result<()> {
         mark_start(&self.servers.log(member), self.hosts.begin_life(member))?;
         let arguments = self.service.arguments(&self.hosts, member, &self.data(member));
-        // A different log filter could suppress the lines that the checkers read.
+        // Remove `RUST_LOG`, because a different log filter could suppress the lines that the checkers read.
         self.servers.start_with(member, |command| command.env_remove("RUST_LOG").args(arguments))
     }
 
@@ -251,7 +253,7 @@ pub fn member_of(name: &str) -> Option<usize> {
     name.strip_prefix('m')?.parse::<usize>().ok()?.checked_sub(1)
 }
 
-/// The median, 99th percentile and maximum of samples that are in seconds.
+/// The median, 99th percentile and maximum of `samples`, which are given in seconds.
 pub fn spread(samples: &[f64]) -> [Duration; 3] {
     let sorted = stats::sorted(samples);
     if sorted.is_empty() {
@@ -260,7 +262,8 @@ pub fn spread(samples: &[f64]) -> [Duration; 3] {
     [50.0, 99.0, 100.0].map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)))
 }
 
-/// The network partition that contains only this member. Partitions 0 and 1 are shared by several members.
+/// The number of the network partition that contains only this member. The numbers 0 and 1 are reserved for
+/// the two sides that several members can share.
 fn own_part(member: usize) -> usize {
     2 + member
 }

@@ -21,12 +21,13 @@ pub struct Network {
 }
 
 impl Network {
-    /// The address of the bridge, which the clients use.
+    /// The address of the bridge. The clients connect to the servers from this address.
     pub const HUB: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 78, 0, 1));
 
     /// Creates the network for `servers` servers. This works only inside the namespaces of [`enter`].
     pub fn create(servers: usize) -> anyhow::Result<Self> {
-        // `ip netns` keeps namespace names in /run, so mount a private one over the machine's.
+        // `ip netns` keeps namespace names in `/run`, so mount a private file system over the machine's
+        // `/run`.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
         ip(&["link", "add", "hub", "type", "bridge"])?;
         ip(&["address", "add", &format!("{}/24", Self::HUB), "dev", "hub"])?;

@@ -46,7 +46,7 @@ pub struct Servers {
     /// The folder of the log files.
     folder: PathBuf,
     network_links: Option<NetworkLinks>,
-    /// Empty if no disk may be wiped.
+    /// The servers' disks. Empty if no disk may be wiped.
     disks: Vec<Disk>,
 }
 
@@ -90,8 +90,8 @@ impl Servers {
     }
 
     /// Injects faults for `duration`. All servers are running again when this returns. Setting `ending` stops
-    /// the faults early. On an error, this function sets `ending` itself, which stops the faults in the other
-    /// clusters of the run.
+    /// the faults early. On an error, this function sets `ending` itself, so that the run's other clusters,
+    /// which share the flag, stop their faults too.
     pub fn inject_faults(
         &mut self,
         faults: &mut FaultSchedule,
@@ -186,8 +186,8 @@ impl Injector for Servers {
 }
 
 impl Disk {
-    /// Whether the server is an active member or a standby in each of its logs. If so, it has every record
-    /// that it ever acknowledged.
+    /// Whether the server is a leader, follower or standby in each of its replicated logs. If so, it has
+    /// every record that it ever acknowledged.
     fn is_complete(&self) -> bool {
         let ask = || {
             let stream = TcpStream::connect_timeout(&self.control, STATUS_TIMEOUT)?;
@@ -215,7 +215,8 @@ pub(super) fn wipe(folder: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Starts a process that exits when this one does, and appends its standard error to its log file.
+/// Starts a process that exits when this one does. The new process's standard error is appended to its log
+/// file.
 pub fn launch(command: &mut Command, name: &str, folder: &Path) -> anyhow::Result<Group> {
     let path = log_path(folder, name);
     let log = File::options().create(true).append(true).open(&path);

@@ -15,7 +15,8 @@ use crate::bench::report::Report;
 use crate::bench::system::{Ports, ProcessSpec, System};
 use crate::bench::{BadOption, Setup, baseline, broadcast, detect, idle, latency, node, overlay, startup};
 
-/// The exit status of a benchmark whose grid failed: a server died or hung, or a message was lost.
+/// The exit status of a benchmark whose grid (the set of measured servers) failed: a server died or hung, or
+/// a message was lost.
 const EXIT_FAILED: u8 = 1;
 
 /// The baselines for the throughput and latency benchmarks. The other benchmarks have no comparable baseline.
@@ -298,7 +299,8 @@ impl CommonArgs {
     }
 }
 
-/// Runs a benchmark once for each of `sizes` in a private network namespace, and prints its report.
+/// Runs a benchmark in a private network namespace, measuring each of the cluster sizes in `sizes` once, and
+/// prints its report.
 pub fn run_in_namespace(
     sizes: &[usize],
     json: Option<PathBuf>,
@@ -315,8 +317,8 @@ impl OutputArgs {
         Ports { master_base: self.master_base, link_base: self.link_base }
     }
 
-    /// Prints the table and writes the JSON, including the partial results of a failed run. A grid failure
-    /// exits with [`EXIT_FAILED`], which differs from the status for invalid arguments.
+    /// Prints the table and writes the JSON, including the partial results of a failed run. If the servers
+    /// failed, the exit status is [`EXIT_FAILED`], which differs from the status for invalid arguments.
     pub fn finish(&self, (mut report, outcome): (Report, anyhow::Result<()>)) -> anyhow::Result<ExitCode> {
         if outcome.is_err() {
             report.note("INCOMPLETE: the run failed, see the error".to_owned());

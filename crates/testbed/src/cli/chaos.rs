@@ -1,4 +1,5 @@
-//! `ovid chaos`: injects faults into a service of real processes and checks what its clients observed.
+//! `ovid chaos`: runs a service as real processes, injects faults into them, and checks what the service's
+//! clients observed.
 
 mod engine;
 pub mod figures;
@@ -84,7 +85,7 @@ pub trait Target {
     const HAS_LOG: bool;
     const DEFAULTS: Defaults;
 
-    /// The faults to inject without `--faults`.
+    /// The faults to inject if `--faults` is not given.
     fn default_faults(_args: &ChaosArgs) -> Vec<FaultKind> {
         vec![FaultKind::Kill, FaultKind::Freeze]
     }
@@ -142,7 +143,7 @@ pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// All kinds of faults that this user can inject.
+/// All kinds of faults that the current user has the privileges to inject.
 pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     let mut kinds = vec![FaultKind::Kill, FaultKind::Freeze, FaultKind::Wipe, FaultKind::Move];
     match if args.inside { Ok(()) } else { network::check() } {

@@ -125,7 +125,8 @@ pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) 
     run_one_of(&program(), &known, args, &mut text::stdout()).map(ExitCode::from)
 }
 
-/// Returns all scenarios, with `--optimise-period-ms` applied to the overlay scenario if it was given.
+/// Returns the scenarios in `known`. If `--optimise-period-ms` was given, an overlay scenario with that
+/// period is put first, so that it takes precedence.
 fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
     let optimise_period = args.experiments.only_optimise_period();
     let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
@@ -138,8 +139,8 @@ fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Ve
     Ok(known)
 }
 
-/// The program name for replay commands. A program that uses ovid as a library may have scenarios that `ovid`
-/// lacks.
+/// The program name to print in the commands that replay a run. It is not always `ovid`, because a program
+/// that uses ovid as a library may have scenarios that `ovid` lacks.
 fn program() -> String {
     let path = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let is_ovid = path.file_stem().is_none_or(|name| name == "ovid");
@@ -166,7 +167,7 @@ fn run_one_of(
     }
     let plan = args.plan(scenario)?;
     ensure!(args.runs > 0, "--runs 0: nothing to run");
-    // Create the file first, so that an error shows up before the runs.
+    // Create the trace file first, so that a failure to create it is reported before the runs start.
     let trace_file = args.trace.as_deref().map(create).transpose()?;
     let jobs = args.jobs.or_else(|| available_parallelism().ok()).map_or(1, NonZero::get);
 
@@ -280,8 +281,8 @@ fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation)
     Failure { plan: failing, violation: violation.clone(), shrunk }
 }
 
-/// Writes the trace of the shrunk failing run, or of a single run. Returns the number of events, which is 0
-/// if there is no such run.
+/// Writes the trace of the shrunk failing run or, if no run failed and there was only one, the trace of that
+/// run. Returns the number of events, which is 0 if neither case applies.
 fn write_trace(
     file: File,
     scenario: &dyn Scenario,
@@ -316,8 +317,8 @@ mod tests {
 
     use super::*;
 
-    /// A stub scenario that fails at step 37 for seeds 5 and above, given pauses and at least three servers.
-    /// Seed 3 is undecided.
+    /// A stub scenario that fails at step 37 for seeds 5 and above, provided that the plan has pause faults
+    /// and at least three servers. With seed 3, the result is undecided.
     struct Known;
 
     impl Scenario for Known {
@@ -436,7 +437,8 @@ mod tests {
             (&serde_json::Value::Null, &1.into())
         );
         assert_eq!(report["undecided"]["first"]["seed"], 3);
-        // A violation takes priority, and the search for one continues after an undecided run.
+        // A violation takes priority over an undecided run, and the search for violations continues after
+        // such a run.
         assert_eq!(reported(&["--runs", "50"]).0, Verdict::Violated);
         assert_eq!(reported(&["--runs", "2"]).0, Verdict::Passed);
     }

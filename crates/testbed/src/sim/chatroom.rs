@@ -3,9 +3,9 @@
 //! message logs. After all faults are healed, two liveness properties must hold:
 //!
 //! - *alive*: within 8 s of simulated time, every server reports exactly the running servers as alive, and
-//!   keeps doing so. The limit covers these delays: a blocked stream resumes within the length of the outage
-//!   (3 s), an unanswered dial is abandoned after 3 s, a refused server redials within 1 s, and a silent
-//!   server is suspected after 0.8 s.
+//!   keeps doing so. The limit allows for these delays: after an outage, a blocked stream resumes within the
+//!   outage's length (at most 3 s), an unanswered dial is abandoned after 3 s, a refused dial is retried
+//!   within 1 s, and a silent server is suspected after 0.8 s.
 //! - *reach*: each server then sends one broadcast, which must reach every message log within 5 s.
 //!
 //! For servers on an overlay, the two limits are 30 s and 15 s.
@@ -45,8 +45,8 @@ const STARTS_WITHIN: Duration = Duration::from_millis(300);
 pub struct Chatroom;
 
 /// The scenario `overlay-chatroom`: servers that communicate through an overlay. It checks the same
-/// properties except *gap* (no message is lost while a link is up), because message loss on an overlay does
-/// not depend on a single link.
+/// properties as `chatroom`, except *gap* (no message is lost while a link is up), because message loss on an
+/// overlay does not depend on a single link.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayChatroom;
 
@@ -62,8 +62,9 @@ impl Topology {
     fn alive_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(8),
-            // A server that all others have forgotten is rediscovered at its next refresh (periodic
-            // heartbeat). A server whose death was not announced is forgotten after three refresh intervals.
+            // An overlay needs longer. A server that all others have forgotten is rediscovered only at its
+            // next refresh (periodic heartbeat), and a server whose death was not announced is forgotten only
+            // after three refresh intervals.
             Self::Overlay => Duration::from_secs(30),
         }
     }
@@ -72,15 +73,15 @@ impl Topology {
     fn reach_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(5),
-            // Messages after a gap that cannot be filled wait until the gap is skipped, and there may be
-            // several gaps in a row.
+            // If a message is lost for good, its sender's later messages are held back until the receiver
+            // gives up and skips it. This may happen several times in a row.
             Self::Overlay => Duration::from_secs(15),
         }
     }
 
     fn maker(self, n: u16) -> Maker {
-        // Short-lived masters count against the connection limit until a paused server learns that they have
-        // left. Raise the limit, so that no master is disconnected for exceeding it.
+        // A paused server does not notice that short-lived masters have left, so they still count against its
+        // connection limit. Raise the limit, so that no master is disconnected for exceeding it.
         const MASTERS_MAX: usize = 10_000;
         match self {
             Self::Complete => lab(n, |settings| settings.server.masters_max = MASTERS_MAX),
@@ -297,7 +298,8 @@ impl<'a> Run<'a> {
             for (instance, connection, answer) in self.masters.read(&mut self.world) {
                 self.checker.answered(instance, connection, self.n, &answer)?;
             }
-            // Masters that connect to a server that has just started cause further events.
+            // Repeat until there are no new events, because handling an event can cause more: masters connect
+            // to a server that has just started.
             if happenings.is_empty() {
                 return Ok(());
             }

@@ -1,5 +1,5 @@
-//! The configuration entry of a key-value store that spans several boxes (server processes). Tests change it
-//! as an operator would, with both simulated and real boxes.
+//! The configuration entry of a key-value store that spans several boxes (server processes). Tests with
+//! simulated boxes and tests with real ones both change this entry as an operator would.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,7 @@ impl Layout {
         json!({"type": "kvs", "replicas": replicas, "shards": shards, "boxes": boxes, "drain": drain, "attrs": attrs})
     }
 
-    /// Draws a new replica count and a new set of boxes to drain.
+    /// Picks a random replica count, and a random set of boxes to drain (to move all data away from).
     pub fn shuffle(&mut self, replicas_min: usize, rng: &mut Rng) {
         self.replicas = replicas_min + rng.index(self.boxes.len() - replicas_min + 1);
         self.drain.clone_from(&self.boxes);

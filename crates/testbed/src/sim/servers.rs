@@ -6,7 +6,7 @@
 //! **Simulated:**
 //! - Processes, which start, crash and freeze, and machines, which may disappear.
 //! - TCP as a process sees it: reads and writes of any size, full buffers, delays, stalls, resets, refused or
-//!   unanswered connections, and partitions that hold data back.
+//!   unanswered connections, and network partitions that block data until they heal.
 //! - The connections, datagrams, HTTP and on-disk logs of the agents that a server hosts.
 //!
 //! **Not simulated:** the time that a server takes to handle an input, bandwidth limits other than buffer
@@ -66,7 +66,7 @@ pub struct Streams {
     pub pipe_bytes: usize,
     /// The probability that a read returns only a few bytes.
     pub short_reads: Probability,
-    /// The probability that a write would block although the buffer has room.
+    /// The probability that a write fails with "would block" although the send buffer has space.
     pub short_writes: Probability,
     /// The size of a server's listen backlog. Further connection attempts get no response.
     pub backlog_max: usize,
@@ -87,12 +87,12 @@ impl Default for Streams {
     }
 }
 
-/// Creates a server from its number, its incarnation and the current time. Incarnations count all starts in
-/// the world: 1 for the first server that was started, 2 for the next, and so on.
+/// Creates a server from its number, its incarnation and the current time. Incarnations are numbered across
+/// all servers of the world: the first start of any server is 1, the next start is 2, and so on.
 pub type Maker = Box<dyn FnMut(u16, u32, Time) -> Server>;
 
-/// Rewrites the output of servers before it reaches the network. Tests use it to prove that a checker can
-/// fail.
+/// A test hook that rewrites the output of servers before it reaches the network. Tests use it to make a
+/// correct server misbehave, and so prove that a checker can fail.
 pub trait Saboteur {
     /// Called for each line, including its newline, that `server` writes to a connection of the given port
     /// kind. The bytes appended to `out` are sent instead. The connections of agents are not affected.
@@ -111,7 +111,7 @@ pub struct ServerWorld {
     hosts: BTreeMap<u16, Host>,
     network: Network,
     disks: Disks,
-    /// Maps each link address to its server.
+    /// Maps the address at which each server listens for other servers to that server's number.
     addresses: BTreeMap<SocketAddr, u16>,
     ports: Ports,
     datagrams: DatagramNetwork,
@@ -235,8 +235,8 @@ impl ServerWorld {
         self.digest.value()
     }
 
-    /// Builds the outcome of a run that ended at `step`. An error in `result` holds the violated property's
-    /// name and a description.
+    /// Builds the outcome of a run that ended at `step`. If `result` is an error, it holds the violated
+    /// property's name and a description.
     #[doc(hidden)]
     pub fn outcome(&self, result: Result<(), (&'static str, String)>, step: u64, messages: u64) -> Outcome {
         let simulated_ns = self.now.as_nanos();
@@ -267,7 +267,8 @@ impl ServerWorld {
         self.turn(id, |_, _| {});
     }
 
-    /// Kills a server's process. Its machine closes the connections after the data that was already sent.
+    /// Kills a server's process. Its machine closes the connections, but data that was already sent still
+    /// arrives first.
     pub fn kill(&mut self, id: u16) {
         let holder = self.remove(id);
         for end in self.network.held_by(holder) {
@@ -325,8 +326,8 @@ impl ServerWorld {
     }
 
     /// Runs a master's command on server `id` and returns the response in chunks, including its newline. The
-    /// query takes no time, bypasses the network and works even on a paused server. A saboteur rewrites these
-    /// responses too.
+    /// query takes no time, bypasses the network and works even on a paused server. If a `Saboteur` is
+    /// installed, it rewrites these responses too.
     pub fn ask_inside(&mut self, id: u16, command: &str) -> Vec<bytes::Bytes> {
         let parts = self.hosts.get_mut(&id).expect("the server is running").ask(command, self.now);
         let Some(saboteur) = &mut self.saboteur else { return parts };
@@ -345,7 +346,8 @@ impl ServerWorld {
     }
 }
 
-/// Network faults. They identify servers and other machines ([`ServerWorld::add_machine`]) by number.
+/// Network faults. These methods identify servers and other machines ([`ServerWorld::add_machine`]) by
+/// number.
 impl ServerWorld {
     /// Starts a one-way partition from the servers `from` to the servers `to`, and returns its id. Stream
     /// data is held at the sender, connection attempts get no response, and datagrams are lost.

@@ -11,8 +11,8 @@ use super::wire::Answer;
 
 /// How often a record is sent to every server.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
-/// The maximum number of unanswered records sent to a frozen server. It processes them when it resumes, and
-/// they must not fill its socket buffer.
+/// The maximum number of unanswered records sent to a frozen server. The server reads them only when it
+/// resumes, so they must all fit in its socket buffer.
 const FROZEN_RECORDS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -26,7 +26,8 @@ pub(super) struct Attempts {
     indexes: Indexes,
 }
 
-/// The server that acknowledged a record at each log index, for engines that report indexes.
+/// Maps each log index to the server that acknowledged a record there. Stays empty if the system under test
+/// does not report indexes.
 #[derive(Debug, Default)]
 struct Indexes(BTreeMap<u64, usize>);
 
@@ -45,7 +46,7 @@ impl Indexes {
 struct Lane {
     id: usize,
     client: Client,
-    /// Whether this server's acknowledgements end the wait.
+    /// Whether an acknowledgement from this server makes `first_acknowledged` return.
     counts: bool,
     out: Vec<u8>,
     unanswered: usize,
@@ -64,7 +65,8 @@ impl Attempts {
         }
     }
 
-    /// Adds a client of server `id`. If `counts` is true, its acknowledgements end the wait.
+    /// Adds a client of server `id`. If `counts` is true, an acknowledgement from this server makes
+    /// `first_acknowledged` return.
     pub(super) fn add(&mut self, id: usize, mut client: Client, counts: bool) -> anyhow::Result<()> {
         client.collect_indexes();
         client.set_nonblocking()?;
@@ -73,7 +75,8 @@ impl Attempts {
     }
 
     /// Sends records until one is acknowledged, and returns the time since `begin`. New records are sent
-    /// without waiting for responses, so records lost with the old leader do not delay detecting the new one.
+    /// without waiting for responses, so a record that was lost with the old leader does not delay the
+    /// detection of the new leader.
     pub(super) fn first_acknowledged(&mut self, begin: Instant) -> anyhow::Result<Duration> {
         let mut next_attempt = Instant::now();
         loop {

@@ -43,7 +43,8 @@ impl Cluster {
         Self::start_with(engine, n, ports, data, &[])
     }
 
-    /// Like [`Cluster::start`], with additional attributes for chat servers.
+    /// Like [`Cluster::start`], but adds `attrs` to the configuration of an `Engine::Service`, such as the
+    /// chat.
     pub fn start_with(
         engine: &Engine,
         n: usize,
@@ -93,7 +94,7 @@ impl Cluster {
         &self.places
     }
 
-    /// Starts one server, after waiting for its previous process to exit.
+    /// Starts one server. If its previous process still exists, first kills it and waits for it to exit.
     pub(in crate::bench) fn start_server(&mut self, id: usize) -> anyhow::Result<()> {
         self.servers[id] = None;
         self.servers[id] =

@@ -24,7 +24,7 @@ pub trait Service: Debug + Send + Sync {
     /// Describes the service and how it interprets a record.
     fn describe(&self) -> String;
 
-    /// Writes the configuration of all boxes, with `attrs` as additional attributes.
+    /// Writes the configuration of all boxes (server processes), with `attrs` as additional attributes.
     fn write_configuration(
         &self,
         places: &[Place],
@@ -42,7 +42,7 @@ pub trait Service: Debug + Send + Sync {
 /// An engine to measure.
 #[derive(Debug, Clone)]
 pub enum Engine {
-    /// Servers (*boxes*) run by this executable, with a replicated log.
+    /// Ovid's own servers (*boxes*), started from this executable, with a replicated log.
     Ours,
     /// Like `Ours`, but the service stores each record as a row (a key-value pair of its snapshot), so that
     /// the log can be compacted.
@@ -226,7 +226,8 @@ impl Engine {
     }
 }
 
-/// When a nats-server configured with `sync_interval: always` really syncs.
+/// When a nats-server really syncs to disk if it is configured with `sync_interval: always`. This depends on
+/// its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncPolicy {
     /// Every two minutes, because this version does not support the setting.
@@ -241,7 +242,7 @@ impl SyncPolicy {
     /// Determines the behaviour from the output of `--version`.
     fn of(output: &str) -> Self {
         let number = version_in(output).unwrap_or_default();
-        // Use only the leading digits of a part such as `0-RC`.
+        // Use only the leading digits of each dot-separated part, since a part may look like `0-RC`.
         let part = |part: &str| part.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
         let parts: Vec<u32> = number.split('.').map(|text| part(text).unwrap_or(0)).collect();
         match parts.as_slice() {
@@ -307,7 +308,7 @@ mod tests {
         assert_eq!(version_in("etcd Version: 3.5.1\nGit SHA: e8732fb5f\n"), Some("3.5.1"));
         assert_eq!(version_in("nats-server: v2.15.1\n"), Some("2.15.1"));
         assert_eq!(version_in("what?"), None);
-        // A missing program is reported later, by `describe`.
+        // A missing program only leaves the title without a version. `describe` reports the error later.
         assert_eq!(Engine::Nats(PathBuf::from("/nowhere/nats")).title(), "nats");
     }
 

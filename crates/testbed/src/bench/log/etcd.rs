@@ -45,7 +45,8 @@ pub(super) fn command(program: &Path, places: &[Place], id: usize) -> Command {
         .args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()])
         // Raise the default 2 GB quota, which a long run could exceed.
         .args(["--quota-backend-bytes", "8589934592"])
-        // On some architectures Debian's build only starts with this variable; elsewhere it has no effect.
+        // On some architectures, Debian's build of etcd starts only if this variable is set. On the others,
+        // the variable has no effect.
         .env("ETCD_UNSUPPORTED_ARCH", std::env::consts::ARCH);
     command
 }
@@ -57,8 +58,8 @@ pub(super) fn role(place: &Place) -> Option<LogState> {
     let own = field(bytes_field(&status, STATUS_HEADER)?, HEADER_MEMBER)?;
     Some(LogState {
         is_leader: field(&status, STATUS_LEADER) == Some(own),
-        // The reported term may be newer than the reported leader, so during an election two servers could
-        // appear to lead in the same term.
+        // Omit the term. The one that etcd reports may be newer than the reported leader's, so during an
+        // election two servers could appear to lead in the same term.
         term: None,
         applied: field(&status, STATUS_APPLIED)?,
     })
@@ -86,7 +87,7 @@ fn authority(place: &Place) -> String {
     format!("127.0.0.1:{}", place.client_port)
 }
 
-/// A client that puts records.
+/// A client that stores each record with a `Put`.
 pub(super) struct EtcdWire {
     authority: String,
     /// The key prefix that makes this connection's keys unique.

@@ -93,8 +93,8 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
     for id in (0..cluster.size()).filter(|&id| id != leader) {
         attempts.add(id, cluster.client(id)?, true)?;
     }
-    // Only our own engines report a record's log index. With the others, the acknowledgements of a resumed
-    // leader could not be checked.
+    // Send to a frozen leader only if the engine reports each record's log index, as only ovid's own engines
+    // do. Without the indexes, the leader's acknowledgements after it resumes could not be checked.
     let reports_indexes = matches!(cluster.engine(), Engine::Ours | Engine::Rows);
     if fault == Fault::Freeze && reports_indexes {
         attempts.add(leader, cluster.client(leader)?, false)?;
@@ -128,11 +128,12 @@ fn fail_leader(cluster: &mut Cluster, fault: Fault, bytes: usize) -> anyhow::Res
 /// Polls all servers until `is_over`, and returns the leaders seen in each term.
 fn watch(engine: &Engine, places: &[Place], is_over: &AtomicBool) -> BTreeMap<u64, BTreeSet<usize>> {
     let mut leaders: BTreeMap<u64, BTreeSet<usize>> = BTreeMap::new();
-    // Only our own engines are polled. The others may report a term that does not belong to the leader that
-    // they report.
+    // Only ovid's own engines are polled, because the others may report a leader together with a term in
+    // which it did not lead.
     let mut keep_polling = matches!(engine, Engine::Ours | Engine::Rows);
     while keep_polling {
-        // Poll once more after the end, since a frozen server delays a whole round.
+        // Poll once more after `is_over` is set. A frozen server delays a whole round of polling, so the
+        // previous round may have missed the last leader.
         keep_polling = !is_over.load(Ordering::Relaxed);
         for (id, role) in engine.states(places).into_iter().enumerate() {
             if let Some((true, Some(term))) = role.map(|role| (role.is_leader, role.term)) {

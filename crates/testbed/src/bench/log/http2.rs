@@ -2,7 +2,7 @@
 //! connection.
 //!
 //! A full HTTP/2 library would need its own runtime, whose overhead would be attributed to the server under
-//! test. This client does not even decode header fields: it recognises a failed call by a response without a
+//! test. This client does not even decode header fields: it treats a call as failed if the response has no
 //! message.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
-/// A flag of DATA and HEADERS frames. The same bit means ACK on SETTINGS and PING.
+/// A flag of DATA and HEADERS frames. On SETTINGS and PING frames, the same bit means ACK.
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
@@ -53,7 +53,8 @@ pub(super) struct Calls {
     made: u32,
     /// The connection's remaining send window.
     window: i64,
-    /// Calls blocked by flow control, each with the window it needs.
+    /// The calls that are blocked by flow control, each with the number of bytes that it needs from the send
+    /// window.
     waiting: VecDeque<(Vec<u8>, i64)>,
     /// The response data of the calls that are still open.
     messages: BTreeMap<u32, Vec<u8>>,
@@ -181,16 +182,17 @@ impl Calls {
     }
 
     /// Encodes a call's header fields with HPACK (RFC 7541). The first call adds the fields to the server's
-    /// dynamic table, after which each field takes one byte.
+    /// dynamic table, so in later calls each field takes only one byte.
     fn header_fields(&self) -> Vec<u8> {
-        // :method POST and :scheme http are in the static table.
+        // `:method POST` and `:scheme http` are in HPACK's static table.
         let mut fields = vec![0x83, 0x86];
         if self.made > 0 {
             // Dynamic table entries 65 down to 62. The newest entry has the lowest index.
             fields.extend_from_slice(&[0xc1, 0xc0, 0xbf, 0xbe]);
             return fields;
         }
-        // Names in the static table are given by their index: 4, 1 and 31.
+        // The first three field names are in the static table, so they are given by index: `:path` is 4,
+        // `:authority` is 1 and `content-type` is 31.
         let mut remember = |name: &[u8], value: &str| {
             fields.extend_from_slice(name);
             fields.push(u8::try_from(value.len()).expect("header values are short"));

@@ -87,10 +87,11 @@ fn request(place: &Place, subject: &str, body: &Value) -> anyhow::Result<Value> 
 
 /// A client that publishes records.
 pub(super) struct JetStreamWire {
-    /// The subject prefix for acknowledgements, to which the record's number is appended. It must be unique,
-    /// or other connections' acknowledgements would arrive here too.
+    /// The prefix of the subjects on which acknowledgements arrive. Each record's number is appended to it.
+    /// The prefix must be unique, or other connections' acknowledgements would arrive here too.
     inbox: String,
-    /// The subject and the reply subject of a record, without the record's number.
+    /// The subject to which records are published, followed by the reply subject. The record's number has yet
+    /// to be appended.
     subjects: String,
     /// The prefix of the `MSG` line that precedes an acknowledgement.
     head: Vec<u8>,

@@ -1,9 +1,9 @@
 //! The load generator: one thread that keeps a fixed number of records in flight over one or more
 //! connections, and measures the latency of each record.
 //!
-//! The load is closed-loop: a new record is sent whenever one is answered. The replacements for all records
-//! answered in one read are sent in one write, as a busy client would do. The generator's CPU use is reported
-//! with the results, since it shares the machine with the servers.
+//! The load is closed-loop: a new record is sent whenever one is answered. If one read answers several
+//! records, all their successors are sent in one write, as a busy client would do. The generator's CPU use is
+//! reported with the results, since it shares the machine with the servers.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -213,7 +213,7 @@ impl Load {
             client.stream.set_nonblocking(true)?;
             let mut stream = mio::net::TcpStream::from_std(client.stream);
             poll.registry().register(&mut stream, Token(index), Interest::READABLE | Interest::WRITABLE)?;
-            // The first connections get the remainder.
+            // Divide the records evenly. The first connections each take one more to cover the remainder.
             let in_flight = flow.in_flight / count + usize::from(index < flow.in_flight % count);
             lanes.push(Lane {
                 stream,
@@ -252,7 +252,7 @@ impl Load {
             self.cpu_before = own_cpu();
         }
         let is_over = match (self.flow.until, self.counted_from) {
-            // If the servers stall for the whole period, it lasts until the first acknowledgement.
+            // If nothing was acknowledged during the whole period, extend it until the first acknowledgement.
             (Until::Elapsed(length), Some(from)) => now >= from + length && self.outcome.acknowledged > 0,
             (Until::Records(count), _) => self.outcome.acknowledged >= count,
             (Until::Elapsed(_), None) => false,

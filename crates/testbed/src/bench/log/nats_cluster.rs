@@ -20,7 +20,7 @@ use crate::chaos::servers::{Launch, Servers};
 #[derive(Debug)]
 pub struct NatsCluster {
     pub(crate) version: String,
-    /// The address for clients. The servers reach each other on loopback.
+    /// The address at which clients reach the servers. The servers reach each other on loopback.
     host: IpAddr,
     places: Vec<Place>,
     pub(crate) servers: Servers,
@@ -72,7 +72,8 @@ impl NatsCluster {
         Ok(())
     }
 
-    /// The value of an agent's `log` attribute that stores its log in `stream` on these servers.
+    /// Builds the value for an agent's `log` attribute, which makes the agent keep its log in `stream` on
+    /// these servers.
     pub(crate) fn log(&self, stream: &str) -> Value {
         let urls = |scheme: &str, port: fn(&Place) -> u16| -> Vec<String> {
             self.places
@@ -99,7 +100,8 @@ impl NatsCluster {
         })
     }
 
-    /// Edits a nodes file so that the chat keeps its log on these servers.
+    /// Edits `nodes`, the file that lists the chat's servers, so that the chat keeps its log on these
+    /// nats-servers.
     pub fn host_chat(&self, nodes: &Path, stream: &str) -> anyhow::Result<()> {
         edit(nodes, |file| file["log"] = self.log(stream))
     }

@@ -17,7 +17,7 @@ use super::{ELECTION_MS, HEARTBEAT_MS};
 use crate::bench::boxes::BoxesFile;
 use crate::bench::master::Master;
 
-/// How long a member may take to report its state.
+/// How long a member of the replicated log may take to report its state.
 const STATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes the configuration of all boxes.
@@ -92,7 +92,7 @@ pub(super) struct LineWire {
     /// The agent to attach to, or `None` if the server needs no `attach`.
     agent: Option<String>,
     lines: Lines,
-    /// The unanswered records. Responses arrive in request order.
+    /// The numbers of the unanswered records, oldest first. Responses arrive in the same order.
     unanswered: VecDeque<u32>,
     /// The log indexes from acknowledgements, if they are being collected.
     indexes: Option<Vec<u64>>,

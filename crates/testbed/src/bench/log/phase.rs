@@ -1,5 +1,5 @@
-//! One load phase: drives a cluster as fast as it accepts records, and measures throughput, latency and CPU
-//! cost.
+//! One phase of the log benchmark: sends records to a cluster as fast as it accepts them, and measures
+//! throughput, latency and CPU cost.
 
 use std::time::Duration;
 
@@ -50,14 +50,14 @@ pub fn measure(
 }
 
 impl Phase {
-    /// Adds the servers' CPU time per record to `figures`, prefixed with `name`.
+    /// Adds the servers' CPU time per record to `figures`, under a label that starts with `name`.
     pub fn add_cost(&self, figures: &mut Figures, name: &str) {
         if let Some(us) = self.servers_cpu_us {
             figures.add(format!("{name}: servers' CPU us a record"), 1, us);
         }
     }
 
-    /// Adds all results to `figures`, prefixed with `name`.
+    /// Adds all results to `figures`, under labels that start with `name`.
     pub(in crate::bench) fn add_all(&self, figures: &mut Figures, name: &str) {
         figures.add(format!("{name}: records/s"), 0, self.records_per_s);
         figures.add(format!("{name}: p50 ms"), 3, percentile(&self.latencies_ms, 50.0));

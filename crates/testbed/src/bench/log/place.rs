@@ -24,8 +24,9 @@ impl Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogState {
     pub(in crate::bench) is_leader: bool,
-    /// The server's term, if the engine reports it.
+    /// The server's Raft term, if the system under test reports it.
     pub(in crate::bench) term: Option<u64>,
-    /// How much of the log the server has applied. It never decreases, and is comparable within one cluster.
+    /// How much of the log the server has applied. The value never decreases, and can be compared between the
+    /// servers of one cluster.
     pub(in crate::bench) applied: u64,
 }

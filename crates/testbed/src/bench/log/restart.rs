@@ -20,7 +20,7 @@ pub(super) struct Restart {
     pub(super) filled_mib: f64,
     /// The highest peak memory of any server after the restart, in MiB.
     pub(super) resident_mib: f64,
-    /// The disk space of each server's files, per record.
+    /// The average disk space that one server uses per record, in bytes.
     pub(super) disk_bytes_per_record: f64,
 }
 

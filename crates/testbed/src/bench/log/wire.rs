@@ -15,18 +15,21 @@ pub struct Answer {
     pub refusal: Option<String>,
 }
 
-/// The client side of one connection. After the handshake, the load generator does all I/O.
+/// The client side of one connection. Only the handshake uses the socket directly. After that, the methods
+/// work on buffers and the load generator does all I/O.
 pub trait Wire: Send {
     /// Performs the handshake before the first record.
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()>;
 
-    /// Appends the request for `record` to `out`. Numbers ascend from 0 without gaps.
+    /// Appends the request for `record` to `out`. The caller passes consecutive values of `number`, starting
+    /// at 0.
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()>;
 
-    /// Parses received bytes, which may be split anywhere. Appends any protocol replies to `out`.
+    /// Parses received bytes, which may be split anywhere, and adds the complete responses to `answers`.
+    /// Appends to `out` anything that the protocol requires the client to send back.
     fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, out: &mut Vec<u8>) -> anyhow::Result<()>;
 
-    /// Starts collecting the log indexes that acknowledgements report, if the engine reports any.
+    /// Starts collecting the log indexes that acknowledgements report, if this system reports any.
     fn collect_indexes(&mut self) {}
 
     /// Returns the log indexes collected since the last call.
@@ -54,7 +57,7 @@ pub(super) fn read_line(stream: &mut TcpStream) -> anyhow::Result<String> {
     }
 }
 
-/// Splits a stream that arrives in chunks into lines.
+/// A line splitter for a stream that arrives in chunks.
 #[derive(Debug, Default)]
 pub(in crate::bench) struct Lines {
     incomplete: Vec<u8>,

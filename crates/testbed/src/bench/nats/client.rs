@@ -2,8 +2,8 @@
 //! JetStream-backed log.
 //!
 //! That parser allocates for each message, which would slow down the load generators and so favour ovid. The
-//! generators therefore match their expected messages directly, and pass all other lines to
-//! [`control_reply`].
+//! generators therefore bypass it: they recognise their expected messages by comparing bytes, and pass all
+//! other lines to [`control_reply`].
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -48,7 +48,8 @@ pub(in crate::bench) fn control_reply(line: &[u8]) -> anyhow::Result<&'static [u
     }
 }
 
-/// Reads into `buffer` until a message or a PONG arrives, and returns its payload.
+/// Reads until a message or a PONG arrives, using `buffer` for each read. Returns the message's payload, or
+/// no bytes for a PONG.
 fn receive(stream: &mut TcpStream, buffer: &mut [u8]) -> anyhow::Result<Bytes> {
     let mut received = BytesMut::new();
     loop {

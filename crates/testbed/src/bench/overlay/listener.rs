@@ -1,5 +1,5 @@
-//! Records when each broadcast arrives at each server, by subscribing with `watch broadcasts`. One thread
-//! serves all connections.
+//! Records when each broadcast arrives at each server. The listener subscribes to every server with the
+//! command `watch broadcasts`, and one thread reads all of these connections.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -26,7 +26,7 @@ pub(super) type Broadcast = (usize, u64);
 #[derive(Debug, Default)]
 pub(super) struct Arrivals(BTreeMap<Broadcast, BTreeMap<usize, Instant>>);
 
-/// The state shared by the listener and the sender.
+/// The state that the listener shares with the thread that sends the broadcasts.
 #[derive(Debug, Default)]
 pub(super) struct Signals {
     /// Tells the listener to stop.

@@ -25,13 +25,14 @@ use crate::bench::usage::Usage;
 use crate::bench::verify::{Expected, push_message};
 
 const MESSAGE_BYTES: usize = 32;
-/// How long to let a new grid settle (broadcast trees, late page faults, freed memory) before measuring.
+/// How long to let a new grid (set of servers) settle before measuring. In this time, broadcast trees form,
+/// late page faults occur and memory is freed.
 const SETTLE: Duration = Duration::from_secs(1);
 /// A broadcast that has not arrived within this time counts as lost.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long the broadcasts sent right after the kill may take to reach every survivor.
+/// How long the broadcasts that are sent right after the mass failure may take to reach every survivor.
 const HEALING_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the servers' responses to `alive` may take to converge after the kill.
+/// How long the servers' responses to `alive` may take to converge after the mass failure.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The interval for polling a survivor that still reports dead servers as alive.
@@ -83,11 +84,12 @@ pub(super) struct Single {
     pub(super) to_each_ms: Vec<f64>,
     /// The 99th percentile of the delay between a broadcast's due time and when the load generator sent it.
     pub(super) late_ms: f64,
-    /// The CPU time of all servers per delivery, including their reports to the listener.
+    /// The CPU time of all servers per delivery. This includes the cost of reporting each delivery to the
+    /// benchmark.
     pub(super) cpu_ns_per_delivery: f64,
 }
 
-/// The results of broadcasting as fast as the servers accept.
+/// The results of broadcasting as fast as the servers accept commands.
 #[derive(Debug, Serialize)]
 pub(super) struct Burst {
     pub(super) millions_per_second: f64,
@@ -182,7 +184,8 @@ impl<'a> GridRun<'a> {
         })
     }
 
-    /// Measures single broadcasts. Each server first sends one unmeasured broadcast to build its tree.
+    /// Measures single broadcasts. Each server first sends one unmeasured broadcast, which builds its
+    /// broadcast tree.
     fn single(&mut self) -> anyhow::Result<Single> {
         let listener = Listener::connect(0..self.n, self.ports)?;
         let usage_before = self.fleet.usage().ok();
@@ -224,7 +227,7 @@ impl<'a> GridRun<'a> {
         Ok(sends)
     }
 
-    /// Makes all masters broadcast at once, as fast as their servers accept.
+    /// Tells all servers at once to broadcast, as fast as they accept the commands.
     fn burst(&mut self) -> anyhow::Result<Burst> {
         let each = self.options.pipelined;
         if each == 0 {
@@ -303,8 +306,8 @@ impl<'a> GridRun<'a> {
         Ok(failure)
     }
 
-    /// Kills the victims, makes each survivor broadcast, and polls `alive` until it has converged. Returns
-    /// the time of the first kill and the elapsed milliseconds.
+    /// Kills the victims, makes each survivor broadcast, and polls `alive` until every survivor lists exactly
+    /// the survivors. Returns the time of the first kill, and the milliseconds from then until that point.
     fn kill(&mut self, victims: &[usize], survivors: &BTreeSet<usize>) -> anyhow::Result<(Instant, f64)> {
         let start = Instant::now();
         for &id in victims {
@@ -398,7 +401,7 @@ impl<'a> GridRun<'a> {
     }
 }
 
-/// One paced broadcast.
+/// One of the single broadcasts that are sent at a steady rate.
 struct Sent {
     broadcast: Broadcast,
     due: Instant,

@@ -1,4 +1,5 @@
-//! The fault plan of a whole run, determined by a seed. Faults of different members may overlap.
+//! The fault plan of a whole run, determined by a random seed. Faults that affect different members of the
+//! cluster may overlap in time.
 
 use std::fmt;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub enum Moving {
     Killed,
     /// The member leaves gracefully on SIGTERM, and restarts at the new address.
     Stopped,
-    /// The member keeps running. This needs network namespaces; without them it is killed.
+    /// The member keeps running. This needs network namespaces; without them, the member is killed instead.
     Running,
 }
 
@@ -41,14 +42,16 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-/// The range of the time between two faults. With 20 members, each fails about every 40 s.
+/// The bounds of the time between the starts of two faults. With 20 members, each member fails about every 40
+/// s.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_millis(3500);
 /// The distribution of fault durations, as cumulative percentages and upper bounds. Most faults are short.
 /// Others last long enough for all members to notice, or for partitioned members to declare the others dead.
 const DURATIONS: [(u8, Duration); 3] =
     [(50, Duration::from_secs(3)), (85, Duration::from_secs(15)), (100, Duration::from_secs(60))];
-/// The number of seed members, which never move. All others join through them.
+/// The number of members that never change address. They are the contact points through which all others
+/// join.
 pub const FIXED: usize = 3;
 
 impl Fault {
@@ -143,7 +146,8 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
     }
 }
 
-/// Picks members from `free`: usually one, sometimes up to `some` of them, and rarely `most` of them.
+/// Picks members from `free`. The count is usually 1, sometimes a random number up to `some`, and rarely
+/// exactly `most`.
 fn several(rng: &mut Rng, free: &[usize], some: usize, most: usize) -> Vec<usize> {
     let count = match rng.below(20) {
         0..13 => 1,

@@ -1,4 +1,4 @@
-//! The hosts of a chaos run. Each host runs one member of the cluster under test.
+//! The emulated hosts of a chaos run. Each host runs one member of the cluster under test.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -10,7 +10,7 @@ use crate::chaos::network::Network;
 #[derive(Debug)]
 pub struct Hosts {
     base_port: u16,
-    /// Whether each host has its own network.
+    /// Whether each host has its own network namespace.
     pub has_namespaces: bool,
     hosts: Vec<Host>,
 }
@@ -25,7 +25,8 @@ struct Host {
 
 /// The number of ports per member: one each for peers, HTTP and DNS.
 const PORTS: usize = 3;
-/// The number of spare addresses. It is small, so that moving hosts soon reuse each other's former addresses.
+/// The number of spare addresses. It is small, so that a host that changes its address soon gets one that
+/// another host used before.
 pub const FREE: usize = 5;
 
 impl Hosts {
@@ -50,7 +51,7 @@ impl Hosts {
         SocketAddr::new(ip, self.port(number, 0))
     }
 
-    /// The HTTP address at which programs on a member's host reach it.
+    /// The address of a member's HTTP port, as seen by programs on the same host.
     pub fn http(&self, member: usize) -> SocketAddr {
         self.local(self.hosts[member].address.load(Ordering::SeqCst), 1)
     }

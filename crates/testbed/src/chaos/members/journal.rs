@@ -72,7 +72,7 @@ pub struct Journal {
 
 /// The name of the fault log in the run's folder.
 const FAULT_LOG: &str = "strikes.log";
-/// The prefix of the line that marks each start in a member's log file.
+/// The prefix of the line that is written to a member's log file each time the member starts.
 pub const START: &str = "--- start ";
 
 impl Journal {
@@ -95,7 +95,7 @@ impl Journal {
     /// Appends a line to the fault log.
     pub fn write(&self, text: &str) {
         let line = format!("{:.3} s: {text}\n", self.now().as_secs_f64());
-        // The result does not depend on this file, so errors are ignored.
+        // The outcome of the run does not depend on this file, so errors are ignored.
         let _ = self.text.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes());
     }
 
@@ -104,7 +104,7 @@ impl Journal {
     }
 }
 
-/// Appends a line to a member's log file that marks the start of incarnation `life`.
+/// Marks the start of incarnation `life` by appending a line to a member's log file.
 pub fn mark_start(path: &Path, life: u32) -> anyhow::Result<()> {
     let log = File::options().create(true).append(true).open(path);
     let written = log.and_then(|mut log| writeln!(log, "{START}{life}"));

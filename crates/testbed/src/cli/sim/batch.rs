@@ -1,4 +1,4 @@
-//! Runs many seeds in parallel. The result does not depend on the number of threads.
+//! Runs a simulation with many seeds in parallel. The result does not depend on the number of threads.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ pub(super) struct Batch {
     pub(super) undecided: Option<(u64, Violation)>,
 }
 
-/// Runs `plan` with `runs` consecutive seeds on `jobs` threads, until one fails.
+/// Runs `plan` once for each of `runs` consecutive seeds, on `jobs` threads. Stops early if a run fails.
 #[expect(clippy::disallowed_methods, reason = "the report includes the speed of the simulation")]
 pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) -> Batch {
     let started = Instant::now();
@@ -39,7 +39,8 @@ pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) 
         quietly(|| {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
-                // Seeds start in ascending order, so every run below the first failure completes.
+                // Runs start in ascending order of seed, so every run with a smaller seed than the first
+                // failure completes.
                 if number >= runs || number > failed_below.load(Ordering::Relaxed) {
                     return;
                 }

@@ -47,7 +47,7 @@ pub struct ExperimentArgs {
 }
 
 impl ExperimentArgs {
-    /// The value of `--optimise-period-ms`, if no other overlay option was given.
+    /// The value of `--optimise-period-ms`, or `None` if any other overlay option was given.
     pub(super) fn only_optimise_period(&self) -> Option<Duration> {
         self.options.only_optimise_period()
     }
@@ -76,7 +76,8 @@ pub struct Suite {
     pub run: fn(&str, &SimArgs, &mut dyn Write) -> anyhow::Result<()>,
 }
 
-/// The values of `--experiment`: those of the first suite, then the others in alphabetical order.
+/// The values that `--experiment` accepts: the experiments of the first suite, then the others in
+/// alphabetical order, then `all`.
 pub fn names(suites: &[Suite]) -> Vec<&'static str> {
     let mut lists = suites.iter().map(|suite| (suite.names)());
     let first = lists.next().unwrap_or_default();

@@ -1,5 +1,5 @@
-//! `ovid sim NAME --explore`: bounded model checking. Explores every interleaving of events up to a depth,
-//! instead of random ones.
+//! `ovid sim NAME --explore`: bounded model checking. Instead of sampling random interleavings of events, it
+//! explores all of them up to a given depth.
 
 use std::collections::BTreeSet;
 use std::io::Write;

@@ -73,8 +73,9 @@ fn setup(args: &SimArgs) -> anyhow::Result<Setup> {
     })
 }
 
-/// Disables keep-alives unless an option or the experiment needs them. In the simulation a reset reports
-/// every crash, so keep-alives would only cost time.
+/// Returns `setup` with keep-alives disabled, unless an option or the experiment needs them. In the
+/// simulation, neighbours learn of every crash through a connection reset, so keep-alives would only cost
+/// time.
 fn for_experiment(experiment: &dyn Experiment, args: &SimArgs, setup: &Setup) -> Setup {
     if experiment.needs_keep_alive() { setup.clone() } else { without_keep_alive(args, setup) }
 }

@@ -17,7 +17,7 @@ pub(super) struct Failure {
 
 /// The report of all runs.
 pub(super) struct Report<'a> {
-    /// The name of this program in replay commands.
+    /// The name of this program, as printed in the commands that replay a run.
     pub(super) program: &'a str,
     pub(super) scenario: &'a dyn Scenario,
     pub(super) plan: &'a Plan,
@@ -130,7 +130,7 @@ impl Report<'_> {
         writeln!(out, "replay: {}", replay_command(self.program, self.scenario, &shrunk.plan))
     }
 
-    /// Zero if the run was too short to measure.
+    /// The speed of the simulation, or zero if the run was too short to measure.
     fn events_per_second(&self) -> u128 {
         let nanoseconds = self.batch.elapsed.as_nanos();
         (u128::from(self.batch.events) * 1_000_000_000).checked_div(nanoseconds).unwrap_or(0)

@@ -1,9 +1,9 @@
 //! `ovid sim NAME --serve`: a local web page for stepping through a run and dropping or delaying its
 //! messages.
 //!
-//! As with all of ovid's pages, an agent owns the HTTP port ([`frontend`]). Simulations run on the main
-//! thread, so a long one does not block the port. The server is stateless: each URL describes a whole run
-//! ([`request`]).
+//! As with all of ovid's web pages, an agent owns the HTTP port ([`frontend`]). Simulations run on the main
+//! thread and not on the agent's, so a long one does not block the port. The server is stateless: each URL
+//! describes a whole run ([`request`]).
 
 mod frontend;
 mod page;
@@ -80,7 +80,7 @@ pub(super) fn run(
     bail!("the HTTP server has stopped")
 }
 
-/// The plan for a URL without parameters.
+/// The simulation plan to use when the URL has no parameters.
 fn plan(scenario: &dyn Scenario, args: &SimArgs) -> anyhow::Result<Plan> {
     let base = default_page_plan(scenario);
     let given = args.plan(scenario)?;
@@ -95,15 +95,16 @@ fn plan(scenario: &dyn Scenario, args: &SimArgs) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-/// The default plan: few servers, few steps and no faults, so that the user's edits are the only faults. It
-/// uses datagrams if the service supports them, because then a single message can be lost.
+/// The default plan: few servers, few steps and no faults, so that the only faults are the drops and delays
+/// that the user chooses. It uses datagrams if the service supports them, because then a single message can
+/// be dropped without breaking a link.
 fn default_page_plan(scenario: &dyn Scenario) -> Plan {
     let default = scenario.default_plan();
     let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
     let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
     let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
-    // A scenario that defaults to many servers uses some of them for other roles, so it gets five instead of
-    // three.
+    // A scenario with more than five servers by default gives some of them special roles, so it gets five
+    // servers here instead of three.
     let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
     Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
 }

@@ -26,8 +26,8 @@ pub struct Done {
 
 impl Done {
     /// Prints the result of the experiment `name`. With `--json`, the result is added to the object `fields`,
-    /// which holds the experiment's parameters. Otherwise the report is printed between `model`, which
-    /// describes the parameters in words, and `footer`.
+    /// which holds the experiment's parameters. Otherwise it prints `model` (a description of the parameters
+    /// in words), then the report, then `footer`.
     pub fn print(
         &self,
         name: &str,

@@ -2,12 +2,12 @@
 //! incremental: it receives all events in order, and examines only the new part of each log.
 //!
 //! **Terms.** A *master* is a client that sends commands to a server. An *instance* is one incarnation of a
-//! server. Its broadcasts are numbered in the order in which it read their commands. An *epoch* is the period
-//! during which a server uses one connection as its link to a peer. The broadcasts that the server makes
-//! during this period belong to the epoch.
+//! server. Its broadcasts are numbered in the order in which it read the `broadcast` commands. An *epoch* is
+//! the period during which a server uses one connection as its link to a peer. The broadcasts that the server
+//! makes during this period belong to the epoch.
 //!
 //! **Properties.**
-//! - *own*: once a server has handled the commands that it read, each of their broadcasts is in its own log,
+//! - *own*: once a server has handled the commands that it read, each requested broadcast is in its own log,
 //!   once and in order.
 //! - *grow*: a log is append-only.
 //! - *forged*: every message in a log was broadcast, and is also in its sender's log.
@@ -16,7 +16,8 @@
 //! - *gap*: a peer's log contains a gapless prefix of each epoch's broadcasts, so nothing is lost while the
 //!   link is up. It contains no broadcast that was sent outside an epoch, when there was no link.
 //! - *answer*: a master receives its responses in the order of its commands. `get` returns the log as it was
-//!   when the server read the command, or later. `alive` returns ascending ids that include the server's own.
+//!   either when the server read the command or at some later time. `alive` returns ascending ids that
+//!   include the server's own.
 //!
 //! Messages may be lost when a link breaks or a server restarts. A restarted server starts with an empty log.
 
@@ -48,7 +49,7 @@ struct Log {
     text: Vec<u8>,
     /// For each sender, which of its broadcasts are in this log.
     seen: BTreeMap<Instance, Vec<bool>>,
-    /// The broadcasts that this server received from masters.
+    /// The broadcasts that masters have told this server to send.
     received: Vec<Bytes>,
     /// How many of the `received` broadcasts are in the log.
     logged: usize,
@@ -104,8 +105,8 @@ impl Checker {
         self.logs.insert(instance, Log::default());
     }
 
-    /// Records a crash. The server may have sent its last broadcasts before its log was checked, so they
-    /// count as logged.
+    /// Records a crash. The server may have logged and sent its last broadcasts after its log was last
+    /// checked, so all broadcasts that it received count as logged.
     pub(super) fn crashed(&mut self, server: u16) {
         if let Some(log) = self.instances.get(&server).and_then(|instance| self.logs.get_mut(instance)) {
             log.logged = log.received.len();

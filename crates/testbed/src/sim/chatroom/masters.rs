@@ -13,9 +13,9 @@ use crate::sim::servers::{ServerWorld, Visitor};
 const BY_GUESTS: Probability = Probability::percent(8);
 /// The maximum total number of guests. A new guest replaces the oldest.
 const GUESTS_MAX: usize = 4;
-/// Masters do not request logs larger than this, and have at most one `get` outstanding. Unread responses
-/// would delay a master's later commands, but the checker assumes that a command is executed as soon as it is
-/// read.
+/// Masters do not request message logs larger than this, and have at most one `get` outstanding. Otherwise
+/// unread responses would pile up and make the server postpone the master's later commands, whereas the
+/// checker assumes that a command is executed as soon as it is read.
 const REQUESTED_LOG_BYTES_MAX: usize = 60 * 1024;
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(super) struct Masters {
     permanent: BTreeMap<u16, Visitor>,
     /// The connected guests, oldest first.
     guests: Vec<Visitor>,
-    /// The number of broadcasts sent to each instance.
+    /// The number of `broadcast` commands sent to each instance (incarnation of a server).
     sent: BTreeMap<Instance, u64>,
 }
 

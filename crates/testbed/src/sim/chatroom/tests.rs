@@ -57,7 +57,8 @@ fn a_shorter_plan_is_a_prefix_of_a_longer_one() {
     let common = short.iter().zip(&long).take_while(|(one, other)| one == other).count();
     let is_command = |event: &&Event| matches!(event.what, ovid_trace::What::Command { .. });
     let commands = short.iter().filter(is_command).count();
-    // The runs share all commands except those that the healing phase sends.
+    // The longer run starts with the same commands as the shorter one, except for those that the shorter run
+    // sends in its final healing phase.
     assert!(
         short[..common].iter().filter(is_command).count() + 10 >= commands,
         "{common} of {}",
@@ -65,10 +66,12 @@ fn a_shorter_plan_is_a_prefix_of_a_longer_one() {
     );
 }
 
-/// Rewrites one line of a server's output. The bytes that it appends to the buffer are sent instead.
+/// A function that rewrites one line of a server's output. The bytes that it appends to the buffer are sent
+/// instead of the line.
 type Change = Box<dyn FnMut(u64, &[u8], &mut Vec<u8>)>;
 
-/// A saboteur that rewrites one server's output, either to other servers or to masters.
+/// Makes one server misbehave by rewriting its output, either to other servers or to masters (the clients
+/// that send commands).
 struct Broken {
     server: u16,
     port_kind: PortKind,
@@ -159,7 +162,8 @@ fn a_forged_message_is_detected() {
 fn a_message_held_by_an_old_link_and_sent_on_a_new_one_is_out_of_order() {
     // Hold back the seventh message and drop all later ones on the first link. Then send the held message
     // after the first message on the next link. The two servers never crash, so the new link connects the
-    // same instances. Lines are dropped only early in the run, so that there is a next link.
+    // same incarnations. Lines are dropped only early in the run, which leaves time for the link to break and
+    // be replaced.
     let plan = Plan { faults: [Fault::Break].into(), ..plan(2, 0, 1500) };
     assert_caught_in(&plan, "fifo", PortKind::Links, || {
         let mut lines = 0;
@@ -196,8 +200,9 @@ fn a_log_that_loses_messages_is_detected() {
     assert_caught("grow", PortKind::Masters, || {
         let mut shown_bytes = 0;
         Box::new(move |_, line, out| {
-            // Omit the first message once the log has been reported with a few messages. A shorter log
-            // belongs to a new instance.
+            // Once a response has shown a log of a few messages, omit the first message from later responses.
+            // A log that is shorter than the previous one comes from a restarted server, and is left
+            // unchanged.
             let text = String::from_utf8_lossy(line);
             let Some(log) = text.strip_prefix("messages ") else { return out.extend_from_slice(line) };
             match log.split_once(',') {
@@ -213,7 +218,7 @@ fn a_log_that_loses_messages_is_detected() {
 
 #[test]
 fn invalid_answers_are_detected() {
-    // Corrupt only the responses to masters, not the checker's own queries.
+    // Corrupt only the responses to masters, and not those to the checker's own queries (connection 0).
     let to_masters = |wrong: &'static [u8]| -> Change {
         Box::new(move |connection, line, out| {
             out.extend_from_slice(if connection == 0 || !line.starts_with(b"alive ") { line } else { wrong });

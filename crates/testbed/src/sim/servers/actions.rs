@@ -1,4 +1,5 @@
-//! Executes, in the simulated world, the actions that servers request from their hosts.
+//! Executes the I/O actions that a server requests, such as dialling or writing to disk, in the simulated
+//! world.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -52,7 +53,8 @@ impl ServerWorld {
                 }
             }
             Action::Crash | Action::Stop => self.kill(id),
-            // `former` names a log in the old on-disk format, and the simulated world has no such logs.
+            // `former` is ignored, because it names a log in the old on-disk format and the simulated world
+            // has no such logs.
             Action::OpenStore { log, name, former: _ } => {
                 self.submit_disk_request(id, Request::Open { log, name });
             }

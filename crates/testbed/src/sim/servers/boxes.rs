@@ -13,7 +13,7 @@ use super::{Maker, lab};
 
 /// The Unix time at which a world starts, in milliseconds: the beginning of 2026 (UTC).
 const UNIX_MS_AT_START: u64 = 1_767_225_600_000;
-/// How many connections the agents of one box may have.
+/// The maximum total number of connections for all agents of one box.
 const CONNECTIONS_MAX: usize = 1000;
 
 /// The addresses of a configuration's boxes, in ascending order. In a [`ServerWorld`](super::ServerWorld),

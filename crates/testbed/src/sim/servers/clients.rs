@@ -1,4 +1,4 @@
-//! Simulated clients of servers and agents, driven by the test.
+//! Simulated clients, which connect to servers and agents and are driven by the test.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -25,16 +25,17 @@ impl Visitor {
     }
 }
 
-/// Clients. An agent's client runs on a machine. Each server's number also identifies its machine, where a
-/// client can reach the server's loopback addresses. [`ServerWorld::add_machine`] adds more machines.
+/// Clients. A client that connects to an agent runs on a machine, which is identified by a number. Each
+/// server's number also identifies its machine, and a client on that machine can reach the server's loopback
+/// addresses. [`ServerWorld::add_machine`] adds more machines.
 impl ServerWorld {
     /// Adds a machine without a server, and returns the number by which network faults identify it.
     pub fn add_machine(&mut self, ip: IpAddr) -> u16 {
         self.ports.add_machine(ip)
     }
 
-    /// Connects a client to the master port or the link port of server `id`. Network faults do not affect
-    /// such a connection.
+    /// Connects a client to server `id`, either at its port for masters or at its port for other servers.
+    /// Network faults do not affect such a connection.
     pub fn connect(&mut self, id: u16, port_kind: PortKind) -> Visitor {
         let holder = self.host(id).holder(id);
         let visitor = self.network.visit(holder, port_kind);
@@ -53,7 +54,7 @@ impl ServerWorld {
         Visitor(self.network.dial_address(from, ip, (target, to), self.now).connection)
     }
 
-    /// Sends `bytes` from a client as soon as there is room.
+    /// Sends `bytes` from a client as soon as there is space in the connection's send buffer.
     pub fn send(&mut self, visitor: Visitor, bytes: &[u8]) {
         if let Some(end) = self.network.end_mut(visitor.own_end()) {
             end.outbox.extend_from_slice(bytes);
@@ -83,7 +84,8 @@ impl ServerWorld {
         }
     }
 
-    /// The clients that have received data since the last call, or whose connection was opened or closed.
+    /// The clients that, since the last call, have received data or have had their connection opened or
+    /// closed.
     pub fn take_visited(&mut self) -> BTreeSet<Visitor> {
         std::mem::take(&mut self.visited)
     }

@@ -18,7 +18,7 @@ use super::ports::{Accepts, Owner, Port};
 /// The settings of the simulated datagrams.
 #[derive(Clone, Copy, Debug)]
 pub struct Datagrams {
-    /// The delay of each datagram. A variable delay causes reordering.
+    /// The distribution from which each datagram's delay is drawn. A variable delay causes reordering.
     pub delay: Delay,
     /// The probability that a datagram is lost.
     pub loss: Probability,
@@ -77,7 +77,7 @@ impl Inbox {
     }
 }
 
-/// Clients.
+/// Methods that simulated clients use.
 impl ServerWorld {
     /// Changes the settings for datagrams sent from now on.
     pub fn set_datagrams(&mut self, settings: Datagrams) {

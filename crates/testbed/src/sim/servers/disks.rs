@@ -1,9 +1,9 @@
 //! The disks of simulated machines. As on a real server, pending requests form a batch that runs in the
 //! background. The writes of a batch are durable once it completes.
 //!
-//! A crash loses the incomplete batches. With torn writes, a prefix of them may survive. Disk corruption and
-//! disk errors are not simulated here, only in the `World` of `ovid_sim`, which runs agents without their
-//! servers.
+//! A crash loses the incomplete batches. If torn writes are enabled, a prefix of their requests may survive.
+//! Disk corruption and disk errors are not simulated here. They are simulated only in the `World` of
+//! `ovid_sim`, which runs agents without their servers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) struct Disks {
     /// How long a batch takes.
     syncing: Delay,
     torn: bool,
-    /// The contents of each log's folder, by machine and name.
+    /// The contents of each on-disk log, by machine number and log name.
     folders: BTreeMap<(u16, String), Contents>,
     /// The disk state of each running server.
     work: BTreeMap<u16, DiskWork>,
@@ -75,8 +75,8 @@ impl Default for Disks {
 }
 
 impl Disks {
-    /// Discards the pending requests of a crashed process. With torn writes, a random prefix of them is
-    /// applied first.
+    /// Discards the pending requests of a crashed process. If torn writes are enabled, a random prefix of
+    /// these requests is executed before the rest is discarded.
     pub(super) fn crash(&mut self, id: u16, rng: &mut Rng) {
         let Some(mut work) = self.work.remove(&id) else { return };
         let kept = if self.torn { rng.index(work.requests.len() + 1) } else { 0 };
@@ -138,8 +138,9 @@ impl Disks {
 }
 
 impl Store {
-    /// Executes a read. Returns `None` for `EndRows`, and for a later part of a snapshot read that was never
-    /// started.
+    /// Executes a read. Returns `None` if there is nothing to respond with: for `EndRows`, which ends the
+    /// reading of a snapshot, and for a request for a later part of a snapshot whose part 0 was never
+    /// requested.
     fn read(&mut self, contents: &Contents, read: &Read) -> Option<Found> {
         match *read {
             Read::Look(ref scan) => Some(contents.scan(scan)),

@@ -29,12 +29,13 @@ pub(super) enum Holder {
     Server { server: u16, incarnation: u32 },
     /// A client on the given machine, driven by the test.
     Client { machine: u16 },
-    /// A master, or an unknown process at the link port. Network faults do not affect it.
+    /// A master (a client that sends commands), or an unknown process that connects to the port for other
+    /// servers. Network faults do not affect it.
     Visitor,
 }
 
 impl Holder {
-    /// The server, in any incarnation; `None` for a client.
+    /// The number of the server that holds the end, whatever its incarnation; `None` for a client.
     pub(super) fn server(self) -> Option<u16> {
         match self {
             Self::Server { server, .. } => Some(server),
@@ -62,7 +63,8 @@ pub(super) enum Phase {
     Backlog,
     /// A process holds this end.
     Open,
-    /// The process has closed this end or has exited. The machine still responds.
+    /// The process has closed this end or has exited. Its machine still responds to incoming data, with a
+    /// reset.
     Closed,
     /// The machine has disappeared.
     Vanished,
@@ -71,11 +73,11 @@ pub(super) enum Phase {
 /// What a server uses a connection for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A connection of the server itself: a link or a master.
+    /// A connection of the server itself and not of an agent: to another server or to a master.
     Server(PortKind),
     /// An agent's connection, with the port that accepted it, or `None` if the agent dialled.
     Agent(Option<ListenerId>),
-    /// One HTTP request to this port of an agent.
+    /// A connection that carries one HTTP request to the given port of an agent.
     Http(ListenerId),
 }
 
@@ -112,13 +114,14 @@ pub(super) enum Listener {
 #[derive(Debug)]
 pub(super) struct End {
     pub(super) holder: Holder,
-    /// The server's id for this end, once it has one.
+    /// The id by which the server knows this connection, once it has assigned one.
     pub(super) conn: ConnId,
     pub(super) purpose: Purpose,
     pub(super) phase: Phase,
     /// The data in flight to this end.
     pub(super) incoming: Pipe,
-    /// The data that a client, a saboteur or an HTTP port has yet to send.
+    /// Data that has yet to be sent: a client's writes, an HTTP response, or server output that a test has
+    /// rewritten with a `Saboteur`.
     pub(super) outbox: BytesMut,
     /// Whether to half-close the connection once the outbox is empty.
     pub(super) finishing: bool,
@@ -126,7 +129,8 @@ pub(super) struct End {
     pub(super) finished: bool,
     /// Whether a read is scheduled.
     pub(super) read_scheduled: bool,
-    /// Line splitters for the data that the process reads and writes, used for recording and sabotage.
+    /// Line splitters for the data that the process reads and writes. The lines are recorded, or passed to a
+    /// `Saboteur`.
     pub(super) taps: [LineCutter; 2],
 }
 

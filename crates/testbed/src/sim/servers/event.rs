@@ -27,9 +27,9 @@ pub(super) enum Event {
     },
     /// The next segment in flight to this end arrives.
     Arrive(EndId),
-    /// The holder of this end continues reading.
+    /// The process that owns this connection end continues reading.
     Read(EndId),
-    /// The holder of this end has room to write again.
+    /// The process that owns this connection end can write again, because its send buffer has space.
     Flush(EndId),
     /// A datagram arrives.
     Datagram { datagram: u64 },

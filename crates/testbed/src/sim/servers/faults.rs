@@ -11,8 +11,8 @@ use super::ServerWorld;
 
 /// The probability that a step injects a fault, in percent. Each run picks one of these values.
 const PER_STEP_PERCENT: [u32; 3] = [4, 12, 40];
-/// The fraction of crashes that are triggered by a master's `crash` command, in the failure model where the
-/// machine survives.
+/// The fraction of crashes that are triggered by sending the server a `crash` command instead of killing it.
+/// This applies only to `FailureModel::Rst`, in which the machine survives a crash.
 const BY_COMMAND: Probability = Probability::percent(30);
 /// The maximum duration of a fault, in milliseconds. Each run picks one of these values.
 const LONGEST_MS: [u64; 3] = [200, 1000, 3000];
@@ -73,8 +73,9 @@ impl ServerFaults {
         !due.is_empty()
     }
 
-    /// Ends all faults. Servers with a pending `crash` command restart immediately. If the plan includes
-    /// crashes, one server may stay down permanently.
+    /// Ends all faults. A server that has been sent a `crash` command but has not crashed yet will restart as
+    /// soon as it does. As an exception, if the plan includes crashes, one server may be left down
+    /// permanently.
     pub fn heal(&mut self, world: &mut ServerWorld) {
         let mut rng = self.rng.fork();
         for (at, _) in &mut self.repairs {
@@ -101,7 +102,7 @@ impl ServerFaults {
         }
     }
 
-    /// Injects a fault with a certain probability. Returns the server to which the caller should send a
+    /// Injects a fault with the probability `per_step`. Returns the server to which the caller should send a
     /// `crash` command, if any.
     pub fn step(&mut self, world: &mut ServerWorld) -> Option<u16> {
         // Each step has its own random stream, so that the draws of one step do not affect the next.
@@ -110,7 +111,7 @@ impl ServerFaults {
             return None;
         }
         // Pick from all kinds and filter afterwards. Excluding one kind then leaves the other faults
-        // unchanged, which shrinking relies on.
+        // unchanged, which is needed to shrink a failing run.
         let kind = *rng.pick(&self.kinds).filter(|kind| self.wanted.contains(kind))?;
         let lasts = rng.duration(Duration::from_millis(5), self.longest);
         let until = world.now() + lasts;

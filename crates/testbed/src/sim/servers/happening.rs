@@ -67,8 +67,8 @@ pub enum Seen {
         line: Bytes,
     },
     /// An event from the server's own trace ([`Settings::tracing`](ovid_server::server::Settings::tracing)).
-    /// For a server that writes a trace, the lines on its link and master connections are not recorded
-    /// separately.
+    /// Such a trace already has the lines that the server exchanges with peers and masters, so they are not
+    /// also recorded as `Read` and `Wrote`.
     Traced(What),
     /// A partition began.
     Parted {

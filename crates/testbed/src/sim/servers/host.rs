@@ -19,8 +19,8 @@ pub(super) struct Host {
     pub(super) frozen: bool,
     /// The server's connections, by its own connection ids.
     pub(super) ends: BTreeMap<ConnId, EndId>,
-    /// The connections waiting to be accepted, oldest first, because the process is frozen or an HTTP port is
-    /// at its limit.
+    /// The connections that are waiting to be accepted, oldest first. They wait because the process is frozen
+    /// or an HTTP port is at its connection limit.
     pub(super) backlog: BTreeSet<EndId>,
     /// The dials that completed while the process was frozen, and whether each succeeded.
     pub(super) late_dials: Vec<(ConnId, bool)>,
@@ -31,18 +31,20 @@ pub(super) struct Host {
     pub(super) http_ports: BTreeMap<ListenerId, HttpPort>,
     /// The connections at the HTTP ports.
     pub(super) http: BTreeMap<EndId, HttpConnection>,
-    /// The masters and agents' clients from which the server has paused reading.
+    /// The client connections (of the server or of its agents) from which the server has paused reading.
     pub(super) waiting: BTreeSet<ConnId>,
     /// The time for which the server's timer is set.
     pub(super) armed: Option<Time>,
-    /// The links that were up after the last turn, keyed by the server's own peer ids. Each has its
-    /// connection end and the server at the other end.
+    /// The links that were up after the last turn (event loop iteration), keyed by the id that the server
+    /// uses for each peer. Each value is the link's connection end and the number of the server at the other
+    /// end.
     pub(super) links: BTreeMap<ServerId, (EndId, u16)>,
     /// Why each connection failed, kept until its link is recorded as down.
     pub(super) failures: BTreeMap<EndId, &'static str>,
     /// Whether the server writes its own trace.
     pub(super) traces: bool,
-    /// An internal master connection that takes no time, for `ServerWorld::ask_inside`.
+    /// An internal connection for commands, used by `ServerWorld::ask_inside`. It bypasses the network, so it
+    /// has no delay.
     console: ConnId,
 }
 

@@ -1,5 +1,5 @@
-//! Simulated HTTP between clients and agents. The world plays the host's role: it validates requests,
-//! enforces limits, and sends the agents' responses.
+//! Simulated HTTP between clients and agents. The simulated world takes the place of a real server's HTTP
+//! layer: it validates requests, enforces limits, and sends the agents' responses.
 //!
 //! Each request has its own connection over the simulated streams, subject to all their faults. Requests and
 //! responses are not in HTTP syntax. They are length-prefixed frames: a JSON head followed by the body.
@@ -35,7 +35,7 @@ pub(super) struct HttpConnection {
     cutter: LengthCutter,
     /// The request's head, while its body has not yet arrived.
     head: Option<HttpRequest>,
-    /// The request's id, until its response is complete.
+    /// The request's id. It is cleared once the response is complete.
     exchange: Option<Exchange>,
     /// The deadline for starting the response.
     deadline: Option<Time>,
@@ -57,7 +57,7 @@ impl Default for Reply {
     }
 }
 
-/// Clients.
+/// The client side of HTTP.
 impl ServerWorld {
     /// Sends an HTTP request from a client on `machine` to an agent's port. Cancel it with
     /// [`ServerWorld::hang_up`].
@@ -102,7 +102,7 @@ impl ServerWorld {
     }
 }
 
-/// Servers.
+/// The server side of HTTP.
 impl ServerWorld {
     /// Accepts a connection at an HTTP port, or puts it in the backlog if the port is at its connection
     /// limit.
@@ -253,7 +253,7 @@ impl ServerWorld {
         if let Some(exchange) = connection.exchange {
             self.input(id, |server, now| server.http_closed(exchange, now));
         }
-        // There is now room for a connection from the backlog.
+        // The port is now below its connection limit, so accept a connection from the backlog.
         let waits = |end: &&EndId| {
             let purpose = self.network.end(**end).map(|state| state.purpose);
             purpose == Some(Purpose::Http(connection.listener))

@@ -39,7 +39,7 @@ pub fn lab(n: u16, tune: impl Fn(&mut LabSettings) + 'static) -> Maker {
 }
 
 /// Returns a factory for a lab's `n` servers that communicate through an overlay. `tune` may change each
-/// server's settings. A starting server uses all others as contact nodes, beginning with server 0.
+/// server's settings. When a server starts, it uses all others as contact nodes, beginning with server 0.
 ///
 /// # Panics
 /// If a server's id and `n` do not form a valid grid.
@@ -71,7 +71,8 @@ pub(super) fn settings(roster: Roster) -> LabSettings {
         queue_bytes_max: 64 << 20,
         strangers_max: 256,
     };
-    // The limit allows eight masters plus the internal one for `ServerWorld::ask_inside`.
+    // `masters_max` allows eight masters (clients that send commands), plus the internal one for
+    // `ServerWorld::ask_inside`.
     let server = Settings {
         links,
         reply_framing: ReplyFraming::Newline,

@@ -2,9 +2,9 @@
 //! only by number. Whether a process is frozen or wants to read is tracked in `host.rs`.
 //!
 //! It models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
-//! retransmitted. An unanswered connection attempt is retried after 1, 3, 7 ... seconds. A machine responds
-//! with a reset on behalf of a process that has exited, while a machine that has disappeared does not
-//! respond.
+//! retransmitted. An unanswered connection attempt is retried 1, 3, 7 ... seconds after it began. A machine
+//! responds with a reset on behalf of a process that has exited, while a machine that has disappeared does
+//! not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -110,7 +110,7 @@ impl Network {
     }
 
     /// Handles a connection attempt that is due to arrive at the machine `target`. This is called even if a
-    /// fault blocks the attempt.
+    /// fault blocks the attempt, in which case it schedules a retry.
     pub(super) fn connect_attempt(&mut self, connection: u64, target: u16, listener: Listener, now: Time) {
         let (name, Some(attempt)) = (EndId { connection, side: 0 }, self.connections.get_mut(&connection))
         else {
@@ -139,8 +139,8 @@ impl Network {
         }
     }
 
-    /// Delivers the listener's SYN-ACK to the dialler's machine, which can then send. Returns the dialler, or
-    /// `None` if the response is blocked or the dialler has given up.
+    /// Delivers the listener's SYN-ACK to the dialler's machine, which can then start sending data. Returns
+    /// the dialler, or `None` if the response is blocked or the dialler has given up.
     pub(super) fn answer(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
         let dialler = self.answer_arrives(connection, now)?;
         let name = EndId { connection, side: 0 };
@@ -168,7 +168,8 @@ impl Network {
         Some(dialler)
     }
 
-    /// Schedules a read by the holder of `name` at `at`, unless one is already scheduled.
+    /// Schedules a read at time `at` by the process that owns the connection end `name`, unless a read is
+    /// already scheduled.
     pub(super) fn schedule_read(&mut self, name: EndId, at: Time) {
         if let Some(end) = self.end_mut(name)
             && !std::mem::replace(&mut end.read_scheduled, true)
@@ -237,7 +238,7 @@ impl Network {
     }
 
     /// The number of bytes that the holder of `end` can write now. If that is 0, the holder is notified when
-    /// there is room.
+    /// it can write again.
     pub(super) fn room(&mut self, end: EndId, now: Time) -> usize {
         let capacity = self.streams.pipe_bytes;
         let spuriously_full = self.rng.chance(self.streams.short_writes);
@@ -274,21 +275,23 @@ impl Network {
         self.forget_if_over(end.connection);
     }
 
-    /// Makes the machine of `server`, which held `ends`, disappear. Its peers are not notified, and data in
-    /// flight is lost.
+    /// Makes the machine of `server` disappear, together with its connection ends, `ends`. Its peers are not
+    /// notified, and data in flight is lost.
     pub(super) fn vanish(&mut self, server: u16, ends: &[EndId], now: Time) {
         self.vanished.insert(server);
         for name in ends {
             let Some(connection) = self.connections.get_mut(&name.connection) else { continue };
             let gone = &mut connection.ends[name.side];
             gone.phase = Phase::Vanished;
-            // Peers that are blocked on a full window keep probing it, as TCP does.
+            // Let peers that are blocked on a full window write again. This stands in for TCP's window
+            // probes.
             gone.incoming.lose_arrived();
             if std::mem::take(&mut gone.incoming.writer_waits) {
                 self.schedule.push(now, Event::Flush(name.other()));
             }
             let other = &mut connection.ends[1 - name.side];
-            // A broken connection has resets in flight. They originate in the network, so they still arrive.
+            // Drop the data in flight, except on a broken connection. Its resets originate in the network and
+            // not on this machine, so they still arrive.
             if !connection.broken {
                 other.incoming.lose_after(Time::ZERO);
             }
@@ -312,8 +315,8 @@ impl Network {
         self.partitions.insert(id, pairs.collect());
     }
 
-    /// Heals a partition, after which blocked data is retransmitted with a delay. Returns the first server
-    /// whose data was blocked.
+    /// Heals a partition, after which blocked data is retransmitted with a delay. Returns the lowest-numbered
+    /// server whose outgoing data the partition blocked.
     pub(super) fn heal(&mut self, id: u64, now: Time) -> Option<u16> {
         let pairs = self.partitions.remove(&id)?;
         self.release(now);
@@ -414,8 +417,8 @@ impl Network {
         self.partitions.values().any(|pairs| pairs.contains(&(from, to)))
     }
 
-    /// Retransmits data that is no longer blocked. TCP backs off exponentially, so the next retransmission
-    /// happens within a period as long as the outage.
+    /// Retransmits data that is no longer blocked. TCP backs off exponentially, so the wait for the next
+    /// retransmission is random and may be as long as the outage was.
     fn release(&mut self, now: Time) {
         let names: Vec<EndId> = self
             .connections

@@ -57,7 +57,7 @@ pub(super) struct Pipe {
     /// Nothing arrives before this time, because the stream is stalled or the sender's machine is waiting to
     /// retransmit.
     pub(super) not_before: Time,
-    /// When a fault began to block all data.
+    /// The time at which a fault began to block all data, if one is blocking it.
     pub(super) held_since: Option<Time>,
     /// Whether the next arrival is scheduled.
     pub(super) scheduled: bool,
@@ -133,7 +133,7 @@ impl Pipe {
         self.ending
     }
 
-    /// The free room in a pipe of `capacity` bytes.
+    /// The free space in this pipe, in bytes, if its total size is `capacity`.
     pub(super) fn room(&self, capacity: usize) -> usize {
         capacity.saturating_sub(self.bytes + self.unacknowledged)
     }
@@ -154,7 +154,8 @@ impl Pipe {
         self.arrived.clear();
     }
 
-    /// Drops everything. Returns whether there was any segment to which a machine would respond with a reset.
+    /// Drops all data, whether in flight or unread. Returns whether any of the segments in flight would have
+    /// made the receiving machine respond with a reset.
     pub(super) fn lose_all(&mut self) -> bool {
         let lost = self.in_flight.drain(..).fold(false, |lost, (_, segment)| {
             lost || matches!(segment, Segment::Bytes(_) | Segment::HandshakeDone)

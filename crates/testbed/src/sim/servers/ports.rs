@@ -1,7 +1,7 @@
 //! The addresses of a world's machines, and the ports that agents and clients have opened on them.
 //!
-//! Servers with the same IP address share a machine, like a lab's servers on loopback. Each machine has its
-//! own loopback addresses.
+//! Servers with the same IP address share a machine, as the servers of a lab do, which all listen on
+//! loopback. Each machine has its own loopback addresses.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -53,7 +53,7 @@ pub(super) struct Port {
 pub(super) struct Ports {
     /// Each machine's address, by machine number. The servers' machines come first.
     machines: Vec<IpAddr>,
-    /// The servers' link addresses.
+    /// The addresses at which the servers listen for other servers.
     links: Vec<SocketAddr>,
     open: Vec<Port>,
 }
@@ -164,8 +164,8 @@ impl Ports {
         if to.is_loopback() { to } else { self.ip(from) }
     }
 
-    /// The server that accepts connections from the machine `from` at `to`, and the purpose of those
-    /// connections.
+    /// Finds the server that would accept a connection from the machine `from` to the address `to`. Also
+    /// returns the purpose of such a connection.
     pub(super) fn acceptor(&self, from: u16, to: SocketAddr) -> Option<(u16, Purpose)> {
         let port =
             self.open.iter().find(|port| !port.accepts.is_for_datagrams() && self.reaches(from, to, port));

@@ -35,7 +35,7 @@ impl ServerWorld {
         self.digest.bytes(bytes);
     }
 
-    /// Records the lines that are completed by `bytes`.
+    /// Records each line that `bytes` completes on the connection end `end`.
     pub(super) fn tap(&mut self, id: u16, end: EndId, direction: Direction, bytes: &[u8]) {
         let Some(happenings) = &mut self.happenings else { return };
         let other = self.network.end(end.other()).and_then(|other| other.holder.server());
@@ -62,7 +62,7 @@ impl ServerWorld {
         }
     }
 
-    /// Labels a connection in the server's own trace, with the same label at both ends.
+    /// Gives a connection a label for the server's own trace. The servers at both ends get the same label.
     pub(super) fn label(&mut self, id: u16, conn: ConnId) {
         if let Some(host) = self.hosts.get_mut(&id).filter(|host| host.traces)
             && let Some(end) = host.ends.get(&conn)
@@ -71,8 +71,8 @@ impl ServerWorld {
         }
     }
 
-    /// Records the new events in a server's own trace, and returns whether there were any. Peer addresses are
-    /// replaced with server numbers, which this world uses everywhere.
+    /// Copies the new events from a server's own trace into the world's record, and returns whether there
+    /// were any. Peer addresses are replaced with server numbers, which this world uses everywhere.
     pub(super) fn record_trace(&mut self, id: u16) -> bool {
         let mut any = false;
         while let Some(event) = self.hosts.get_mut(&id).and_then(|host| host.server.next_event()) {
@@ -113,8 +113,8 @@ impl ServerWorld {
         {
             return;
         }
-        // A server's own id for a peer equals the peer's server number only in a lab, so identify the peer by
-        // the holder of the other end.
+        // The id that a server uses for a peer equals the peer's server number only for lab servers. So
+        // identify the peer by looking up who holds the other end of the connection.
         let network = &self.network;
         let holder = |end: EndId| match network.end(end.other()).map(|it| it.holder) {
             Some(Holder::Server { server, incarnation }) => Some((server, incarnation)),

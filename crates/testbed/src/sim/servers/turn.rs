@@ -1,6 +1,6 @@
 //! The event loop of a simulated server: accepting, reading, writing and timers. A *turn* handles one input,
-//! all its outputs, and then any timeouts that are due. The `actions` module executes the servers' requests
-//! to their host.
+//! all its outputs, and then any timeouts that are due. The I/O actions that a server requests are executed
+//! in the `actions` module.
 
 use ovid_agent::rng::Probability;
 use ovid_agent::time::Time;
@@ -15,7 +15,8 @@ use super::ports::{Accepts, Owner};
 use super::records::Direction;
 use super::{ServerWorld, Visitor};
 
-/// The probability that a write uses all available room.
+/// The probability that a write takes as many bytes as fit in the send buffer. Otherwise it takes a random
+/// number of them.
 const WHOLE_WRITES: Probability = Probability::percent(50);
 
 impl ServerWorld {
@@ -76,7 +77,8 @@ impl ServerWorld {
         }
     }
 
-    /// Resumes a frozen server, which handles everything that has arrived in a single turn.
+    /// Resumes a frozen server. In a single turn, the server handles everything that arrived while it was
+    /// frozen.
     pub(super) fn thaw(&mut self, id: u16) {
         let host = self.host_mut(id);
         let (dials, backlog) = (std::mem::take(&mut host.late_dials), std::mem::take(&mut host.backlog));
@@ -108,7 +110,8 @@ impl ServerWorld {
         }
     }
 
-    /// Writes the pending data of a client, a saboteur or an HTTP port.
+    /// Writes the data in the outbox of `end`: a client's writes, an HTTP response, or server output that a
+    /// test has rewritten with a `Saboteur`.
     pub(super) fn flush_outbox(&mut self, end: EndId) {
         if self.network.end(end).is_some_and(|state| state.phase == Phase::Dialling) {
             return;
@@ -187,7 +190,8 @@ impl ServerWorld {
     fn timer(&mut self, id: u16, incarnation: u32) {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        // The timer is stale if an earlier one has replaced it.
+        // Ignore a stale timer event. A timer becomes stale when it is replaced by one with an earlier
+        // deadline.
         if host.incarnation == incarnation && host.armed.is_some_and(|armed| armed <= now) {
             host.armed = None;
             if !host.frozen {
@@ -289,7 +293,8 @@ impl ServerWorld {
         }
     }
 
-    /// Flushes each agent connection that has new output, once, with everything that this turn has queued.
+    /// Flushes each agent connection that has new output. Each is flushed only once, so that everything
+    /// queued in this turn is written together.
     fn flush_outside(&mut self, id: u16) {
         let touched = self.hosts.get(&id).map_or(0, |host| host.server.touched_outside());
         for _ in 0..touched {
@@ -380,7 +385,7 @@ impl ServerWorld {
         }
     }
 
-    /// Writes as much of the send queue of `conn` as there is room for.
+    /// Writes as much of the send queue of `conn` as fits in the connection's send buffer.
     pub(super) fn flush(&mut self, id: u16, conn: ConnId) {
         let Some(end) = self.hosts.get(&id).and_then(|host| host.ends.get(&conn)).copied() else { return };
         let Some(state) = self.network.end(end).filter(|state| state.phase == Phase::Open) else { return };
@@ -405,7 +410,7 @@ impl ServerWorld {
         }
     }
 
-    /// Passes all of the server's output on `conn` through the saboteur.
+    /// Passes all of the server's output on `conn` through the `Saboteur`, a test hook that may rewrite it.
     fn flush_sabotaged(&mut self, id: u16, conn: ConnId, end: EndId, port_kind: PortKind) {
         let (Some(saboteur), Some(host)) = (&mut self.saboteur, self.hosts.get_mut(&id)) else { return };
         let mut out = Vec::new();

@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 use crate::cli::sim::batch;
 use crate::cli::sim::units::Done;
 
-/// One measurement: the host, the number of nodes and the seed, written as `world:10000:1` on the command
-/// line.
+/// One measurement: the simulator (`host`), the number of nodes and the seed. On the command line, it is
+/// written like `world:10000:1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::cli::sim) struct Measure {
     host: Host,
@@ -27,7 +27,7 @@ pub(in crate::cli::sim) struct Measure {
     seed: u64,
 }
 
-/// The host that runs the overlay protocol.
+/// The simulator that runs the overlay protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Host {
     /// The simulated world, with the same agents as in real servers.

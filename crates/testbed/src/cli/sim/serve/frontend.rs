@@ -1,4 +1,5 @@
-//! The agent that owns the HTTP port. It forwards requests to the main thread and sends the responses.
+//! The agent that owns the HTTP port of `ovid sim --serve`. It forwards requests to the main thread, and
+//! sends that thread's responses to the clients.
 
 use std::net::SocketAddr;
 
@@ -18,7 +19,7 @@ pub(super) enum FrontendEvent {
 
 pub(super) struct Frontend {
     at: SocketAddr,
-    /// Whether to fall back to any free port if this one is in use.
+    /// Whether to fall back to any free port if the port of `at` is in use.
     may_fall_back: bool,
     events: Sender<FrontendEvent>,
     responses: Vec<(Exchange, HttpResponse)>,

@@ -10,11 +10,12 @@ use ovid_agent::HttpRequest;
 use ovid_sim::stepping::Edit;
 use ovid_sim::{Carrier, FailureModel, Fault, Plan, Scenario, parse_faults, validate};
 
-/// Larger runs are slow, and impractical to step through.
+/// The size limits of a run. Larger runs are slow, and impractical to step through.
 const SERVERS_MAX: u32 = 50;
 const STEPS_MAX: u64 = 200;
-/// The longest delay that the simulator's own faults cause (see `Severity`). Services rely on this bound:
-/// some declare a server dead after a few seconds of silence.
+/// The longest delay that the user may choose. It equals the longest delay that the simulator's own faults
+/// cause (see `Severity`). Services rely on this bound: some declare a server dead after a few seconds of
+/// silence.
 pub(super) const DELAY_MS_MAX: u64 = 1_000;
 
 /// Applies the request's parameters to the default plan.
@@ -85,7 +86,8 @@ pub(super) struct Permitted {
 impl Permitted {
     pub(super) fn of(scenario: &dyn Scenario, carrier: Carrier) -> Self {
         let faults = scenario.faults(carrier);
-        // On a stream, a drop breaks the link and a delay stalls it. A delayed datagram is reordered.
+        // On a stream, dropping a message breaks the link and delaying one stalls it. With datagrams, the
+        // same edits amount to loss and reordering.
         let (drop, delay) = match carrier {
             Carrier::Stream => (Fault::Break, Fault::Stall),
             Carrier::Datagram => (Fault::Loss, Fault::Reorder),

@@ -1,5 +1,5 @@
-//! Tests of a key-value store that a single configuration entry places on several simulated boxes (servers
-//! that host agents).
+//! Tests of a key-value store that is described by a single configuration entry but runs on several simulated
+//! boxes (servers that host agents).
 
 use std::time::Duration;
 
@@ -94,8 +94,8 @@ fn individually_configured_stores_keep_their_keys_when_merged_into_one_entry() {
     check_all(&mut world, 3, "store@4");
 }
 
-/// A configuration with a store that has `fields`, and three boxes that exist even if the store does not use
-/// them.
+/// A configuration with one store, whose entry consists of `fields`, and three boxes. The boxes have their
+/// own entries, so they exist even if the store does not use them.
 fn store(fields: &str) -> String {
     let boxes = [1, 2, 3].map(|port| format!(r#""b{port}": {{"type": "box", "box": "@{port}"}}"#)).join(", ");
     format!(r#"{{"store": {{"type": "kvs", {fields}}}, {boxes}}}"#).replace('@', "127.0.0.1:")

@@ -1,12 +1,13 @@
 //! Reliable FIFO broadcast: each node's messages reach all connected nodes, in the order in which they were
 //! sent.
 //!
-//! **Problem.** Plumtree delivers each message at most once, but not in order. It loses messages if a link
-//! breaks during a transfer, or if a node is partitioned for longer than announcements are repeated.
+//! **Problem.** Plumtree, the underlying broadcast protocol, delivers each message at most once, but not in
+//! order. It loses messages if a link breaks during a transfer, or if a node is partitioned and misses the
+//! messages' announcements.
 //!
-//! **State.** For each source and *incarnation* (one run of the source between restarts): the next sequence
-//! number to deliver, a buffer of out-of-order messages, and the progress of repairing the gap before them.
-//! The Plumtree layer caches recent messages for nodes that miss them.
+//! **State.** For each source (sending node) and *incarnation* (one run of the source between restarts): the
+//! next sequence number to deliver, a buffer of out-of-order messages, and the progress of repairing the gap
+//! before them. The Plumtree layer caches recent messages for nodes that miss them.
 //!
 //! **Messages.** Plumtree's messages, plus:
 //! - `Highest` carries *watermarks*: the latest message that the sender has received from each source. It is
@@ -20,11 +21,11 @@
 //! - Plumtree gets [`BroadcastOptions::repair_delay`] to fill a gap. After that, the node queries its
 //!   neighbours in turn, starting with a neighbour that is known to be ahead. Messages still missing after
 //!   [`BroadcastOptions::gap_timeout`] are skipped and counted.
-//! - After a partition heals, each node therefore receives the other side's messages as long as they are
-//!   still cached. Nodes notify their neighbours when they have caught up.
+//! - After a partition heals, each node therefore receives the other side's messages provided that these are
+//!   still cached. A node that has caught up tells its neighbours, so that they can catch up too.
 //! - A new node does not receive messages sent before its first link came up. Watermarks and cached messages
-//!   carry an age, which lets the node skip older messages. It receives all later messages, even from sources
-//!   that it discovers only afterwards.
+//!   carry an age, which lets the node skip older messages. The node receives all later messages, even from
+//!   sources that it discovers only afterwards.
 //! - A message is never delivered to its own source.
 //!
 //! All queues are bounded. Nodes are trusted not to impersonate each other: forged messages can stop delivery
@@ -66,8 +67,8 @@ pub struct Broadcast<I> {
     own_sent_at: Time,
     /// When the first link came up.
     linked_at: Option<Time>,
-    /// The sources whose messages this node has received without forwarding them, so that its neighbours do
-    /// not know. Their watermarks are sent at `progress_at`.
+    /// The sources whose messages this node has received without forwarding them, so its neighbours may not
+    /// know that these messages exist. The watermarks of these sources are sent at `progress_at`.
     progressed: BTreeSet<I>,
     progress_at: Option<Time>,
     events: VecDeque<OverlayEvent<I>>,
@@ -100,7 +101,7 @@ pub struct Delivered<I> {
     pub payload: Bytes,
 }
 
-/// Why a message was not sent. The state is unchanged.
+/// Why a message was not sent. A refused message leaves the node's state unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Refused {
     #[error("the message has {bytes} bytes, but the limit is {bytes_max}")]
@@ -186,8 +187,8 @@ impl<I: Id> Broadcast<I> {
         self.linked_at.get_or_insert(now);
         self.tree.link_up(peer);
         self.push_event(OverlayEvent::LinkUp(peer));
-        // Watermarks are sent first on a new link, so that a new node knows where each stream starts before
-        // it receives a broadcast.
+        // Watermarks are sent first on a new link, so that a new node learns where to start in each source's
+        // sequence before it receives a broadcast.
         let own =
             Some(Watermark { id: self.own, age: now.since(self.own_sent_at) }).filter(|own| own.id.seq > 0);
         let watermarks: Vec<Watermark<I>> = own.into_iter().chain(self.streams.watermarks(now)).collect();
@@ -241,7 +242,7 @@ impl<I: Id> Broadcast<I> {
 
     fn on_arrival(&mut self, now: Time, from: I, arrival: Arrival<I, Blob>) {
         let Arrival { id, payload: Blob(payload), fresh } = arrival;
-        // Messages from an earlier incarnation of this node may still be in flight.
+        // Ignore this node's own messages. Those from an earlier incarnation may still be in flight.
         if id.source == self.own.source {
             return;
         }
@@ -290,8 +291,9 @@ fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts
     queue.push_back(event);
 }
 
-/// An offset added to every timestamp, so that times before the host started can be represented. Other nodes'
-/// messages and table entries may be older than this host. The offset exceeds any age that can be encoded.
+/// An offset added to every timestamp, so that times before this process started can be represented. This is
+/// needed because other nodes' messages and server table entries may be older than this process. The offset
+/// exceeds any age that can be encoded.
 pub(super) const TIME_OFFSET: Duration = Duration::from_secs(50 * 24 * 60 * 60);
 
 /// The maximum number of queued events.

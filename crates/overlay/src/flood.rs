@@ -7,8 +7,8 @@
 //!
 //! **Messages.** A payload with its id and the number of times that it has been forwarded.
 //!
-//! **Invariants.** Each node delivers a message once and forwards it once, to every neighbour except the
-//! sender.
+//! **Invariants.** Each node delivers a message once and forwards it once, to every neighbour except the one
+//! that it came from.
 //!
 //! Source: the broadcast protocol that the `HyParView` paper uses to evaluate its membership (DSN 2007,
 //! Section 5.1).

@@ -1,8 +1,9 @@
 //! A simulation scenario with a gossip-replicated counter.
 //!
-//! Each agent appends the increments that it receives to its log, and periodically gossips all the counts
-//! that it knows. The command `add` adds 1, `add 3` adds 3, and `sum` returns the total. The counter
-//! tolerates every fault: message loss, broken links, crashes and torn writes.
+//! The counter is the sum of one count per agent. Each agent appends the increments that it receives to its
+//! log, adds them to its own count, and periodically gossips all the counts that it knows. The command `add`
+//! adds 1, `add 3` adds 3, and `sum` returns the total. The counter tolerates every fault: message loss,
+//! broken links, crashes and torn writes.
 //!
 //! Source: the state-based grow-only counter (G-Counter) of Shapiro, Preguiça, Baquero and Zawirski,
 //! "Conflict-free Replicated Data Types", SSS 2011. Only the owner of a count increments it, so merging takes
@@ -34,7 +35,7 @@ pub struct Gossip {
     me: u32,
     /// All known counts, including this agent's own.
     known: BTreeMap<u32, u64>,
-    /// Requests waiting for their proposals to commit, oldest first.
+    /// The client requests whose increments have not yet been committed to the log, oldest first.
     waiting: VecDeque<Request>,
     others: u32,
     next: Time,
@@ -64,7 +65,7 @@ impl Gossip {
         Self { me: me.0, known, waiting, others, next: Time::ZERO, rng: Rng::new(seed), flaw }
     }
 
-    /// The count of `peer`, as far as this agent knows.
+    /// This agent's latest known value of the count that `peer` owns.
     fn count(&self, peer: Peer) -> u64 {
         self.known.get(&peer.0).copied().unwrap_or(0)
     }

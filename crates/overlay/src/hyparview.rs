@@ -17,8 +17,8 @@
 //!   are disjoint, have no duplicates, and never contain the node itself.
 //! - A peer becomes a neighbour ([`Effect::Up`]) only after a handshake on an open link, and stops being a
 //!   neighbour when that link goes down.
-//! - Each request has its own link and deadline. Requests to fill free slots in the active view never
-//!   outnumber the free slots.
+//! - Each request to become a neighbour has its own link and deadline. Requests to fill free slots in the
+//!   active view never outnumber the free slots.
 //! - Each message causes a bounded amount of work: surplus ids in a shuffle are ignored, and the TTL of a
 //!   random walk is capped at the configured length.
 //!
@@ -28,8 +28,9 @@
 //! **Differences from the paper.**
 //! - Requests are acknowledged and tracked.
 //! - The link to a removed neighbour is *drained*: messages that the neighbour sent before it received the
-//!   `DISCONNECT` still reach the upper layer. That layer learns of the removal when the link closes.
-//! - The memory is new, and so is the merging of *islands* (disconnected components of the overlay).
+//!   `DISCONNECT` still reach the upper layer (the protocol that runs on top of this one). That layer learns
+//!   of the removal when the link closes.
+//! - The paper has neither the memory nor the merging of *islands* (disconnected components of the overlay).
 
 mod active;
 mod demotion;
@@ -65,7 +66,8 @@ use self::shuffling::Shuffling;
 use self::views::PeerSet;
 use super::{Control, Dialect, Id, Options};
 
-/// An action for the host to perform. Effects must be applied in order.
+/// An action for the host (the code that drives this state machine) to perform. Effects must be applied in
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect<I> {
     /// Open a link, without retrying. The host reports the result with [`HyParView::link_up`] or
@@ -112,14 +114,14 @@ impl fmt::Display for Reason {
 ///
 /// The field order is tuned for simulations with many thousands of nodes, where every access is a cache miss.
 /// The fields read on each hop of a random walk come first, followed by the fields read at the end of a walk.
-/// Most of these cache lines also hold a field that [`HyParView::deadline`] reads, so one call to `deadline`
-/// fetches them together.
+/// Most of the cache lines with these fields also hold a field that [`HyParView::deadline`] reads, so one
+/// call to `deadline` loads them into the cache together.
 #[derive(Debug)]
 #[repr(C)]
 pub struct HyParView<I> {
     rng: Rng,
     effects: Effects<I>,
-    /// When the current request backoff ends.
+    /// When the current backoff between neighbour requests ends.
     requests_at: Time,
     /// The time of the next shuffle.
     shuffle_at: Time,
@@ -128,7 +130,7 @@ pub struct HyParView<I> {
     options: Arc<Options>,
     active: Active<I>,
     passive: PeerSet<I>,
-    /// Set if X-BOT link optimisation is enabled.
+    /// Set if X-BOT, which replaces slow links with faster ones, is enabled.
     optimising: Option<Box<Optimising<I>>>,
     /// When to next send keep-alives and check for silent neighbours.
     keep_alive_at: Time,
@@ -298,7 +300,8 @@ impl<I: Id> HyParView<I> {
         } else if let Some(index) = self.links.find(peer) {
             let link = self.links[index];
             let is_current = match link.stage {
-                // A link that is still connecting has no epoch, so `Closed` must refer to an older link.
+                // A link that is still connecting has no epoch (link generation) to compare. It cannot have
+                // been closed yet, so `Closed` must refer to an older link.
                 Stage::Connecting(_) => why != Why::Closed,
                 _ => link.epoch == epoch,
             };
@@ -324,7 +327,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles a one-shot message.
+    /// Handles a one-shot message, which is one that was sent without a link.
     pub fn received_one_shot(&mut self, now: Time, control: Control<I>) {
         match control {
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
@@ -333,8 +336,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Records an incoming message for the upper layer, and returns whether to deliver it. The sender must be
-    /// a neighbour, or a former neighbour whose link is still draining.
+    /// Called when a message for the upper layer arrives. Notes that the sender is alive, and returns whether
+    /// to deliver the message. The sender must be a neighbour, or a former neighbour whose link is still
+    /// draining.
     #[must_use]
     pub fn accept_payload(&mut self, now: Time, from: I) -> bool {
         if let Some(index) = self.neighbour(from) {
@@ -354,8 +358,8 @@ impl<I: Id> HyParView<I> {
         false
     }
 
-    /// Records that the upper layer is sending a message, and returns whether it may be sent. The receiver
-    /// must be a neighbour.
+    /// Called when the upper layer wants to send a message. Returns whether it may, which requires the
+    /// receiver to be a neighbour. If so, notes the send time.
     #[must_use]
     pub fn may_send(&mut self, now: Time, to: I) -> bool {
         let Some(index) = self.neighbour(to) else { return false };
@@ -465,8 +469,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles a message that only a neighbour may send, from a node that is not a neighbour. A `DISCONNECT`
-    /// makes the sender correct its active view.
+    /// Handles a message that only a neighbour may send, from a node that is not a neighbour. Replies with
+    /// `DISCONNECT`, so that the sender corrects its active view.
     fn reject_non_neighbour(&mut self, now: Time, index: usize) {
         self.ignore();
         if self.links[index].stage == Stage::Incoming {

@@ -30,7 +30,7 @@ impl<I: Id> Encoding<I> for AsId {
     }
 }
 
-/// Encodes up to `MAX` ids without a length prefix. The list extends to the end of the message.
+/// Encodes a list of up to `MAX` ids. It has no length prefix, and extends to the end of the message.
 pub(crate) struct IdsToEnd<const MAX: usize>;
 
 impl<I: Id, const MAX: usize> Encoding<Box<[I]>> for IdsToEnd<MAX> {

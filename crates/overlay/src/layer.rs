@@ -20,12 +20,14 @@ pub trait Layer<I: Id> {
         None
     }
 
-    /// The next event for the application. The caller drains all events after each input.
+    /// Takes the next event for the application. After each input, the caller repeats this until it returns
+    /// `None`.
     fn next_event(&mut self) -> Option<OverlayEvent<I>> {
         None
     }
 
-    /// Handles a command line that is not a membership command. Returns whether the layer recognised it.
+    /// Handles a text command other than the membership commands `join` and `leave`. Returns whether the
+    /// layer recognised it.
     fn command(&mut self, _now: Time, _line: &str, _out: &mut Sends<I, Self::Msg>) -> bool {
         false
     }
@@ -39,7 +41,7 @@ pub trait Layer<I: Id> {
 /// An input to a layer. Messages from a peer arrive only between its `LinkUp` and its `LinkDown`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LayerInput<I, M> {
-    /// The deadline has passed. This input may also arrive early or repeatedly.
+    /// The time returned by `Layer::deadline` has come. This input may also arrive early or repeatedly.
     Timeout,
     /// A node became a neighbour.
     LinkUp(I),

@@ -9,12 +9,13 @@
 //!   "Epidemic Broadcast Trees" (Plumtree), SRDS 2007.
 //!
 //! A [`Node`] combines the membership protocol with one layer. It is generic over the node id, which is a
-//! number in the simulator and an address on real sockets. Both therefore run the same code, and the
-//! simulator does not have to handle addresses. Real nodes do not map addresses to numbers, because messages
-//! keep introducing new nodes and the table would grow without bound.
+//! number in the simulator and an address on real sockets. Simulated and real nodes therefore run the same
+//! code, and the simulator does not have to handle addresses. Real nodes could not simply map addresses to
+//! numbers, because messages keep introducing new nodes and that mapping would grow without bound.
 //!
-//! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. Lab
-//! servers contain one, and so does each [`Member`], the API through which any program can join an overlay.
+//! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. The
+//! chat room lab's servers contain one, and so does each [`Member`], the API through which any program can
+//! join an overlay.
 
 mod broadcast;
 pub mod deprecated;

@@ -27,12 +27,13 @@ pub struct LinkedNode<L: Layer<BoxAddress>> {
     events: VecDeque<NodeEvent>,
 }
 
-/// A node's slot within its agent. It determines the node's port id and its dial tokens (the ids of its
-/// connection attempts). Nodes in the same agent need different places.
+/// The index of a node among those that one agent contains. It determines the node's port id and its dial
+/// tokens (the ids of its connection attempts). Nodes in the same agent need different places.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u32);
 
-/// The configuration of a [`LinkedNode`], apart from its layer.
+/// The configuration of a [`LinkedNode`], apart from its layer (the protocol that runs on top of the
+/// membership protocol).
 #[derive(Clone, Debug)]
 pub struct NodeSetup {
     /// The address that identifies the node to its peers.
@@ -55,7 +56,7 @@ pub struct NodeSetup {
 /// An event that a [`LinkedNode`] reports to its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeEvent {
-    /// An event from the layer, or a one-shot application message.
+    /// An event from the layer. One-shot application messages are also reported this way.
     Layer(OverlayEvent<BoxAddress>),
     /// A node could not be reached.
     Unreachable(BoxAddress),
@@ -170,7 +171,7 @@ where
         self.settle(now);
     }
 
-    /// Joins the overlay through `contact`, which may be a host name.
+    /// Joins the overlay through `contact`, which may be given by DNS name.
     pub fn join(&mut self, now: Time, contact: BoxAddress) {
         self.has_left = false;
         if contact.is_named() {
@@ -293,8 +294,8 @@ impl<L: Layer<BoxAddress>> LinkedNode<L>
 where
     L::Msg: Plain + 'static,
 {
-    /// The next network request for the host: connect, send or close. The caller is responsible for
-    /// listening.
+    /// The next network request to execute: connect, send or close. The node never asks to listen, because
+    /// the caller is responsible for that.
     pub fn next_request(&mut self) -> Option<NetworkRequest> {
         self.mesh.next_request()
     }

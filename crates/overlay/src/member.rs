@@ -2,7 +2,8 @@
 //! messages.
 //!
 //! **Problem.** A program needs to reach all its peers while connecting to only a few of them. A member uses
-//! only an ordinary agent's network API, so it runs on a box, in a standalone program, and in the simulator.
+//! only an ordinary agent's network API, so it runs on a box (a server that hosts agents), in a standalone
+//! program, and in the simulator.
 //!
 //! **State.** A [`LinkedNode`], which provides the links, the membership protocol and reliable broadcast.
 //!
@@ -38,8 +39,8 @@ use super::{
 /// The configuration of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberSettings {
-    /// The address to listen on. With port 0, the host chooses a free port. Members of different overlays can
-    /// share an address if they run in the same program or on the same box.
+    /// The address to listen on. With port 0, a free port is chosen. Members of different overlays can share
+    /// an address if they run in the same program or on the same box.
     pub at: SocketAddr,
     /// The address that peers use to reach this member, if it differs from `at`.
     pub advertise: Option<SocketAddr>,
@@ -124,8 +125,8 @@ pub enum MemberEvent {
         /// The message.
         bytes: Bytes,
     },
-    /// This many events were dropped because the program did not read them in time. This occurs only when a
-    /// standalone program receives the member's events through a channel.
+    /// The number of events that were dropped because the program did not read them in time. This occurs only
+    /// when a standalone program receives the member's events through a channel.
     Missed(u64),
     /// Another member sent a broadcast.
     Broadcast {
@@ -161,7 +162,7 @@ pub struct Member {
     place: Place,
     rng: Rng,
     calendar: Calendar,
-    /// Set while the port is open.
+    /// The overlay node. It exists only once the port is open.
     node: Option<MemberNode>,
     /// When to retry opening the port or resolving contacts by host name.
     retry_at: Option<Time>,
@@ -174,13 +175,13 @@ type MemberNode = LinkedNode<Broadcast<BoxAddress>>;
 
 /// The interval between attempts to open the port or to resolve contacts by host name.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Sending fails while any neighbour's send queue is larger than this. The host closes a connection at twice
-/// this size.
+/// Sending fails while any neighbour's send queue is larger than this many bytes. At twice this size, the
+/// network layer closes the connection.
 const WAITING_BYTES_MAX: usize = 8 << 20;
 /// The upper bound for `message_bytes_max`. A message must fit into a connection's send queue.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// How many bytes a frame may exceed the maximum message size by. A reply that fills a gap in a broadcast
-/// stream carries several messages in one frame.
+/// The number of bytes by which a frame may exceed the maximum message size. This allowance is needed because
+/// a reply that supplies missed broadcasts carries several messages in one frame.
 const ANSWER_BYTES: usize = 512 << 10;
 
 impl fmt::Debug for Member {
@@ -191,7 +192,8 @@ impl fmt::Debug for Member {
 
 impl Member {
     /// Creates a member without starting it. `seed` seeds its random number generator. `calendar` provides
-    /// the wall-clock time, which distinguishes its messages from those sent before a restart.
+    /// the wall-clock time, which the member uses to distinguish its messages from those that it sent before
+    /// a restart.
     pub fn new(settings: MemberSettings, seed: u64, calendar: Calendar) -> Self {
         Self::at_place(Place(0), settings, seed, calendar)
     }
@@ -331,7 +333,7 @@ impl Member {
         [node, self.retry_at].into_iter().flatten().min()
     }
 
-    /// The next request for the host.
+    /// The next network request, which the agent must pass on as one of its outputs.
     pub fn next_request(&mut self) -> Option<NetworkRequest> {
         self.requests.pop_front().or_else(|| self.node.as_mut()?.next_request())
     }

@@ -1,4 +1,5 @@
-//! Links between nodes that are identified by address, built on an agent's network connections.
+//! A *mesh* manages one node's links to its peers. Nodes are identified by address, and the links are built
+//! on an agent's network connections.
 //!
 //! **Invariants.**
 //! - There is at most one link to each peer. Its first event is [`LinkEvent::Up`] and its last is
@@ -38,7 +39,8 @@ pub(super) struct Mesh<M> {
     /// The first dial token (the id of a connection attempt) that this mesh may use.
     dials_from: u64,
     connections: BTreeMap<Conn, Connection<M>>,
-    /// Connections that this node has closed, pending the host's confirmation.
+    /// The connections that this node has closed, until the host (the runtime that owns the sockets) confirms
+    /// it.
     closing: BTreeSet<Conn>,
     links: BTreeMap<BoxAddress, Link>,
     dials: BTreeMap<u64, Dial>,
@@ -71,7 +73,7 @@ enum Link {
     Up {
         conn: Conn,
         epoch: Epoch,
-        /// A random id from the peer's handshake, which changes when the peer restarts.
+        /// A random id from the peer's handshake. The id changes when the peer restarts.
         life: u64,
         /// Whether this node opened the connection.
         dialled: bool,
@@ -97,7 +99,8 @@ enum Role {
     Up(BoxAddress),
     /// An incoming connection that will carry a single message.
     OneShot(Option<BoxAddress>),
-    /// An outgoing connection opened only to learn a node's advertised address.
+    /// An outgoing connection opened only to learn a node's advertised address, which is the one that
+    /// identifies it in the overlay.
     Finding,
 }
 
@@ -135,8 +138,8 @@ pub(super) enum Received<M> {
     Application(BoxAddress, Bytes),
 }
 
-/// The handshake timeout for outgoing connections. It is needed because the kernel accepts connections even
-/// for a frozen process.
+/// The handshake timeout for outgoing connections. A successful connect does not show that the peer is
+/// running, because the kernel accepts connections even for a frozen process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an incoming connection has to identify its purpose.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
@@ -222,7 +225,7 @@ impl<M: Wire> Mesh<M> {
         self.connections.values().map(|connection| connection.waiting_bytes).max().unwrap_or(0)
     }
 
-    /// Dials a contact by host name to learn its advertised address.
+    /// Dials a contact by its DNS name, in order to learn its advertised address.
     pub(super) fn find(&mut self, contact: BoxAddress) {
         self.dial(contact, Dial::Find);
     }
@@ -407,8 +410,8 @@ impl<M: Wire> Mesh<M> {
     pub(super) fn closed(&mut self, conn: Conn, why: Why) {
         self.closing.remove(&conn);
         match self.connections.remove(&conn).map(|connection| connection.role) {
-            // Either the peer still holds its end of an older link, or its own dial won the tie-break. Try
-            // again.
+            // The peer closed the connection without answering. Either it still holds its end of an older
+            // link, or it dialled simultaneously and its connection won. Try again.
             Some(Role::Greeting(peer, attempt)) if why == Why::Closed && attempt < ATTEMPTS_MAX => {
                 self.dial_link(peer, attempt + 1);
             }
@@ -473,7 +476,8 @@ impl<M: Wire> Net<BoxAddress, M> for Mesh<M> {
 
     fn post(&mut self, peer: BoxAddress, message: Message<BoxAddress, M>) {
         if let Message::Control(control) = message {
-            // One-shot messages are best-effort, so a full queue drops them.
+            // One-shot messages are best-effort, so it is acceptable that this one is dropped if too many are
+            // waiting.
             let _ = self.send_one_shot(peer, &OneShot::Control(&control));
         }
     }

@@ -9,14 +9,14 @@ use super::id::{AsId, IdsToEnd};
 /// A message between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<I, M> {
-    /// `MESSAGE`: a message for the upper layer.
+    /// `MESSAGE`: a message for the layer above the membership protocol, such as a broadcast protocol.
     Payload(M),
     /// A membership message.
     Control(Control<I>),
 }
 
 /// The membership messages, named as in the `HyParView` paper (DSN 2007, Sections 4.3 to 4.5, Algorithm 1).
-/// The sender is implied by the link.
+/// Messages on a link do not name their sender, because it is the node at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control<I> {
     /// A joining node's first message to its contact. Always accepted.
@@ -52,8 +52,8 @@ pub enum Control<I> {
         /// The sample, excluding the origin.
         ids: Box<[I]>,
     },
-    /// A sample of the passive view of the last node in a shuffle's walk. Sent to the origin as a one-shot
-    /// message, which needs no link.
+    /// The reply to `Shuffle`: a sample of the passive view of the node at which the walk ended. It is sent
+    /// to the origin as a one-shot message, which needs no link.
     ShuffleReply {
         /// The sequence number from the `Shuffle`.
         number: u32,
@@ -96,8 +96,8 @@ pub enum Control<I> {
         initiator: I,
         /// The node that would become the receiver's neighbour.
         old: I,
-        /// The exchange is a net gain for the four nodes only if the receiver's round-trip time to `old` is
-        /// below this, in microseconds.
+        /// A round-trip time in microseconds. The exchange is a net gain for the four nodes only if the
+        /// receiver's round-trip time to `old` is below this limit.
         limit_us: u32,
     },
     /// The reply to `Replace`.
@@ -115,11 +115,13 @@ pub enum Control<I> {
     },
 }
 
-/// The name of an *island*: a connected component of the overlay. It consists of the *root*, which is the
-/// smallest node id, and a heartbeat counter that the root increments periodically.
+/// The name of an *island*, which is a connected component of the overlay. The name consists of the id of the
+/// *root* (the island's node with the smallest id) and a heartbeat counter that the root increments
+/// periodically.
 ///
-/// All nodes in an island hold nearly the same counter. Two islands with the same root have different
-/// counters, because a root starts from a random value after each restart.
+/// All nodes in an island hold nearly the same counter. Two islands can name the same root, for example if it
+/// has restarted. They then have different counters, because a root starts from a random value after each
+/// restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Island<I> {
     /// The smallest node id in the island.
@@ -158,7 +160,7 @@ encoded! { struct Island<I: Id> { root as AsId, beat as Fixed } }
 /// The tag of a message for the upper layer.
 const PAYLOAD: u8 = 1;
 
-/// The maximum number of ids in a message. The receiver may use fewer.
+/// The maximum number of ids in a message. The receiver may ignore some of them.
 const IDS_MAX: usize = 256;
 
 impl<I: Id, M: Wire> Wire for Message<I, M> {

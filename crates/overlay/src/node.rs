@@ -64,8 +64,9 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         self.apply(now, net);
     }
 
-    /// Removes a node that is known to have stopped from the passive view, until a peer mentions it again. If
-    /// `contact` is true, also removes it from the contacts.
+    /// Removes `peer`, which is known to have stopped, from the passive view (the candidates for new
+    /// neighbours). It returns there if another node mentions it again. If `contact` is true, also removes it
+    /// from the contacts.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.membership.forget(peer, contact);
     }
@@ -153,7 +154,8 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         result
     }
 
-    /// Applies the membership's effects in order, and reports changes in the active view to the layer.
+    /// Performs the actions that the membership protocol has requested, in order, and reports changes of
+    /// neighbours to the layer.
     fn apply(&mut self, now: Time, net: &mut impl Net<I, L::Msg>) {
         let mut changed = false;
         for effect in self.membership.take_effects() {

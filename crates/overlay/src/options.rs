@@ -10,21 +10,23 @@ use thiserror::Error;
 pub struct Options {
     /// The size of the active view: the maximum number of neighbours.
     pub active_size: usize,
-    /// The size of the passive view: the maximum number of candidates kept to replace neighbours.
+    /// The size of the passive view: the maximum number of nodes kept as candidates to replace lost
+    /// neighbours.
     pub passive_size: usize,
     /// Active random walk length: the initial TTL of a `FORWARDJOIN`.
     pub arwl: u8,
     /// Passive random walk length: the TTL at which a `FORWARDJOIN` adds the joiner to the passive view.
     pub prwl: u8,
-    /// The number of ids from the active view in a shuffle.
+    /// The number of ids from the active view in a shuffle (the periodic exchange of ids between two nodes).
     pub k_active: usize,
     /// The number of ids from the passive view in a shuffle.
     pub k_passive: usize,
     /// The interval between a node's shuffles. The first shuffle happens at a random offset.
     pub shuffle_period: Duration,
-    /// The number of early shuffles after a node starts. Their interval doubles each time until it reaches
-    /// `shuffle_period`. Without them, a new node would know few peers, and would be isolated permanently if
-    /// its neighbours and its contact failed together. Not in the paper.
+    /// The number of extra shuffles soon after a node starts. Their interval doubles each time until it
+    /// reaches `shuffle_period`. Without them, a new node would know few peers, and would be isolated
+    /// permanently if its neighbours and the contact that it joined through failed together. Not in the
+    /// paper.
     pub early_shuffles: u8,
     /// The keep-alive period: a link that has been idle for this long carries a `KEEPALIVE`. A peer that is
     /// silent for three periods is considered dead. Zero disables keep-alives, so that only a broken link
@@ -36,7 +38,7 @@ pub struct Options {
     /// The number of addresses kept in addition to the passive view, as a fallback for an isolated node. Not
     /// in the paper.
     pub memory_size: usize,
-    /// The interval between probes, which check whether a known node is in another island (see
+    /// The interval between probes, which check whether a known node is in another connected component (see
     /// [`Island`](super::Island)). Requires `keep_alive`. Zero disables probes. Not in the paper.
     pub probe_period: Duration,
     /// The interval between attempts to replace a slow link with a faster one, keeping the number of

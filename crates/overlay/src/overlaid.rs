@@ -1,11 +1,11 @@
 //! Runs any agent on an overlay, where it can reach thousands of peers while connecting to only a few.
 //!
 //! **From the agent's point of view:**
-//! - A message sent to one of the overlay's routes reaches every other agent on the overlay, once and in
-//!   order.
-//! - Each sender appears as a `Peer` with a locally assigned number, which the agent can reply to.
+//! - A message sent to one of the broadcast routes (named destinations) reaches every other agent on the
+//!   overlay, once and in order.
+//! - Each sender appears as a `Peer` with a locally assigned number. The agent can reply to that `Peer`.
 //! - A peer's link is up while that peer is a neighbour.
-//! - Messages to a peer that is not a neighbour are sent as one-shot messages and may be lost.
+//! - Messages to a peer that is not a neighbour are sent over a temporary connection and may be lost.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -40,15 +40,15 @@ struct Peers {
     by_address: BTreeMap<SocketAddr, Peer>,
     by_number: BTreeMap<Peer, SocketAddr>,
     used: u32,
-    /// The number of links so far, used to assign epochs.
+    /// The number of links that have come up so far, used to give each link a new epoch.
     links: u32,
     up: BTreeMap<Peer, Epoch>,
 }
 
 /// The first `Peer` number for overlay members. Agents named in a configuration have lower numbers.
 const PEERS_FROM: u32 = 1 << 31;
-/// The maximum number of members with a `Peer` number. Beyond this, the oldest non-neighbour is evicted, and
-/// gets a new number if it reappears.
+/// The maximum number of members with a `Peer` number. Beyond this, the earliest numbered member that is not
+/// a neighbour loses its number. It gets a new one if it reappears.
 const PEERS_MAX: usize = 65_536;
 /// The size of the port number that precedes each message.
 const PORT_BYTES: usize = 2;
@@ -105,7 +105,7 @@ impl<A: Agent> Overlaid<A> {
                 };
                 self.member.send(*to, &body_of(port, &message))
             }
-            // The overlay manages its own links.
+            // The overlay manages its own links, so ignore these requests.
             Output::Link { peer } | Output::Unlink { peer } if peer.0 >= PEERS_FROM => Ok(()),
             output => return out.push(output),
         };

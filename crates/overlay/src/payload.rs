@@ -73,7 +73,7 @@ pub struct MessageId<I> {
 }
 
 impl<I: Id> MessageId<I> {
-    /// The id whose sequence number is higher by `by`.
+    /// This id with its sequence number increased by `by`.
     pub(super) fn later(self, by: u64) -> Self {
         Self { seq: self.seq + by, ..self }
     }
@@ -94,8 +94,8 @@ impl<I: Id> MessageId<I> {
     }
 }
 
-/// The highest sequence number accepted. No node ever reaches it, and it leaves room to increment without
-/// overflow.
+/// The highest sequence number accepted. No node ever reaches it, and it is low enough that incrementing an
+/// accepted number cannot overflow.
 pub(super) const SEQ_MAX: u64 = u64::MAX / 2;
 
 impl<I: Id> fmt::Display for MessageId<I> {

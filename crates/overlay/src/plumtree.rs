@@ -3,7 +3,8 @@
 //! **Problem.** Flooding sends every message over every link, so each node receives redundant copies. A
 //! spanning tree sends one copy per node, but loses a whole subtree when a node fails. Plumtree combines the
 //! two. A node sends payloads over its tree links (*eager push*) and only announcements over its other links
-//! (*lazy push*). If an announced message does not arrive, the node adds the announcing link to the tree.
+//! (*lazy push*). If an announced message does not arrive, the node adds the link on which it was announced
+//! to the tree.
 //!
 //! **State.** Whether each neighbour is eager or lazy. The ids of the messages seen so far, and a cache of
 //! recent messages that neighbours can request. For each message that has been announced but not received:
@@ -13,8 +14,8 @@
 //! payloads and makes a link eager at both ends. `PRUNE` makes a link lazy at both ends.
 //!
 //! **Invariants.** Each message is delivered once. A node forwards each message to its eager neighbours and
-//! announces it to its lazy neighbours, skipping the sender. Once all messages on a link have arrived, both
-//! ends agree on whether the link is eager.
+//! announces it to its lazy neighbours, skipping the neighbour that it came from. Once all messages on a link
+//! have arrived, both ends agree on whether the link is eager.
 //!
 //! Source: Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", SRDS 2007, Algorithms 1 to 3.
 //!
@@ -22,15 +23,16 @@
 //! - A *backoff* keeps links from flapping and keeps their two ends in agreement. During the backoff after a
 //!   `GRAFT`, no `PRUNE` is sent on the link, and an incoming `PRUNE` is ignored because it must have crossed
 //!   the `GRAFT`. During the backoff after a `PRUNE`, missing messages are fetched without a `GRAFT`.
-//! - With many concurrent senders, only duplicates from one source, the *shaper*, change the tree. A
+//! - With many concurrent senders, only the messages of one source, the *shaper*, change the tree. A
 //!   [`PlumtreeOptions::shaper_hold`] of zero lets all sources change it, as in the paper.
-//! - A link is protected from pruning for a while after another link was pruned in its favour. Messages that
-//!   go missing together cause only one new eager link.
+//! - If a link is pruned because another link delivered a message first, that other link is protected from
+//!   pruning for a while. Messages that go missing together cause only one new eager link.
 //! - A link is replaced with a shorter path only if its path was too long for several consecutive messages
-//!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces it immediately, so that each sender
-//!   keeps optimising the tree for itself. With 3,000 nodes, that raised the last delivery hop from 12.4 to
-//!   17.6 within 100 broadcasts, and it kept rising. Requiring two consecutive messages holds it at 13.3.
-//! - The optimisation also runs when an announcement arrives after its message, because batching delays
+//!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces it immediately, with the result that
+//!   each sender keeps optimising the tree for itself. With 3,000 nodes, that raised the mean hop count of
+//!   the last delivery from 12.4 to 17.6 within 100 broadcasts, and the count kept rising. Requiring two
+//!   consecutive messages holds it at 13.3.
+//! - This path optimisation also runs when an announcement arrives after its message, because batching delays
 //!   announcements.
 //! - All tables are bounded.
 
@@ -68,7 +70,8 @@ pub struct Plumtree<I, P> {
     seen: Seen<I>,
     cache: Cache<I, P>,
     missing: Missing<I>,
-    /// Announcements queued for the lazy neighbours, each with the neighbour that delivered the messages.
+    /// The announcements queued for the lazy neighbours. Each is paired with the neighbour that its messages
+    /// came from, which does not need it.
     queue: Vec<(Option<I>, Run<I>)>,
     /// When the queued announcements will be sent.
     announce_at: Option<Time>,
@@ -80,7 +83,7 @@ pub struct Plumtree<I, P> {
     /// from that source extends the role.
     shaper: Option<(I, Time)>,
     last: Option<(MessageId<I>, u16)>,
-    /// The latest announcement dropped because the missing set was full.
+    /// The latest announcement that was dropped because `missing` was full.
     overflow: Option<(I, MessageId<I>)>,
     counts: PlumtreeCounts,
 }
@@ -112,7 +115,7 @@ pub struct PlumtreeCounts {
     pub duplicates: u64,
     /// `IHAVE`s sent, regardless of the number of announcements in each.
     pub ihaves_sent: u64,
-    /// Payload requests sent: `GRAFT`s and fetches.
+    /// Payload requests sent, whether as `Graft` or as `Fetch`.
     pub grafts_sent: u64,
     /// `PRUNE`s sent.
     pub prunes_sent: u64,
@@ -204,8 +207,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         None
     }
 
-    /// Adds a neighbour, initially as eager. If the link creates a cycle, the next message prunes it (Section
-    /// 3.7).
+    /// Adds a neighbour, initially as eager. If the link creates a cycle, the next broadcast causes a link in
+    /// the cycle to be pruned (Section 3.7).
     pub fn link_up(&mut self, peer: I) {
         if self.position_of(peer).is_none() {
             let [no_graft_before, no_prune_before, kept_until] = [Time::ZERO; 3];
@@ -243,8 +246,9 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Caches a message that the caller obtained outside the tree, through gap repair. `at` is its arrival
-    /// time at the node that supplied it. The message is not forwarded, but neighbours can request it.
+    /// Caches a message that the caller fetched from a neighbour's cache instead of receiving it through the
+    /// tree. `at` is its arrival time at that neighbour. The message is not forwarded, but neighbours can
+    /// request it.
     pub(super) fn adopt(&mut self, now: Time, id: MessageId<I>, payload: P, at: Time) {
         self.seen.insert(&id);
         self.missing.take(&id);
@@ -329,8 +333,9 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         let cached = Cached { payload: payload.clone(), round: hops, from: Some(from), at: now };
         self.cache.insert(now, id, cached);
         self.push(now, id, hops, &payload, Some(from), out);
-        // A payload that was fetched, or was in flight when the link was pruned, must not make the link
-        // eager, because the other end would not know.
+        // The link that delivers a new message normally becomes eager, but not during the backoff after a
+        // `PRUNE`. The payload was then either fetched or already in flight, so the other end would not know
+        // that the link had become eager.
         if self.find(from).is_some_and(|neighbour| neighbour.no_graft_before <= now) {
             self.make_eager(now, from, out);
         }

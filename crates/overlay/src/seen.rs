@@ -63,7 +63,8 @@ impl<I: Id> Seen<I> {
         true
     }
 
-    /// Evicts an eighth of the sources, and at least one, so that eviction does not run for every message.
+    /// Evicts an eighth of the sources, and at least one. Evicting many at once means that eviction does not
+    /// have to run for every message.
     fn evict(&mut self) {
         let mut ages: Vec<u32> =
             self.windows.values().map(|window| self.clock.wrapping_sub(window.used)).collect();

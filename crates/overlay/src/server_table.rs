@@ -1,16 +1,17 @@
 //! Each server's table of live servers.
 //!
-//! **Problem.** On an overlay, a server has links to only a few others, but must know which of all the
-//! servers are alive.
+//! **Problem.** On an overlay, a server has links to only a few others, but must know which of the
+//! servers in the whole system are alive.
 //!
-//! **State.** One entry per server, holding its number, its *incarnation*, its state, and when that state was
-//! last confirmed. The table also maps each neighbour to its server number.
+//! **State.** One entry per server, holding its number, its *incarnation* (a number that increases with each
+//! restart), its state, and when that state was last confirmed. The table also maps each neighbour to its
+//! server number.
 //!
 //! **Messages.**
 //! - Neighbours exchange table *entries*, always with the sender's own entry first. A new link starts with
 //!   the whole table. After that, a server forwards each entry that is new to it to all its other neighbours.
 //! - A *refresh* is a periodic heartbeat broadcast, which also says when the next one is due. The interval
-//!   grows with the number of servers, so that they send at most 50 refreshes per second in total.
+//!   grows with the number of servers, so that the servers send at most 50 refreshes per second in total.
 //!
 //! **Invariants.**
 //! - An entry with a later incarnation overrides an entry with an earlier one. Within an incarnation, "dead"
@@ -21,15 +22,16 @@
 //! - *Bounded staleness.* A crashed server is considered dead everywhere once a neighbour has detected the
 //!   crash and the entry has spread. Detection is immediate if the link is reset, and takes three keep-alive
 //!   periods otherwise.
-//! - A server may have no neighbour left to report it, because all its neighbours crashed with it or the
-//!   network is partitioned. It is then considered dead after three of its refresh intervals without a
-//!   message, plus at most a quarter of the shortest interval. Entries carry their age, so forwarding does
-//!   not make them look newer.
+//! - A server may have no neighbour left to report its death, because all its neighbours crashed with it or
+//!   the network is partitioned. It is then considered dead after three of its refresh intervals without a
+//!   message, plus at most a quarter of the minimum refresh interval. Entries carry their age, so forwarding
+//!   does not make them look newer.
 //! - Each server's timeout is based on the interval that it announced itself, so it is harmless if servers
-//!   disagree on the size of the grid.
+//!   disagree on how many servers there are.
 //!
-//! Entries are small, so they are flooded. An update therefore does not have to wait for a tree that the same
-//! crash has just broken, or for a gap in another server's message stream.
+//! Entries are small, so they are flooded instead of using the broadcast tree. The news of a crash therefore
+//! does not have to wait for the repair of a tree that the same crash has just broken, or for a gap in
+//! another server's message stream.
 
 mod entry;
 
@@ -109,7 +111,8 @@ impl<I: Id> ServerTable<I> {
         own.or_else(|| self.servers.get(&number).map(|server| server.entry(number, now)))
     }
 
-    /// Adds a neighbour. Returns the entries to send to it after this server's own entry.
+    /// Adds a neighbour. Returns the entries to send to it. The caller must put this server's own entry
+    /// before them.
     pub(super) fn link_up(&mut self, now: Time, peer: I) -> Vec<ServerEntry> {
         self.neighbours.insert(peer, None);
         let own = self.own(now);
@@ -121,18 +124,19 @@ impl<I: Id> ServerTable<I> {
         // Stagger the refreshes of servers that start at the same time.
         let refresh_at = now + self.refresh * self.spread() / SPREAD;
         self.timers.get_or_insert(Timers { refresh_at, sweep_at: now + sweep });
-        // Omit servers that have timed out. The neighbour detects the timeout itself, and would reply if it
-        // had newer information.
+        // Omit servers that have timed out. The neighbour detects such a timeout itself and, if it has newer
+        // information, sends that in its own table.
         let others = self.servers.iter().filter(|(number, server)| **number != self.number && !server.silent);
         others.map(|(number, server)| server.entry(*number, now)).collect()
     }
 
-    /// Removes a neighbour. If it has failed, returns its `Dead` entry for the other neighbours.
+    /// Removes a neighbour. If the neighbour has failed, returns a `Dead` entry about it, to be sent to the
+    /// other neighbours.
     pub(super) fn link_down(&mut self, now: Time, peer: I, reason: Reason) -> Option<ServerEntry> {
         let (number, incarnation) = self.neighbours.remove(&peer)??;
         let lost = match reason {
-            // `Removed` results from a change to this server's own configuration, and a full queue only means
-            // that the peer is slow.
+            // These reasons do not indicate a failure. `Removed` results from a change to this server's own
+            // configuration, and a full queue only means that the peer is slow.
             Reason::Lost(Why::Removed | Why::QueueFull) | Reason::Demoted | Reason::Left => false,
             Reason::Lost(Why::Closed | Why::Broken | Why::Unreachable) | Reason::Silent => true,
         };
@@ -207,8 +211,8 @@ impl<I: Id> ServerTable<I> {
             return None;
         }
         let (before, refresh) = (self.own(now).refresh, self.refresh());
-        // When the interval at least doubles, stagger the next refresh, because many servers learn of the new
-        // servers at the same time.
+        // When the interval at least doubles, stagger the next refresh. Many servers see their tables grow at
+        // the same time, and would otherwise refresh in lockstep.
         let next = if refresh < before * 2 { refresh } else { refresh * self.spread() / SPREAD };
         self.timers.as_mut()?.refresh_at = now + next;
         self.servers.get_mut(&self.number)?.refresh = refresh;

@@ -1,4 +1,5 @@
-//! The overlay layer that servers use: broadcast to all servers, and the list of live servers.
+//! The overlay layer that servers use. It lets a server broadcast to all others, and keeps the list of live
+//! servers.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -30,8 +31,8 @@ pub struct Service<I> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceOptions {
     pub broadcast: BroadcastOptions,
-    /// The minimum interval between a server's refreshes (heartbeats). It grows with the number of servers. A
-    /// server that is silent for three intervals is considered dead.
+    /// The minimum interval between a server's refreshes (heartbeats). The actual interval grows with the
+    /// number of servers. A server that is silent for three intervals is considered dead.
     pub refresh: Duration,
 }
 
@@ -53,7 +54,7 @@ pub enum ServiceMessage<I> {
 type Out<I> = Sends<I, ServiceMessage<I>>;
 
 impl<I: Id> Service<I> {
-    /// Creates the service for node `me`, which is server `number` of the grid. `incarnation` must increase
+    /// Creates the service for node `me`, whose server has the given `number`. `incarnation` must increase
     /// with each restart. The start time in Unix milliseconds is a suitable value.
     pub fn new(me: I, number: u16, incarnation: u64, options: ServiceOptions) -> Self {
         let ServiceOptions { mut broadcast, refresh } = options;
@@ -119,7 +120,7 @@ impl<I: Id> Service<I> {
         }
     }
 
-    /// Sends entries to all neighbours except `but`.
+    /// Sends entries to all neighbours, except the one named by the argument `but`.
     fn send_entries_to_all(&self, now: Time, but: Option<I>, entries: &[ServerEntry], out: &mut Out<I>) {
         for peer in self.broadcast.neighbours().filter(|peer| Some(*peer) != but) {
             self.send_entries(now, peer, entries, out);

@@ -1,16 +1,17 @@
-//! The overlay simulation scenario. Servers manage their own links, maintain their views and broadcast, under
-//! fault injection.
+//! The overlay simulation scenario. Servers manage their own links, maintain their views, and send
+//! broadcasts, all under fault injection. A server's *active view* lists its neighbours, and its *passive
+//! view* lists possible replacements.
 //!
 //! **Safety**, checked after every event:
 //! - The views are bounded and have no duplicates.
 //! - Every neighbour has a link that is up.
-//! - The upper layer receives messages from a peer only between that peer's `LinkUp` and `LinkDown`.
+//! - The broadcast layer receives messages from a peer only between that peer's `LinkUp` and `LinkDown`.
 //! - Each broadcast is delivered at most once, in FIFO order per source.
 //!
 //! **Liveness**, checked after all faults have healed:
 //! - The active views are symmetric, and there are no links other than those between neighbours.
 //! - The overlay is connected.
-//! - Any two servers that both have a free slot are neighbours.
+//! - Any two servers that both have a free slot in their active view are neighbours.
 //! - The periodic broadcasts that some servers send reach all other servers.
 
 mod checkers;
@@ -33,8 +34,8 @@ use self::service::Overlay;
 /// The `overlay` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayScenario {
-    /// The interval between X-BOT optimisation attempts, or zero to disable them. If it is nonzero, link
-    /// latencies vary between servers.
+    /// The interval between attempts to replace a slow link with a faster one (X-BOT), or zero to disable
+    /// them. If it is nonzero, link latencies vary between servers.
     pub optimise_period: Duration,
 }
 
@@ -64,7 +65,7 @@ impl Scenario for OverlayScenario {
     }
 
     fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
-        // The servers have no disks.
+        // The servers have no disks, so there are no torn writes.
         carrier.faults().into_iter().filter(|fault| *fault != Fault::Torn).collect()
     }
 

@@ -1,5 +1,5 @@
-//! A small network for testing layers. Links come up immediately, messages take one millisecond and stay in
-//! order, and the test controls the clock.
+//! A small network for testing layers (the protocols that run on top of the membership protocol). Links come
+//! up immediately, messages take one millisecond and stay in order, and the test controls the clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,7 +63,8 @@ impl<L: Layer<Peer>> Network<L> {
         }
     }
 
-    /// Calls `act` on a layer and sends the resulting messages, after a round trip through the codec.
+    /// Calls `act` on a layer and sends the resulting messages. Each message is encoded and decoded first, to
+    /// exercise the codec.
     pub(super) fn act<R>(
         &mut self,
         node: usize,

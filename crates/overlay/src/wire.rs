@@ -1,8 +1,8 @@
 //! The wire formats for nodes on real sockets: the connection handshake and the message encoding.
 //!
 //! A [`Mesh`](super::mesh::Mesh) manages links but does no encoding. Its [`WireFormat`] provides a
-//! [`Channel`] for each connection. The module `own` has ovid's format, and `gen_hypar` has the format of the
-//! Erlang implementation.
+//! [`Channel`] for each connection. The module `own` has ovid's format, and `gen_hypar` has the format of an
+//! Erlang implementation with that name.
 
 pub(crate) mod gen_hypar;
 mod hello;
@@ -36,8 +36,8 @@ pub(super) trait WireFormat<M>: fmt::Debug + Send {
     /// bytes to send. Returns `None` if the format has no such request.
     fn find(&self) -> Option<(Box<dyn Channel<M>>, Bytes)>;
 
-    /// Encodes a whole connection that carries only this message. Returns `None` if the format cannot express
-    /// the message.
+    /// Encodes all bytes of a temporary connection that carries only this message. Returns `None` if the
+    /// format cannot express the message.
     fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes>;
 
     /// Whether the format can encode this IP address as a node id.
@@ -60,8 +60,8 @@ pub(super) trait WireFormat<M>: fmt::Debug + Send {
 /// The codec state of one connection.
 pub(super) trait Channel<M>: fmt::Debug + Send {
     /// Decodes the next item from the front of `bytes`, or returns `None` once `bytes` is exhausted. The
-    /// first call may pass no bytes, because some formats do not wait for a handshake reply. After an error,
-    /// the connection is unusable.
+    /// first call may yield an item even if `bytes` is empty, because some formats do not wait for a
+    /// handshake reply. After an error, the connection is unusable.
     fn read(&mut self, bytes: &mut &[u8]) -> Result<Option<Arrival<M>>, WireError>;
 
     /// The number of bytes buffered for an incomplete frame.
@@ -79,7 +79,8 @@ pub(super) trait Channel<M>: fmt::Debug + Send {
     /// current state.
     fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes>;
 
-    /// Encodes a one-shot message for this link. Returns `None` if it needs its own connection.
+    /// Encodes a one-shot message to be sent over this link. Returns `None` if the message needs its own
+    /// connection.
     fn one_shot(&mut self, message: &OneShot<'_>) -> Option<Bytes>;
 
     /// Whether this node is waiting for the reply to the request that opened the link.
@@ -123,7 +124,8 @@ pub(super) enum Greeting {
     /// The connection becomes the link to `from`.
     Link {
         from: BoxAddress,
-        /// A random id that changes when the node restarts, if the format has a field for it.
+        /// A random id that changes when the node restarts. It is a constant if the format has no field for
+        /// it.
         life: u64,
     },
     /// The connection carries a single message.

@@ -4,7 +4,7 @@
 //! The benchmarks rely only on the interface that the chat room lab specifies, in which a test driver, the
 //! *master*, sends commands to each server's master port. They start each server in its own process group,
 //! and kill every group on every exit path. Our servers, the two baselines (the [`bare`] and the [`naive`]
-//! grid) and any other implementation are therefore measured in the same way, interleaved within one run,
+//! grid) and any other implementation are therefore measured in the same way. Their runs are interleaved,
 //! because on a shared machine only the ratio between two systems' results is meaningful.
 //!
 //! This module never uses the server's internals: it measures what users see.

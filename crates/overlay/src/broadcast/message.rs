@@ -16,14 +16,15 @@ pub enum BroadcastMessage<I> {
     Tree(PlumtreeMessage<I, Blob>),
     /// Watermarks: the latest message that the sender has received from each source.
     Highest(Box<[Watermark<I>]>),
-    /// Requests a range of missing messages from one incarnation of a source.
+    /// Requests a range of missing messages from a neighbour's cache. All of them belong to one incarnation
+    /// of one source.
     Ask {
         /// The first missing message.
         first: MessageId<I>,
         /// The sequence number of the last missing message.
         last: u64,
-        /// The maximum age of the messages to return. Older messages predate the requester, which does not
-        /// need them.
+        /// The maximum age of the messages to return. Older messages were sent before the requester joined,
+        /// so it does not need them.
         age_max: Duration,
     },
     /// The reply to `Ask`: the earliest requested messages that are in the responder's cache. A gap in the
@@ -53,8 +54,8 @@ pub struct Watermark<I> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CachedMessage {
     pub seq: u64,
-    /// How long ago the responder received the message. A message obtained through repair keeps its original
-    /// age.
+    /// How long ago the responder received the message. If the responder itself fetched it from another
+    /// node's cache, the age counts from its arrival at that node.
     pub age: Duration,
     pub contents: Bytes,
 }

@@ -9,9 +9,10 @@ use super::super::PlumtreeOptions;
 pub struct BroadcastOptions {
     /// The Plumtree parameters, including the maximum message size and the cache limits.
     pub tree: PlumtreeOptions,
-    /// How long Plumtree gets to fill a gap before the missing messages are requested from neighbours.
+    /// How long Plumtree gets to fill a gap in a source's sequence of messages. After that, the missing
+    /// messages are requested from neighbours.
     pub repair_delay: Duration,
-    /// How long to wait for a reply before trying the next neighbour.
+    /// How long to wait for the reply to such a request before trying the next neighbour.
     pub ask_timeout: Duration,
     /// How long to wait before skipping a gap.
     pub gap_timeout: Duration,

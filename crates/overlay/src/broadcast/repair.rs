@@ -1,4 +1,4 @@
-//! Gap repair: fetches missing messages from the neighbours' caches.
+//! Gap repair: fetches the messages that are missing from a source's sequence, using the neighbours' caches.
 
 use std::time::Duration;
 
@@ -18,8 +18,9 @@ impl<I: Id> Broadcast<I> {
         } else if (1..INCARNATION_STEP_MAX)
             .contains(&watermark.id.incarnation.saturating_sub(self.own.incarnation))
         {
-            // Another node remembers a later incarnation of this node, so this node's clock must have been
-            // set back. Move past that incarnation, or the other nodes would ignore our messages.
+            // Another node remembers a later incarnation of this node. Incarnations come from the clock, so
+            // the clock must have been set back. Move past that incarnation, or the other nodes would ignore
+            // our messages.
             let incarnation = watermark.id.incarnation + 1;
             self.own = MessageId { incarnation, seq: 0, ..self.own };
             self.tree.begin_incarnation(incarnation);
@@ -55,8 +56,8 @@ impl<I: Id> Broadcast<I> {
         out.send(peer, BroadcastMessage::Ask { first, last, age_max: now.since(context.since) });
     }
 
-    /// Replies with cached messages, up to a count and size limit. The requester sends another `Ask` for the
-    /// rest.
+    /// Handles `Ask`: replies with cached messages, up to a count and size limit. The requester sends another
+    /// `Ask` for the rest.
     pub(super) fn on_ask(
         &self,
         now: Time,
@@ -126,7 +127,8 @@ impl<I: Id> Broadcast<I> {
             repair.hint = from;
         }
         if asked && whole && fresh {
-            // The neighbour has seen the whole range, so the messages that it left out predate this node.
+            // The neighbour has seen the whole range, so the messages that it left out were sent before this
+            // node joined. Skip them.
             self.streams.skip(context, source, &self.options);
         } else if asked {
             self.repair_gap(now, source, out);
@@ -157,7 +159,8 @@ impl<I: Id> Broadcast<I> {
 /// The maximum payload bytes in a reply. The first message is always included, even if it is larger.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// An incarnation this far ahead of our own is ignored as implausible: no clock is set back that far.
+/// A reported incarnation of this node that is at least this far ahead of the real one is ignored as
+/// implausible: no clock is set back that far.
 const INCARNATION_STEP_MAX: u64 = 1 << 40;
 
 /// How long watermarks are batched before they are sent.

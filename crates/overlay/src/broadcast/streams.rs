@@ -1,4 +1,5 @@
-//! Reorders each source's messages for FIFO delivery.
+//! Reorders broadcasts for FIFO delivery. A *stream* is the sequence of messages from one source (sending
+//! node).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(super) struct Stream<I> {
     pub(super) next: u64,
     /// The highest sequence number known to exist.
     known: u64,
-    /// Missing messages up to this sequence number are no longer requested.
+    /// Missing messages up to this sequence number have been abandoned, and are no longer requested.
     given_up: u64,
     /// Buffered out-of-order messages, with their arrival times.
     early: BTreeMap<u64, (Time, Bytes)>,
@@ -81,8 +82,8 @@ impl<I: Id> Streams<I> {
         }
     }
 
-    /// Adds a message and returns whether it is new. `at` is its arrival time at this node or, for a repaired
-    /// message, at the node that cached it.
+    /// Adds a message and returns whether it is new. `at` is its arrival time at this node or, if it was
+    /// fetched from a neighbour's cache, at that neighbour.
     pub(super) fn offer(
         &mut self,
         context: Context<I>,
@@ -113,7 +114,7 @@ impl<I: Id> Streams<I> {
             self.early_bytes += cost(&contents);
             stream.early.insert(id.seq, (at, contents));
         } else {
-            // The buffer is full. The message can be requested again when it is next in order.
+            // The buffer is full, so drop the message. It can be requested again when it is next in order.
             self.refused += 1;
         }
         self.update_repair(context, id.source, options);
@@ -133,7 +134,7 @@ impl<I: Id> Streams<I> {
         let stream = self.sources.get_mut(&watermark.source).expect("`open` created the stream");
         let past = age > context.now.since(context.since);
         if stream.fresh && stream.early.is_empty() && past {
-            // A new node skips the messages that predate it.
+            // A new node skips the messages that were sent before it joined.
             stream.next = stream.next.max(watermark.seq + 1);
             stream.delivered_at = context.now - age;
         }
@@ -185,9 +186,9 @@ impl<I: Id> Streams<I> {
 
     /// The watermark of a source (its latest message that has arrived here), or `None` if none has arrived.
     ///
-    /// Buffered out-of-order messages count too. The neighbour that receives the watermark then also requests
-    /// the messages in the gap before them. Otherwise it could miss them, because it is not notified when
-    /// this node fills the gap.
+    /// Buffered out-of-order messages count too, so a neighbour that receives the watermark also requests the
+    /// messages in the gap before them. Otherwise the neighbour could miss those messages, because it is not
+    /// notified when this node fills the gap.
     pub(super) fn watermark(&self, now: Time, source: I) -> Option<Watermark<I>> {
         let stream = self.sources.get(&source)?;
         let delivered = (stream.next - 1, stream.delivered_at);
@@ -196,7 +197,8 @@ impl<I: Id> Streams<I> {
         (seq > 0).then_some(Watermark { id, age: now.since(at) })
     }
 
-    /// Whether this node has delivered the messages of this incarnation up to `last`.
+    /// Whether this node has delivered all messages up to number `last`, in the incarnation that `first`
+    /// belongs to.
     pub(super) fn has_delivered(&self, first: &MessageId<I>, last: u64) -> bool {
         let stream = self.sources.get(&first.source);
         stream.is_some_and(|stream| stream.incarnation == first.incarnation && stream.next > last)
@@ -215,9 +217,9 @@ impl<I: Id> Streams<I> {
         self.sources.get(&source).is_some_and(|stream| stream.fresh)
     }
 
-    /// Skips a gap. If no later message is buffered, the missing messages are known only from watermarks.
-    /// They are then marked as abandoned, so that a later message is delivered without waiting for them
-    /// again.
+    /// Skips a gap. If a later message is buffered, delivery continues from there. Otherwise the missing
+    /// messages are known only from watermarks, and they are marked as abandoned. When a later message
+    /// arrives, it is then delivered without waiting for them again.
     pub(super) fn skip(&mut self, context: Context<I>, source: I, options: &BroadcastOptions) {
         let Some(stream) = self.sources.get_mut(&source) else { return };
         stream.repair = None;
@@ -291,8 +293,9 @@ impl<I: Id> Streams<I> {
         }
     }
 
-    /// Evicts sources that have been idle for so long that no cache can still hold their messages. If such a
-    /// source returns, no message is delivered twice. Returns whether there is room for a new source.
+    /// Evicts sources that have been idle for so long that no cache can still hold their messages. Therefore
+    /// no message is delivered twice, even if such a source becomes active again. Returns whether there is
+    /// room for a new source.
     fn sweep(&mut self, now: Time, options: &BroadcastOptions) -> bool {
         if now < self.next_sweep {
             return false;
@@ -305,8 +308,8 @@ impl<I: Id> Streams<I> {
 }
 
 impl<I: Id> Stream<I> {
-    /// Skips ahead to sequence number `next` and returns the number of messages lost. Messages that predate
-    /// this node do not count as lost.
+    /// Skips ahead to sequence number `next` and returns the number of messages lost. Messages sent before
+    /// this node joined do not count as lost.
     fn skip_to(&mut self, next: u64) -> u64 {
         if next <= self.next {
             return 0;

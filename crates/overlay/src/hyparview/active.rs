@@ -9,7 +9,8 @@ use smallvec::SmallVec;
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Active<I> {
-    /// Stored inline for up to five neighbours, the active view size in the `HyParView` paper.
+    /// The neighbours' ids. Up to five are stored inline, which is the active view size in the `HyParView`
+    /// paper.
     peers: SmallVec<[I; 5]>,
     states: Vec<NeighbourState>,
 }

@@ -17,8 +17,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Moves a neighbour to the passive view. The peer closes the link, so that its in-flight messages still
-    /// arrive.
+    /// Moves a neighbour to the passive view. The link is left open for the peer to close, so that the peer's
+    /// in-flight messages still arrive.
     pub(super) fn demote(&mut self, now: Time, index: usize) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.demoted = self.counts.demoted.wrapping_add(1);
@@ -64,7 +64,8 @@ impl<I: Id> HyParView<I> {
     }
 
     /// Adds a node to the passive view (Algorithm 1, `addNodePassiveView`). If the view is full, a random
-    /// entry moves to the memory.
+    /// entry moves to the memory. If `fresh` is true, the node may be tried in the current round of neighbour
+    /// requests.
     pub(super) fn add_passive(&mut self, id: I, fresh: bool) {
         if !self.is_known(id) {
             self.put_passive(id, fresh);

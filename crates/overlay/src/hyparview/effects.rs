@@ -1,4 +1,5 @@
-//! The queue of effects: the actions that the membership protocol asks its host to perform.
+//! The queue of effects: the actions, such as sending a message, that the membership protocol asks its caller
+//! to perform.
 
 use smallvec::SmallVec;
 

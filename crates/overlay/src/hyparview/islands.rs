@@ -2,15 +2,16 @@
 //! split is permanent.
 //!
 //! Each island has a name, which spreads to all its nodes in `KEEPALIVE` messages. The name consists of the
-//! *root*, which is the smallest node id, and the *beat*, a heartbeat counter that the root increments. A
-//! name expires when its beat stops advancing.
+//! *root*, which is the island's node with the smallest id, and the *beat*, a heartbeat counter that the root
+//! increments. A name expires when its beat stops advancing.
 //!
 //! Periodically a node sends its island name in a `PROBE` to a known node that is not a neighbour. If the
 //! receiver is in another island, it makes the sender its neighbour, which merges the two islands.
 //!
 //! Two islands can have the same root. An island whose root has died or become unreachable keeps its name
-//! until the name expires, and a restarted root starts a new name. The beats tell such names apart, because
-//! beats within one island are almost equal. This is why a root starts its beat at a random value.
+//! until the name expires, and a restarted root starts a new name. Such names can be told apart by their
+//! beats, because beats within one island are almost equal. To make the beats of two islands differ, a root
+//! starts its beat at a random value.
 //!
 //! A wrong name does little harm: however many probes a node receives, it sends at most one merge request per
 //! keep-alive period.
@@ -43,8 +44,8 @@ pub(super) struct Islands<I> {
 }
 
 impl<I: Id> Islands<I> {
-    /// Whether the name belongs to another island. A new beat takes several periods to reach every node of an
-    /// island, so a small difference is tolerated.
+    /// Whether `island` names a different island from this node's. A new beat takes several keep-alive
+    /// periods to reach every node of an island, so a small difference in the beat is tolerated.
     fn is_other_island(&self, island: Island<I>) -> bool {
         island.root != self.name.root || island.beat.abs_diff(self.name.beat) > BEAT_SKEW_MAX
     }
@@ -54,8 +55,8 @@ impl<I: Id> Islands<I> {
         island.root < self.name.root || (island.root == self.name.root && island.beat > self.name.beat)
     }
 
-    /// Whether the name is a delayed copy of an expired name. A beat far below the expired beat is not stale:
-    /// it comes from a restarted root.
+    /// Whether `island` is a delayed copy of an expired name. If its beat is far below that of the expired
+    /// name, it is not such a copy, but comes from a restarted root.
     fn is_stale(&self, now: Time, island: Island<I>) -> bool {
         let is_echo = |stale: &Island<I>| {
             stale.root == island.root
@@ -97,7 +98,8 @@ impl<I: Id> HyParView<I> {
             if islands.stale.len() >= STALE_MAX {
                 islands.stale.remove(0);
             }
-            // Nodes on which the name has not expired yet will keep repeating it for a while.
+            // Remember the expired name in order to ignore it, because nodes on which it has not expired yet
+            // will keep repeating it for a while.
             islands.stale.push((islands.name, now + period * STALE_PERIODS));
             islands.name = Island { root: self.me, beat: islands.own_beat };
             islands.since = now;
@@ -149,8 +151,8 @@ impl<I: Id> HyParView<I> {
     }
 
     /// Sends a `PROBE` to a random node from the passive view or from the memory (the ids evicted from that
-    /// view). The root also probes one of the contacts that it joined through. Other nodes do so only rarely,
-    /// because many nodes share the same contacts.
+    /// view). The root also probes one of the contacts that it joined through. Other nodes probe a contact
+    /// only rarely, because many nodes share the same contacts.
     fn probe(&mut self, now: Time) {
         let Some(island) = self.settled_island(now) else { return };
         if self.active.is_empty() {
@@ -204,9 +206,9 @@ impl<I: Id> HyParView<I> {
 /// hop.
 const NAME_EXPIRY_PERIODS: u32 = 20;
 
-/// A restarted root resumes from its former beat only if that beat exceeds its current one by less than this.
-/// No root can have run long enough to get further ahead, so a higher beat is forged and could exhaust the
-/// counter.
+/// When a restarted root hears a beat that it issued earlier, it resumes from there only if that beat exceeds
+/// its current one by less than this. No root can have run long enough to get further ahead, so a higher beat
+/// must be forged. Accepting it could exhaust the counter.
 const BEATS_AHEAD_MAX: u64 = 1 << 32;
 
 /// The number of periods for which an expired name is ignored.
@@ -221,8 +223,8 @@ const SETTLED_PERIODS: u32 = 4;
 /// The maximum difference between beats within one island. A beat takes up to one period per hop to spread.
 const BEAT_SKEW_MAX: u64 = 10;
 
-/// The upper bound for a root's initial beat. The beat is random because a restarted root does not know its
-/// last beat.
+/// The upper bound for a root's initial beat. The initial beat is random because a restarted root does not
+/// know its last beat, but must start far from it.
 const INITIAL_BEAT_MAX: u64 = 1 << 31;
 
 /// The probability that a node other than the root also probes a contact.

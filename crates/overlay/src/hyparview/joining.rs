@@ -47,8 +47,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles `JOIN`, which is always accepted. The new node becomes a neighbour, evicting another if the
-    /// active view is full, and is announced to all other neighbours with `FORWARDJOIN`.
+    /// Handles `JOIN`, which is always accepted. The new node becomes a neighbour and is announced to all
+    /// other neighbours with `FORWARDJOIN`. If the active view is full, another neighbour is evicted first.
     pub(super) fn on_join(&mut self, now: Time, index: usize) {
         let joiner = self.links[index].peer;
         self.admit(now, index);
@@ -79,8 +79,9 @@ impl<I: Id> HyParView<I> {
             Some(next) => {
                 self.send_to_neighbour(now, next, Control::ForwardJoin { joiner, ttl: ttl - 1 });
             }
-            // The paper does not cover the case where the joiner is the only other neighbour. The joiner is
-            // then already in the active view, so `adopt` does nothing.
+            // There is no neighbour to forward to, because the only ones are the sender and the joiner. The
+            // paper does not cover this case. The joiner is already in the active view, so `adopt` does
+            // nothing.
             None => self.adopt(now, joiner),
         }
     }
@@ -98,8 +99,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Acknowledges a request that is always accepted. The wire protocol of `gen_hypar`, an Erlang
-    /// implementation, has no such acknowledgement.
+    /// Acknowledges a request that is always accepted (`JOIN` or `JOINREPLY`). Sends nothing when using the
+    /// wire protocol of `gen_hypar`, an Erlang implementation, which has no such acknowledgement.
     pub(super) fn acknowledge(&mut self, peer: I) {
         if self.own_dialect() {
             self.send(peer, Control::NeighbourReply { accept: true });

@@ -30,7 +30,8 @@ impl<I: Id> HyParView<I> {
     }
 
     /// If this node has not run for a while, for example because its process was suspended, extends all
-    /// timeouts by that time. Messages from its neighbours may still be waiting to be read.
+    /// timeouts by that time. Otherwise its neighbours would seem silent, although their messages may just be
+    /// waiting to be read.
     pub(super) fn extend_deadlines_after_pause(&mut self, now: Time) {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.since(deadline));
         let tolerance = self.options.timeout / 16;
@@ -53,8 +54,8 @@ impl<I: Id> HyParView<I> {
     pub(super) fn send_keep_alives(&mut self, now: Time) {
         let period = self.options.keep_alive;
         self.keep_alive_at = now + period;
-        // Nodes that run the Erlang implementation `gen_hypar` never send keep-alives, so their silence does
-        // not indicate a failure.
+        // Nodes that run the Erlang implementation `gen_hypar` never send keep-alives. With that wire
+        // protocol, silence therefore indicates a failure only if the neighbour has sent a keep-alive before.
         let all_send_keep_alives = self.own_dialect();
         let silent = |state: &NeighbourState| {
             now.since(state.last_received) > period * SILENT_PERIODS
@@ -64,9 +65,10 @@ impl<I: Id> HyParView<I> {
             self.lose(now, index, Reason::Silent);
         }
         let island = self.renew_island_name(now);
-        // Even without an island name to announce (see `islands.rs`), each neighbour gets one `KEEPALIVE`. It
-        // tells the neighbour that this node sends keep-alives, so that silence can be treated as a failure.
-        // On a link that is never idle, the neighbour would otherwise never learn this.
+        // With the `gen_hypar` protocol, each neighbour gets at least one `KEEPALIVE`, although there is no
+        // island name to announce (see `islands.rs`). It tells the neighbour that this node sends
+        // keep-alives, so that silence can be treated as a failure. On a link that is never idle, the
+        // neighbour would otherwise never learn this.
         let has_update = island.is_some() || !all_send_keep_alives;
         for index in 0..self.active.len() {
             let peer = self.active.peers()[index];

@@ -16,7 +16,7 @@ pub(super) enum RequestKind {
     Join,
     /// `JOINREPLY`.
     JoinReply,
-    /// `NEIGHBOUR`, to fill a free slot. The priority is chosen when the message is sent.
+    /// `NEIGHBOUR`, to fill a free slot in the active view. Its priority is chosen when the message is sent.
     Neighbour,
     /// A high-priority `NEIGHBOUR` to a node in another island (a disconnected component of the overlay).
     Bridge,
@@ -34,7 +34,8 @@ impl RequestKind {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link<I> {
     pub(super) peer: I,
-    /// The link's epoch. Not valid while the link is connecting.
+    /// The link's epoch, which distinguishes it from earlier links to the same peer. Not valid while the link
+    /// is connecting.
     pub(super) epoch: Epoch,
     pub(super) stage: Stage,
     /// When the link times out.
@@ -49,10 +50,11 @@ pub(super) enum Stage {
     Requested(RequestKind),
     /// The peer opened the link and has not sent its request yet.
     Incoming,
-    /// The peer opened the link, and this node has agreed to swap an existing neighbour for it (X-BOT).
+    /// The peer opened the link, and this node has agreed to replace an existing neighbour with the peer
+    /// (X-BOT).
     Promised,
     /// The peer is a former neighbour that has been sent `DISCONNECT`. Its messages still reach the upper
-    /// layer, which is notified when the link closes.
+    /// layer (such as the broadcast protocol), which is notified when the link closes.
     Draining,
     /// No more messages are expected. Either the peer is about to close the link, or this node has closed it.
     Closing,
@@ -144,8 +146,8 @@ impl<I> Link<I> {
 }
 
 impl<I: Id> HyParView<I> {
-    /// Closes a link from this end. No new request is sent to the peer until the host confirms that the link
-    /// is closed.
+    /// Closes a link from this end. No new request is sent to the peer until `link_down` confirms that the
+    /// link is closed.
     pub(super) fn close(&mut self, now: Time, index: usize) {
         let link = &mut self.links[index];
         link.stage = Stage::Closing;
@@ -170,7 +172,7 @@ impl<I: Id> HyParView<I> {
             Stage::Incoming | Stage::Promised | Stage::Closing => {}
         }
         self.cancel_exchange(now, link.peer);
-        // The peer may have been skipped as a candidate because of this link. It can now be tried.
+        // While this link existed, the peer could not be asked to become a neighbour. Now it can.
         if self.active.is_empty() {
             self.refill(now);
         }
@@ -182,8 +184,8 @@ impl<I: Id> HyParView<I> {
         self.on_link_down(now, index, Why::Broken);
     }
 
-    /// Closes the oldest idle link if there are too many. A link is idle if it is incoming, closing or
-    /// draining. Without this limit, peers could open any number of links.
+    /// Closes the oldest idle link if there are too many. A link is idle if its stage is `Incoming`,
+    /// `Closing` or `Draining`. Without this limit, peers could open any number of links.
     pub(super) fn make_room_for_a_link(&mut self) {
         let idle = |link: &Link<I>| matches!(link.stage, Stage::Incoming | Stage::Closing | Stage::Draining);
         if self.links.iter().filter(|link| idle(link)).count() < LINKS_IDLE_MAX {

@@ -1,4 +1,5 @@
-//! The memory: a reserve of node ids, beyond the passive view, for a node that becomes isolated.
+//! The *memory*: a reserve of node ids in addition to the passive view. A node falls back on it when it
+//! becomes isolated.
 
 use ovid_agent::rng::Rng;
 
@@ -42,7 +43,7 @@ impl<I: Copy + PartialEq> Memory<I> {
         }
     }
 
-    /// Flushes the buffer and returns the full set.
+    /// Flushes the buffer and returns the set, which is then up to date.
     pub(super) fn peers(&mut self) -> &mut PeerSet<I> {
         self.flush();
         &mut self.peers

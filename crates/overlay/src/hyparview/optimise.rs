@@ -4,9 +4,9 @@
 //! unstructured overlay networks", SRDS 2009.
 //!
 //! An *exchange* replaces two links with two others among the same four nodes, so every node keeps its
-//! degree. The *initiator* `i` knows a *candidate* `c` that is closer than its *old* neighbour `o`. The
-//! candidate's active view is full, so it drops a neighbour, the *displaced* node `d`, which gets `o` as a
-//! neighbour instead:
+//! degree. The *initiator* `i` knows a *candidate* `c` that is closer (has a lower latency) than its *old*
+//! neighbour `o`. The candidate's active view is full, so it drops one of its neighbours, the *displaced*
+//! node `d`. That node gets `o` as a neighbour instead:
 //!
 //! ```text
 //!   i ---- o           i      o
@@ -19,7 +19,7 @@
 //! `DISCONNECT`s, `o` and `d` become neighbours. A node takes part in one exchange at a time. Each node's
 //! agreement is tied to one link and lapses when that link closes, so an unresponsive node does no harm.
 //!
-//! The cost of a link is the round-trip time of a `PING`. Each node's slowest neighbour is never replaced
+//! The cost of a link is the round-trip time of a `PING`. A node never replaces its slowest neighbour
 //! (the paper's *unbiased neighbour*), because an overlay with only short links would split into regions.
 
 use std::time::Duration;
@@ -125,8 +125,8 @@ impl<I: Id> HyParView<I> {
         self.optimising.as_ref().is_some_and(|optimising| optimising.exchange.is_none())
     }
 
-    /// Returns the first message for an exchange's new link: a `PING`, because the round-trip time is
-    /// measured before the request is sent.
+    /// Returns the first message for an exchange's new link. This is a `PING`, because the round-trip time is
+    /// measured before `OPTIMISE` or `SWITCH` is sent.
     pub(super) fn on_exchange_link_up(&mut self, now: Time) -> Control<I> {
         if let Some(Exchange::Initiator { pinged_at, .. } | Exchange::Displaced { pinged_at, .. }) =
             self.optimising.as_mut().and_then(|optimising| optimising.exchange.as_mut())
@@ -236,8 +236,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles the reply to `OPTIMISE` or `SWITCH`. A second acceptance on the same link confirms that the
-    /// peer has completed its swap.
+    /// Handles the reply to `OPTIMISE` or `SWITCH`. Also handles a later acceptance on the same link, which
+    /// confirms that the peer has completed its swap.
     pub(super) fn on_exchange_reply(&mut self, now: Time, index: usize, accept: bool) {
         let peer = self.links[index].peer;
         match self.exchange_with(peer) {

@@ -23,8 +23,8 @@ pub(super) struct Requests<I> {
     pub(super) contact: usize,
     /// The number of contacts tried in this round.
     pub(super) contacts_asked: usize,
-    /// Whether every known node has been tried without success. Until the backoff ends, only newly learned
-    /// ids are tried.
+    /// Whether every known node has been tried without success. If so, only newly learned ids are tried until
+    /// the backoff ends.
     round_over: bool,
     /// The number of consecutive failed rounds.
     rounds: u8,
@@ -43,7 +43,8 @@ impl<I: Id> HyParView<I> {
     pub(super) fn request(&mut self, now: Time, peer: I, kind: RequestKind) -> bool {
         if let Some(index) = self.links.find(peer) {
             return match &mut self.links[index].stage {
-                // If two requests target the same node, a plain `NEIGHBOUR` gives way to the other kind.
+                // A request to this node is already waiting for its link. If it is a plain `NEIGHBOUR`, the
+                // new request replaces it.
                 Stage::Connecting(old) => {
                     if old.fills() {
                         *old = kind;
@@ -64,10 +65,10 @@ impl<I: Id> HyParView<I> {
     /// Sends the request once its link is up.
     pub(super) fn send_request(&mut self, now: Time, index: usize, epoch: Epoch, kind: RequestKind) {
         // The priority is high only if the node has no neighbours (Section 4.3) and no other request is
-        // pending.
+        // awaiting its reply.
         let high = self.active.is_empty() && !self.links.iter().any(Link::reserves_slot);
-        // An isolated node connects to several peers in parallel. If another connection won the race,
-        // downgrade this `JOIN` to a `NEIGHBOUR` request.
+        // An isolated node connects to several peers in parallel. If it has already sent a request to another
+        // peer, or has gained a neighbour, downgrade this `JOIN` to a `NEIGHBOUR` request.
         let kind = if kind == RequestKind::Join && !high && !self.requests.joining {
             RequestKind::Neighbour
         } else {
@@ -126,7 +127,8 @@ impl<I: Id> HyParView<I> {
         }
         self.counts.accepted = self.counts.accepted.wrapping_add(1);
         if kind.fills() && self.active.len() >= self.options.active_size {
-            // Meanwhile, requests that could not be declined have filled the active view.
+            // While this request was pending, high-priority requests and joins, which cannot be declined,
+            // filled the active view. So drop the peer again.
             self.send(peer, Control::Disconnect);
             self.links[index].stage = Stage::Closing;
             self.links[index].deadline = now + self.options.timeout;
@@ -195,8 +197,9 @@ impl<I: Id> HyParView<I> {
         self.refill(now);
     }
 
-    /// Sends requests to fill free slots in the active view. At most half of the free slots, rounded up, have
-    /// a request pending, so that incoming requests can still be accepted.
+    /// Sends requests to fill free slots in the active view. Each pending request reserves a slot, so
+    /// requests are sent for at most half of the free slots, rounded up. The other slots stay available for
+    /// incoming requests.
     pub(super) fn refill(&mut self, now: Time) {
         if !self.running || (!self.requests.round_over && self.requests_at != NEVER && now < self.requests_at)
         {
@@ -226,9 +229,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Picks the next node to try. The passive view comes first. The memory is used only if the node is
-    /// isolated or its passive view is not full, for example after a mass failure. An isolated node finally
-    /// falls back on its contacts.
+    /// Picks the next node to try. The passive view comes first. Next is the memory (the ids evicted from
+    /// that view), but only if this node is isolated or its passive view is not full, for example after a
+    /// mass failure. An isolated node finally falls back on its contacts.
     fn candidate(&mut self) -> Option<(I, RequestKind)> {
         while let Some(id) = self.passive.take_fresh(&mut self.rng) {
             if self.links.find(id).is_none() {

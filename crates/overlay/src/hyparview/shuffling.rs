@@ -14,7 +14,8 @@ use crate::{Control, Effect, Id};
 #[derive(Debug)]
 pub(super) struct Shuffling<I> {
     number: u32,
-    /// The number of shuffles so far. Saturates, because it only serves to schedule the early shuffles.
+    /// The number of shuffles so far. It may saturate, because it is needed only to give the first few
+    /// shuffles their shorter intervals.
     times: u8,
     /// Whether a reply is pending. Only a reply to the latest shuffle is accepted.
     awaiting_reply: bool,
@@ -69,7 +70,8 @@ impl<I: Id> HyParView<I> {
         self.send_to_neighbour(now, to, Control::Shuffle { origin, number, ttl, ids: ids.into() });
     }
 
-    /// Handles `SHUFFLE`: forwards it to a random neighbour, or ends the walk here and replies.
+    /// Handles `SHUFFLE`, which travels on a random walk: forwards it to a random neighbour, or ends the walk
+    /// here and replies.
     pub(super) fn on_shuffle(&mut self, now: Time, from: I, origin: I, number: u32, ttl: u8, ids: Box<[I]>) {
         let ttl = ttl.min(self.options.arwl).saturating_sub(1);
         if ttl > 0
@@ -111,7 +113,8 @@ impl<I: Id> HyParView<I> {
         self.memory.prefetch();
     }
 
-    /// Adds ids to the passive view. If the view is full, evicts first the ids in `sent`, then random ids.
+    /// Adds ids to the passive view. If the view is full, the ids in `sent` are evicted first, and then
+    /// random ids.
     fn integrate(&mut self, ids: impl Iterator<Item = I>, sent: &[I]) {
         let mut sent = sent.iter().copied();
         for id in ids {

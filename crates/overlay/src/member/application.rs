@@ -53,14 +53,14 @@ impl<A: Application> Participant<A> {
         &self.member
     }
 
-    /// The overlay member, for sending or joining. Changes take effect with the agent's next input, so follow
-    /// this with an input such as a timeout.
+    /// The overlay member, for sending or joining. The resulting network requests go out only when the agent
+    /// handles its next input, so give it an input, such as a timeout, afterwards.
     pub fn member_mut(&mut self) -> &mut Member {
         &mut self.member
     }
 
-    /// Passes a line of user input to the application and returns the reply. Follow this with an input to the
-    /// agent, so that any messages are sent.
+    /// Passes a line of user input to the application and returns the reply. Any resulting messages are sent
+    /// only when the agent handles its next input, so give it an input afterwards.
     pub fn on_line(&mut self, now: Time, line: &str) -> String {
         self.application.on_line(now, line, &mut self.member)
     }

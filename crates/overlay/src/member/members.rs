@@ -2,7 +2,7 @@
 //! of overlays need only one port.
 //!
 //! **Invariant.** A removed member is kept until its connections have closed, because its last messages may
-//! still be in flight. It reports no further events.
+//! still be in flight. During that time, it reports no further events.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -24,8 +24,8 @@ impl fmt::Display for MemberId {
     }
 }
 
-/// One agent's members of several overlays. The agent passes its inputs to [`Members::on_event`] and
-/// [`Members::timeout`], and drains all events and requests after each call.
+/// A set of members that belong to one agent, each on its own overlay. The agent passes its inputs to
+/// [`Members::on_event`] and [`Members::timeout`], and drains all events and requests after each call.
 #[derive(Debug, Default)]
 pub struct Members {
     members: BTreeMap<Place, Slot>,
@@ -152,7 +152,7 @@ impl Members {
         self.deadlines.first().map(|(at, _)| *at)
     }
 
-    /// The next request for the host.
+    /// The next network request, which the agent must pass on as one of its outputs.
     pub fn next_request(&mut self) -> Option<NetworkRequest> {
         if let Some(conn) = self.orphans.pop_front() {
             return Some(NetworkRequest::HangUp { conn });

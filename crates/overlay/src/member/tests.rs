@@ -1,4 +1,4 @@
-//! Tests of members in the simulator.
+//! Tests of overlay members in the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -42,7 +42,7 @@ impl Application for Recorder {
 
 const MESH_PORT: u16 = 7000;
 
-/// Builds a world in which every member joins through the first.
+/// Builds a simulated world in which every member joins through the first one.
 fn world(count: u32, seed: u64) -> World<Participant<Recorder>> {
     let mut world = World::new(Settings::new(seed, Carrier::Stream));
     for number in 0..count {

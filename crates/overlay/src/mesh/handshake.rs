@@ -35,7 +35,8 @@ impl<M: Wire> Mesh<M> {
             (Role::Greeting(peer, _), Greeting::Link { from, life }) if peer == from => {
                 self.come_up(conn, from, life, true);
             }
-            // The contact advertises a different address from the one that was dialled.
+            // The dialled node identifies itself by a different address from the one that was dialled. Report
+            // that address, so that this node can join through it instead.
             (Role::Greeting(..), Greeting::Link { from, .. }) => {
                 self.events.push_back(LinkEvent::Found(from));
                 self.refuse(conn, &format!("the dialled node advertises a different address, {from}"));
@@ -58,15 +59,17 @@ impl<M: Wire> Mesh<M> {
     }
 
     /// Decides whether an incoming connection from `peer` becomes the link. If so, closes any other
-    /// connection to that peer.
+    /// connection to that peer. If both nodes dial simultaneously, the connection from the higher address
+    /// wins.
     fn wins_tie_break(&mut self, new: Conn, peer: BoxAddress, new_life: u64) -> bool {
         let ours_wins = self.me > peer;
         match self.links.get(&peer).copied() {
             None => {}
             Some(Link::Dialling(_) | Link::Greeting(_)) if ours_wins => return false,
-            // Simultaneous dials: ours won the tie-break and is already up.
+            // Both nodes dialled simultaneously. Our connection won the tie-break and is already up.
             Some(Link::Up { dialled: true, life, .. }) if ours_wins && life == new_life => return false,
-            // Simultaneous neighbour requests: ours will be answered on the existing link.
+            // Both nodes sent a neighbour request simultaneously. Keep the existing link, on which our
+            // request will be answered.
             Some(Link::Up { conn, .. }) if self.awaits_answer(conn) && self.owes_answer(new) => return false,
             Some(Link::Dialling(token)) => {
                 self.dials.remove(&token);

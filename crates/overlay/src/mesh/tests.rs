@@ -19,9 +19,10 @@ struct Pair {
     up: [Option<Epoch>; 2],
     /// Pending dials, as (dialling side, token).
     dials: Vec<(usize, u64)>,
-    /// The items in flight to each end of each connection, or `None` if that end is closed.
+    /// The items in flight to each end of each connection. A closed end has `None`.
     ends: Vec<[Option<VecDeque<Item>>; 2]>,
-    /// For each connection, the accepting side, until the first bytes make it aware of the connection.
+    /// For each connection, the side that will accept it. This is cleared when the first bytes arrive, which
+    /// is when that side learns of the connection.
     accepting: Vec<Option<usize>>,
     /// The number of messages that each side has received.
     received: [u32; 2],
@@ -40,8 +41,8 @@ fn address(side: usize) -> BoxAddress {
     BoxAddress::new(([10, 0, 0, 1], 1000 + u16::try_from(side).expect("0 or 1")).into())
 }
 
-/// The number of bytes that the host consumes at the start of a connection: the service name on a shared
-/// port.
+/// How many bytes at the start of a connection never reach the mesh. They name the service on a shared port,
+/// and a real server consumes them itself.
 fn name_bytes(dialect: Dialect) -> usize {
     if dialect == Dialect::Own { 8 } else { 0 }
 }
@@ -143,7 +144,7 @@ impl Pair {
                 self.read(side, conn, &[]);
             }
             Item::Bytes(mut bytes) => {
-                // The host consumes the service name before it reports an incoming connection.
+                // Like a real server, strip the service name before reporting an incoming connection.
                 if self.accepting[connection].take_if(|accepting| *accepting == side).is_some() {
                     self.meshes[side].opened(NOW, conn, Opening::Accepted(PortId(0)));
                     bytes = bytes.slice(name_bytes..);

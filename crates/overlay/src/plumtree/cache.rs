@@ -27,11 +27,12 @@ pub(super) struct Limits {
 #[derive(Debug)]
 pub(super) struct Cached<I, P> {
     pub(super) payload: P,
-    /// The round number to use when forwarding the message.
+    /// The round number (hop count) to use when forwarding the message.
     pub(super) round: u16,
     /// The neighbour that delivered the message, or `None` for this node's own messages.
     pub(super) from: Option<I>,
-    /// The arrival time at this node or, for a repaired message, at the node that supplied it.
+    /// The arrival time at this node or, if the message was fetched to fill a gap, at the node that supplied
+    /// it.
     pub(super) at: Time,
 }
 
@@ -72,7 +73,7 @@ impl<I: Id, P: Payload> Cache<I, P> {
         self.entries.get_mut(id).filter(|entry| now.since(entry.at) <= age_max)
     }
 
-    /// The messages of one incarnation of a source, starting at `first`.
+    /// The cached messages that have the same source and incarnation as `first`, from `first` onwards.
     pub(super) fn from(
         &self,
         now: Time,

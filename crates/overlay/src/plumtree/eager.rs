@@ -8,11 +8,12 @@ use super::{Neighbour, Out, Plumtree, PlumtreeMessage, Run};
 use crate::{Id, MessageId, Payload};
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
-    /// Algorithm 1: prunes the neighbour that sent a duplicate.
+    /// Algorithm 1: prunes the link to the neighbour that sent a duplicate, which makes the link lazy (it
+    /// then carries only announcements).
     ///
-    /// Nothing is pruned if the link that delivered the first copy has since become lazy. Otherwise that link
-    /// is protected for a while, because two concurrent messages may each arrive first on a different link,
-    /// and both links would be pruned.
+    /// Nothing is pruned if the link that delivered the first copy has since become lazy. After a prune, the
+    /// link of the first copy is protected from pruning for a while. Without this, two concurrent messages
+    /// that arrive first on different links would cause both links to be pruned.
     pub(super) fn on_duplicate(&mut self, now: Time, id: &MessageId<I>, from: I, out: &mut Out<I, P>) {
         let first = self.cache.get(now, id).and_then(|cached| cached.from);
         let first = first.filter(|first| *first != from).and_then(|first| self.position_of(first));
@@ -26,7 +27,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Records a message from `source`, and returns whether that source's messages may change the tree.
+    /// Records a message from `source`, and returns whether that source's messages may change the tree. They
+    /// may unless a source with a smaller id has sent a message within `shaper_hold`.
     pub(super) fn shapes_tree(&mut self, now: Time, source: I) -> bool {
         let hold = self.options.shaper_hold;
         let other = self.shaper.is_some_and(|(shaper, until)| shaper < source && until > now);
@@ -36,8 +38,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         !other
     }
 
-    /// Runs the optimisation for an announcement that arrives after its message, as batched announcements do.
-    /// Switches to the announcer if its path is much shorter.
+    /// Runs `optimise` for an announcement that arrives after its message, as batched announcements do. The
+    /// announcer's link replaces the current one if its path from the source is much shorter.
     pub(super) fn optimise_late(
         &mut self,
         now: Time,
@@ -82,7 +84,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Updates the link's streak of long paths when it delivers a new message.
+    /// Called when a link delivers a new message. Updates the link's count of consecutive messages that took
+    /// an overly long path.
     pub(super) fn on_first_copy(&mut self, from: I) {
         if let Some(index) = self.position_of(from) {
             let neighbour = &mut self.neighbours[index];
@@ -127,7 +130,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     pub(super) fn on_prune(&mut self, now: Time, peer: I) {
         let Some(index) = self.position_of(peer).filter(|_| !self.options.flood) else { return };
         let neighbour = &mut self.neighbours[index];
-        // If the `PRUNE` crossed our `GRAFT`, the other end will make the link eager again, so ignore it.
+        // If the `PRUNE` crossed our `GRAFT` in transit, ignore it, because the other end will make the link
+        // eager again when the `GRAFT` arrives.
         let crossed = neighbour.eager && neighbour.no_prune_before > now;
         if !crossed {
             neighbour.eager = false;

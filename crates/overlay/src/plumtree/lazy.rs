@@ -1,5 +1,6 @@
-//! Lazy push: announcements, and requests for announced messages that do not arrive. Algorithm numbers refer
-//! to the Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007).
+//! Lazy push: links outside the tree (*lazy* links) carry only announcements of messages. This module sends
+//! the announcements, and requests announced messages that do not arrive. Algorithm numbers refer to the
+//! Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007).
 
 use ovid_agent::time::Time;
 
@@ -49,8 +50,9 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
 
     /// Algorithm 2, timer expiry: requests each missing message from one of its announcers.
     ///
-    /// Messages that go missing together need only one new eager link. Messages announced only by other
-    /// neighbours are therefore fetched without a `GRAFT`, unless the first neighbour fails to answer.
+    /// Messages that go missing together need only one new eager (tree) link, so only one neighbour gets a
+    /// `GRAFT`. Messages that this neighbour did not announce are fetched from others without a `GRAFT`.
+    /// Another neighbour gets a `GRAFT` only if the first fails to answer.
     pub(super) fn request_missing(&mut self, now: Time, out: &mut Out<I, P>) {
         let mut requests: Vec<((I, bool), Run<I>)> = Vec::new();
         while let Some((id, again)) = self.missing.expired(now) {

@@ -5,8 +5,9 @@ use ovid_agent::{Port, Wire, WireError};
 use super::super::id::take;
 use super::super::{Id, MessageId, Payload};
 
-/// The Plumtree messages, named as in "Epidemic Broadcast Trees" (SRDS 2007). The sender is implied by the
-/// link.
+/// The Plumtree messages, named as in "Epidemic Broadcast Trees" (SRDS 2007). They do not name their sender,
+/// because it is the node at the other end of the link. An *eager* link carries payloads, and a *lazy* link
+/// only announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlumtreeMessage<I, P> {
     /// `GOSSIP`: a broadcast.
@@ -35,7 +36,8 @@ pub struct Run<I> {
     pub first: MessageId<I>,
     /// The number of broadcasts, from 1 to 1,024.
     pub count: u16,
-    /// The round number that the announcer would put in their `GOSSIP` messages.
+    /// The round number (hop count) that the announcing node would put in the `GOSSIP` message of each
+    /// broadcast.
     pub round: u16,
 }
 

@@ -7,7 +7,7 @@ use ovid_agent::time::Time;
 
 use super::super::{Id, MessageId};
 
-/// A neighbour that announced a message, and the round number that it announced.
+/// A neighbour that announced a message, and the round number (hop count) that it announced.
 pub(super) type Announcer<I> = (I, u16);
 
 /// The `missing` set of the Plumtree paper, and its timers. The set is bounded, and each entry has exactly
@@ -103,8 +103,8 @@ impl<I: Id> Missing<I> {
     }
 
     /// Picks the neighbour from which to request an overdue message, and restarts the timer with `timeout`.
-    /// Prefers the first announcer that satisfies `better`, then the first announcer. If no announcer is
-    /// left, removes the message.
+    /// The choice is the first announcer that satisfies `better` or, if none does, the first announcer. If no
+    /// announcer is left, removes the message.
     pub(super) fn next_announcer(
         &mut self,
         now: Time,
@@ -141,7 +141,7 @@ impl<I: Id> Missing<I> {
         !self.position_of(&timer.1).is_ok_and(|index| self.entries[index].due == timer.0)
     }
 
-    /// Drops stale timers from the front of the queues, so that they do not wake the host.
+    /// Drops stale timers from the front of the queues, so that they do not cause needless wake-ups.
     fn drop_stale(&mut self) {
         while self.first.front().is_some_and(|timer| self.is_stale(timer)) {
             self.first.pop_front();

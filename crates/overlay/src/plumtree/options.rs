@@ -13,25 +13,26 @@ pub struct PlumtreeOptions {
     /// How long to wait for an announced message before requesting it. Must exceed the delivery latency
     /// through the tree.
     pub first_timeout: Duration,
-    /// The maximum jitter added to `first_timeout`, derived from the node id. When a whole subtree is cut
-    /// off, one of its nodes then grafts first and forwards the messages to the rest. Not in the paper.
+    /// The maximum jitter added to `first_timeout`. Each node derives its jitter from its id. When a whole
+    /// subtree is cut off, the jitter lets one of its nodes reconnect to the tree first and forward the
+    /// messages to the rest. Not in the paper.
     pub first_timeout_spread: Duration,
     /// How long to wait for a requested message before trying the next announcer. Should be slightly more
     /// than a round trip.
     pub second_timeout: Duration,
-    /// How many hops shorter another path must be to replace the current one. The paper uses 3 for a single
-    /// sender and 7 for multiple senders. `None` disables the optimisation.
+    /// How many hops shorter another path must be in order to replace the current one. The paper uses 3 for a
+    /// single sender and 7 for multiple senders. `None` disables this path optimisation.
     pub optimisation_threshold: Option<u16>,
-    /// How many consecutive messages must take too long a path over a link before the link is replaced, from
-    /// 1 to 255. The paper uses 1. With that value and many senders, each sender optimises the tree for
-    /// itself and lengthens the paths of the others.
+    /// A link is replaced only after this many consecutive messages have arrived on it by too long a path.
+    /// The range is 1 to 255. The paper uses 1. With that value and many senders, each sender optimises the
+    /// tree for itself and lengthens the paths of the others.
     pub optimisation_patience: u8,
     /// How long a source remains the *shaper* after its last message. Not in the paper.
     ///
     /// The shaper is the source with the smallest id among those that have sent a message within this time.
-    /// Only its messages prune links or trigger the optimisation. Otherwise two messages travelling around a
-    /// cycle in opposite directions would each cut it at a different link and disconnect a subtree. Zero lets
-    /// every source change the tree, as in the paper.
+    /// Only its messages prune links or trigger the optimisation. Without this rule, two messages travelling
+    /// around a cycle in opposite directions would each cut it at a different link and disconnect a subtree.
+    /// Zero lets every source change the tree, as in the paper.
     pub shaper_hold: Duration,
     /// How long a link is left unchanged after a `GRAFT` or `PRUNE`. Must exceed a round trip.
     pub backoff: Duration,

@@ -31,7 +31,8 @@ impl Node {
         Self { tree, now: Time::ZERO }
     }
 
-    /// Delivers a message from a neighbour. Returns the node's outgoing messages with their destinations.
+    /// Passes a message from a neighbour to the node. Returns the node's outgoing messages with their
+    /// destinations.
     fn receive(&mut self, from: u32, message: Msg) -> Vec<(u32, Msg)> {
         let mut out = Sends::default();
         self.tree.receive(self.now, Peer(from), message, &mut out);
@@ -54,7 +55,7 @@ impl Node {
     }
 }
 
-/// Options with announcement batching disabled. The tests depend on these timeouts.
+/// Options with announcement batching disabled. The tests depend on the exact timeouts set here.
 fn options() -> PlumtreeOptions {
     PlumtreeOptions {
         announce_period: Duration::ZERO,

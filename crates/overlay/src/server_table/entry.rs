@@ -7,14 +7,16 @@ use ovid_agent::WireError;
 use super::super::broadcast::{decode_ms, encode_ms};
 use super::super::id::take;
 
-/// What is known about one server of the grid.
+/// What is known about one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerEntry {
     pub number: u16,
-    /// The incarnation. It increases with each restart, and when the server refutes a report of its death.
+    /// The server's incarnation, a number that increases with each restart and whenever the server refutes a
+    /// report of its death.
     pub incarnation: u64,
     pub state: ServerState,
-    /// The time since the state was confirmed. Includes the time spent at each hop, but not link latency.
+    /// The time since the state was confirmed. It includes the time that the entry spent in each server that
+    /// forwarded it, but not the time in transit.
     pub age: Duration,
     /// The maximum time from that confirmation to the server's next refresh (periodic heartbeat).
     pub refresh: Duration,

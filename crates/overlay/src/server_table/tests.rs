@@ -138,7 +138,8 @@ fn the_refresh_interval_grows_with_the_number_of_servers() {
         let refresh = Duration::from_secs(seconds);
         assert!(sent.iter().all(|sent| sent.1 == ServerEntry { refresh, ..entry(0, 1, ServerState::Alive) }));
         let intervals: Vec<u64> = sent.windows(2).map(|sent| sent[1].0 - sent[0].0).collect();
-        // The first interval after a jump is shorter, because the refreshes are staggered.
+        // The first interval after the table has grown is shorter, because the servers stagger their
+        // refreshes.
         assert!(
             intervals[0] <= seconds && intervals[1..].iter().all(|interval| *interval == seconds),
             "{intervals:?}"

@@ -63,8 +63,8 @@ impl Checker<Member> for Views {
     }
 }
 
-/// Safety: the upper layer is told about every neighbour, and receives messages from a peer only between its
-/// `LinkUp` and its `LinkDown`.
+/// Safety: the layer above the membership protocol is told about every neighbour, and receives messages from
+/// a peer only between that peer's `LinkUp` and `LinkDown`.
 pub(super) struct LayerContract;
 
 impl Checker<Member> for LayerContract {
@@ -85,8 +85,8 @@ impl Checker<Member> for LayerContract {
     }
 }
 
-/// Safety: each broadcast is delivered at most once, in FIFO order, and never to its source. No periodic
-/// broadcast is skipped.
+/// Safety: each broadcast is delivered at most once, in FIFO order, and never to its source. None of the
+/// periodic broadcasts, which are sent after all faults have healed, is skipped.
 #[derive(Default)]
 pub(super) struct Order {
     logs: BTreeMap<Peer, DeliveryLog>,
@@ -95,7 +95,7 @@ pub(super) struct Order {
 /// One server's deliveries since its last restart.
 #[derive(Default)]
 struct DeliveryLog {
-    /// The server's crash count when this log was started.
+    /// How many times the server had crashed when this log was started.
     crashes: u32,
     /// The number of deliveries checked so far.
     seen: usize,
@@ -154,8 +154,8 @@ pub(super) struct Links {
     stray: BTreeMap<(Peer, Peer, Epoch), Time>,
 }
 
-/// How long a link may exist without its ends being neighbours. This exceeds the duration of a neighbour
-/// request.
+/// How long a link may exist without its ends being neighbours. This is longer than a neighbour request can
+/// take.
 const STRAY_LINK_AGE_MAX: Duration = Duration::from_secs(3);
 
 impl Checker<Member> for Links {
@@ -223,8 +223,9 @@ impl Checker<Member> for Connected {
     }
 }
 
-/// Liveness: eventually every server has a neighbour, and all servers with a free slot are neighbours of each
-/// other. Full views cannot be required, because a server has to wait if all other servers are full.
+/// Liveness: eventually every server has a neighbour, and all servers with a free slot in their active view
+/// are neighbours of each other. The checker cannot require full views, because a slot stays free if all
+/// other servers' views are full.
 pub(super) struct Degrees;
 
 impl Checker<Member> for Degrees {

@@ -49,7 +49,7 @@ pub struct Setup {
     /// The overlay's options.
     #[doc(hidden)]
     pub options: Options,
-    /// The number of broadcasts after a failure.
+    /// The number of broadcasts to measure after a failure.
     #[doc(hidden)]
     pub broadcasts: u32,
     /// The latency of every message and connection attempt. It corresponds to one time unit in the papers'
@@ -110,8 +110,8 @@ pub fn all() -> [&'static dyn Experiment; 7] {
     ]
 }
 
-/// Builds an overlay without a broadcast layer and runs `cycles` shuffle cycles, as a benchmark. Returns the
-/// number of messages sent while joining, and the total.
+/// A benchmark workload: builds an overlay without a broadcast layer, and runs it for `cycles` shuffle
+/// periods. Returns the number of messages sent while the nodes joined, and the total number of messages.
 pub fn built(setup: &Setup, seed: u64, cycles: u32) -> (u64, u64) {
     let mut network = Network::joined(setup, seed, |_, _| NoLayer);
     let joining = network.world.figures().messages;

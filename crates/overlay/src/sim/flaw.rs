@@ -1,4 +1,5 @@
-//! Bugs that can be injected into a server.
+//! Bugs that can be injected into a server of the overlay scenario. A server's *active view* lists its
+//! neighbours, and its *passive view* lists possible replacements.
 
 /// An injected bug, used to test the checkers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,9 +16,9 @@ pub(super) enum Flaw {
     Muddled,
     /// The active view contains a server to which there is no link.
     Imagines,
-    /// The upper layer is not notified of new neighbours.
+    /// The broadcast layer is not notified of new neighbours.
     Deaf,
-    /// The upper layer is notified of each neighbour twice.
+    /// The broadcast layer is notified of each neighbour twice.
     Stutters,
     /// The server neither sends `Disconnect` nor closes links.
     Clings,
@@ -27,7 +28,7 @@ pub(super) enum Flaw {
     Picky,
     /// The server sends no broadcasts.
     Mute,
-    /// The server skips each source's second periodic broadcast.
+    /// The server does not deliver the second periodic broadcast of any source.
     Skips,
     /// The server announces a wrong server number.
     Pretends,

@@ -16,7 +16,8 @@ pub(super) struct Member {
     node: Node<Peer, Monitor>,
     /// The contacts to join through at startup.
     contacts: Vec<Peer>,
-    /// The start time in the world's clock. The node's own clock starts at zero then, as on a real server.
+    /// When the node started, by the simulated world's clock. The node's own clock reads zero at that moment,
+    /// as on a real server.
     started_at: Option<Time>,
     flaw: Option<Flaw>,
     /// Buffers the outputs of a server with an injected bug, so that they can be filtered.
@@ -49,7 +50,7 @@ impl Member {
         }
     }
 
-    /// The active view, as distorted by any injected bug.
+    /// The active view (the neighbours), as distorted by any injected bug.
     pub(super) fn active(&self) -> Vec<Peer> {
         let mut active: Vec<Peer> = self.membership().active().collect();
         if self.has(Flaw::Vain) {
@@ -65,7 +66,7 @@ impl Member {
         active
     }
 
-    /// The passive view, as distorted by any injected bug.
+    /// The passive view (the candidates for new neighbours), as distorted by any injected bug.
     pub(super) fn passive(&self) -> Vec<Peer> {
         let mut passive: Vec<Peer> = self.membership().passive().collect();
         if self.has(Flaw::Muddled) {
@@ -123,7 +124,7 @@ impl Member {
         self.flaw == Some(flaw)
     }
 
-    /// Whether the injected bug lets this output through.
+    /// Whether this output is sent, rather than suppressed by the injected bug.
     fn carries_out(&self, output: &Output<OverlayMessage>) -> bool {
         match output {
             Output::Unlink { .. } | Output::Send { message: Message::Control(Control::Disconnect), .. } => {

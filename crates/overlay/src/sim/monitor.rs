@@ -11,7 +11,7 @@ use crate::{Delivered, Layer, LayerInput, MessageId, OverlayEvent, Sends, Servic
 
 type Out = Sends<Peer, ServiceMessage<Peer>>;
 
-/// The instrumented layer. The command `speak` starts periodic broadcasts.
+/// A broadcast service with this instrumentation. The command `speak` starts periodic broadcasts.
 #[derive(Debug)]
 pub(super) struct Monitor {
     inner: Service<Peer>,
@@ -83,12 +83,13 @@ impl Monitor {
         self.spoke[1]
     }
 
-    /// A description of the first input that violated the layer contract, if any.
+    /// A description of the first input that `watch` found invalid, if any.
     pub(super) fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// Checks an input against the layer contract.
+    /// Checks that an input is valid: a peer's `LinkUp` and `LinkDown` must alternate, and its messages may
+    /// arrive only while its link is up.
     fn watch<M>(&mut self, input: &LayerInput<Peer, M>) {
         let violation = match input {
             LayerInput::LinkUp(peer) if !self.up.insert(*peer) => format!("{peer} came up twice"),

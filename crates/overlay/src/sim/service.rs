@@ -21,9 +21,11 @@ pub(super) struct Overlay {
     incarnations: BTreeMap<Peer, u64>,
     /// The servers that have left and not joined again.
     left: BTreeSet<Peer>,
-    /// The servers that send periodic broadcasts during the liveness phase.
+    /// The servers that send periodic broadcasts in the final phase, when all faults have healed and liveness
+    /// is checked.
     speakers: Vec<Peer>,
-    /// Chooses the join pace, the periodic senders and the contacts for the final rejoin.
+    /// The random number generator that chooses the time between joins, the periodic senders, and the
+    /// contacts for the final rejoin.
     rng: Rng,
 }
 
@@ -39,15 +41,15 @@ impl Overlay {
 
     fn make_member(&mut self, me: Peer, seed: u64, contacts: Vec<Peer>) -> Member {
         let incarnation = self.incarnations.entry(me).or_default();
-        // A server also increments its incarnation when it refutes its death. The large step keeps those
-        // values below the incarnation of the next restart.
+        // A server also increments its incarnation each time that it refutes a false report of its death. The
+        // large step keeps the resulting values below the incarnation of the next restart.
         *incarnation += 1_000_000;
         let options = Options { optimise_period: self.optimise_period, ..options() };
         Member::new(me, *incarnation, seed, options, contacts, self.flaw)
     }
 
-    /// Returns a random other server, plus one contact that all servers share. Without a shared contact, two
-    /// groups could form that never learn of each other.
+    /// Returns the contacts through which `me` joins: a random other server, plus one that all servers share.
+    /// Without a shared contact, two groups could form that never learn of each other.
     fn contacts(&self, me: Peer, rng: &mut Rng) -> Vec<Peer> {
         let picky = self.flaw == Some(Flaw::Picky);
         let fits = |peer: &Peer| *peer != me && (!picky || peer.0 % 2 == me.0 % 2);
@@ -55,7 +57,7 @@ impl Overlay {
         rng.pick(&others).into_iter().chain(others.first()).copied().collect()
     }
 
-    /// Makes a server that has left rejoin.
+    /// Tells a server that has left to join again.
     fn join(&self, world: &mut World<Member>, peer: Peer, rng: &mut Rng) {
         for contact in self.contacts(peer, rng) {
             world.command(peer, USER, &format!("join {contact}"));
@@ -73,8 +75,8 @@ impl Service for Overlay {
         self.make_member(peer, !seed, contacts)
     }
 
-    /// All servers join through the first. Depending on the seed, they join one at a time or all at once.
-    /// Joining all at once creates islands (disconnected components).
+    /// All servers join through the first one. Depending on the random seed, they join one at a time or all
+    /// at once. Joining all at once creates islands (disconnected components).
     fn build(&mut self, world: &mut World<Member>, plan: &Plan) {
         let pause = Duration::from_millis([0, 5, 40][self.rng.index(3)]);
         for peer in (0..plan.servers).map(Peer) {
@@ -115,7 +117,7 @@ impl Service for Overlay {
         ]
     }
 
-    /// Rejoins the servers that have left, and starts the periodic broadcasts.
+    /// Makes the servers that have left join again, and starts the periodic broadcasts.
     fn last_act(&mut self, world: &mut World<Member>) {
         for peer in std::mem::take(&mut self.left) {
             let mut rng = self.rng.fork();
@@ -137,8 +139,9 @@ impl Service for Overlay {
         Severity { longest: usual.longest * 5, ..usual }
     }
 
-    /// Shortens the delay distribution's tail so that it stays below the keep-alive interval. Otherwise late
-    /// keep-alives would keep dropping neighbours even after all faults have healed.
+    /// Shortens the tail of the delay distribution, so that delays stay below the keep-alive interval.
+    /// Otherwise servers would keep dropping neighbours because of late keep-alives, even after all faults
+    /// have healed.
     fn settings(&self, plan: &Plan) -> Settings {
         let mut settings = Settings::of(plan);
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {

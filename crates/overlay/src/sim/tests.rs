@@ -43,7 +43,8 @@ fn each_checker_finds_a_server_that_breaks_its_rule() {
     assert_eq!(wrong.collect::<Vec<_>>(), []);
 }
 
-/// The mean extra latency of the links in the active views after one minute, in microseconds.
+/// The mean extra latency of the links between neighbours after one minute, in microseconds. The extra
+/// latency of each pair of servers is drawn from `DISTANCE`.
 fn link_cost_us(optimise_period: Duration) -> u128 {
     let plan = Plan { servers: 40, faults: [].into(), ..OverlayScenario::default().default_plan() };
     let mut overlay = Overlay::new(&plan, optimise_period, None);
@@ -58,7 +59,7 @@ fn link_cost_us(optimise_period: Duration) -> u128 {
     costs.iter().sum::<u128>() / costs.len() as u128
 }
 
-// X-BOT, Section 5: the effect of optimisation.
+// The X-BOT paper, Section 5: the effect of replacing slow links with faster ones.
 #[test]
 fn optimisation_lowers_latency_without_losing_links() {
     let (left_alone, optimised) = (link_cost_us(Duration::ZERO), link_cost_us(Duration::from_secs(1)));

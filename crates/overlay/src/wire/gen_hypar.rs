@@ -54,8 +54,8 @@ enum Turn {
     Answer,
 }
 
-/// The stall timeout. Some nodes send no keep-alives, so a frozen node can be detected only by its failure to
-/// read.
+/// How long a neighbour may leave queued bytes unread before it counts as stalled. Some nodes send no
+/// keep-alives, so their failure to read is the only sign that they are frozen.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl GenHypar {
@@ -83,7 +83,7 @@ impl<M: Plain> WireFormat<M> for GenHypar {
         None
     }
 
-    /// Only shuffle replies are sent as one-shot messages.
+    /// In this format, only shuffle replies are sent over a connection of their own.
     fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes> {
         let OneShot::Control(control) = message else { return None };
         let mut bytes = HYPAR_OPENER.to_vec();
@@ -143,14 +143,16 @@ impl<M: Plain> Channel<M> for Connection {
         None
     }
 
-    /// Explicitly declines a pending request. Otherwise the Erlang node could end up with this node as its
-    /// neighbour twice, once for each side's request, and would crash when it lost one of the two.
+    /// Explicitly declines the peer's pending neighbour request. Otherwise the Erlang node could end up with
+    /// this node as its neighbour twice, once for each side's request, and would crash when it lost one of
+    /// the two.
     fn refusal(&mut self) -> Option<Bytes> {
         (self.turn == Turn::Answer).then(|| bytes_of(&HyparFrame::Answer { accept: false }))
     }
 
-    /// Encodes a message, but may drop a neighbour request. That is harmless: when two nodes send each other
-    /// requests simultaneously, only one link survives, and the request on that link settles both.
+    /// Encodes a message. A neighbour request is dropped unless it is the first frame on a link that this
+    /// node dialled. That is harmless: when two nodes send each other requests simultaneously, only one link
+    /// survives, and the answer to the request on that link serves for both.
     fn message(&mut self, message: &Message<BoxAddress, M>) -> Option<Bytes> {
         let frame = match message {
             Message::Payload(message) => message.plain().map(HyparFrame::Message),
@@ -204,8 +206,8 @@ fn bytes_of(frame: &HyparFrame<'_>) -> Bytes {
     bytes.into()
 }
 
-/// A layer message that may be representable as raw bytes for one neighbour, which is the only kind of
-/// payload that `gen_hypar` supports.
+/// A message of the layer above the membership protocol. Some such messages consist only of raw bytes for one
+/// neighbour. These are called *plain*, and are the only payloads that `gen_hypar` supports.
 pub trait Plain: Sized {
     /// The raw bytes, or `None` if the message is not a plain payload.
     fn plain(&self) -> Option<&[u8]>;
@@ -257,8 +259,8 @@ pub(crate) fn decode<M: Plain>(frame: HyparFrame<'_>) -> Result<Message<BoxAddre
     }))
 }
 
-/// The sender of a frame, if the frame names one, as the first frame of a link does. An error means that the
-/// peer sent invalid data.
+/// The sender of a frame, if the frame names one. The first frame of a link always does. An error means that
+/// the peer sent invalid data.
 pub(crate) fn sender_of(frame: &HyparFrame<'_>) -> Result<Option<BoxAddress>, WireError> {
     match frame {
         HyparFrame::Join(sender)

@@ -25,7 +25,8 @@ pub(super) enum Purpose {
     Link,
     /// One message follows, and then the connection closes.
     OneShot,
-    /// The sender dialled a host name and wants to learn the receiver's advertised address.
+    /// The sender dialled a DNS name, and wants to learn the address that identifies the receiver in the
+    /// overlay.
     Find,
 }
 

@@ -35,13 +35,14 @@ struct Frames {
 enum Kind {
     /// A message between neighbours.
     Node = 1,
-    /// A one-shot membership message.
+    /// A one-shot membership message. One-shot messages can also be sent to nodes that are not neighbours.
     Control = 2,
     /// A one-shot application message.
     Application = 3,
 }
 
-/// The maximum size of the first frame. It limits the memory that an unidentified peer can use.
+/// The maximum size of the first frame. It limits how much memory a peer can make this node allocate before
+/// the peer has identified itself.
 const HELLO_BYTES_MAX: usize = 512;
 
 impl Own {
@@ -162,7 +163,8 @@ fn one_shot_frame(message: &OneShot<'_>) -> Bytes {
     }
 }
 
-/// One-shot membership messages never carry a layer payload.
+/// The payload type for encoding one-shot membership messages. It is empty, because they never carry a
+/// payload.
 type NoPayload = ovid_agent::NoMessage;
 
 fn frame(kind: Kind, write: impl FnOnce(&mut Vec<u8>)) -> Bytes {

@@ -18,7 +18,8 @@ fn format(dialect: Dialect, port: u16, overlay: &str) -> Box<dyn WireFormat<Msg>
     dialect.format(Identity { me, life: 7, overlay, message_bytes_max: 1000, one_shot_bytes_max: 100 })
 }
 
-/// Strips the overlay hash that the host consumes before the node sees a connection.
+/// Strips the hash of the overlay's name from the first bytes of a connection. A real server consumes that
+/// hash before the node sees the connection.
 fn after_name(dialect: Dialect, opening: &Bytes) -> Bytes {
     opening.slice(if dialect == Dialect::Own { 8 } else { 0 }..)
 }

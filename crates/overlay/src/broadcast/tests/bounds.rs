@@ -1,4 +1,4 @@
-//! Tests that no input from neighbours can exceed the memory limits or break FIFO order.
+//! Tests that no input from neighbours can make a node exceed its memory limits or break FIFO order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

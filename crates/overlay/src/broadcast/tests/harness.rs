@@ -13,8 +13,8 @@ use crate::{
 
 pub(super) type Msg = BroadcastMessage<Peer>;
 
-/// A node with neighbours 1, 2, and so on. It joined before any message in the tests was sent, unless it is
-/// created with `newcomer`.
+/// A node with neighbours 1, 2, and so on. If it is created with `new`, it joined before any message in the
+/// test was sent. If it is created with `newcomer`, it has only just joined.
 pub(super) struct Node {
     pub(super) broadcast: Broadcast<Peer>,
     pub(super) now: Time,
@@ -129,7 +129,7 @@ pub(super) fn ask_of(first: MessageId<Peer>, last: u64) -> Msg {
     Msg::Ask { first, last, age_max: Duration::ZERO }
 }
 
-/// Requests messages of any age.
+/// Builds a request for messages of any age.
 pub(super) fn ask_all(first: u64, last: u64) -> Msg {
     Msg::Ask { first: id(first), last, age_max: Duration::from_secs(1000) }
 }

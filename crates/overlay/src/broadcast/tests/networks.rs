@@ -1,4 +1,4 @@
-//! Tests on whole networks with link failures.
+//! Tests of the reliable broadcast on whole networks with link failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -199,15 +199,16 @@ fn a_gen_hypar_node_gets_no_acknowledgements_and_may_be_silent() {
             sent(&harness.wait()).into_iter().filter(|(_, control)| control.kind_name() == "shuffle"),
         );
     }
-    // Node 2 sent one keep-alive and then went silent, so it was removed.
+    // Node 2 sent one keep-alive and then went silent, so it was removed. Nodes 1 and 3 never sent one, so
+    // their silence is tolerated.
     assert_eq!(harness.active(), [1, 3]);
     assert!(matches!(shuffles[0].1, Control::Shuffle { number: 0, .. }));
     harness.node.received_one_shot(harness.now, Control::ShuffleReply { number: 0, ids: [Peer(9)].into() });
     assert!(harness.passive().contains(&9));
 }
 
-/// Advances the clock by `periods` keep-alive periods, during which neighbour 1 keeps sending the name that
-/// `island` returns.
+/// Advances the clock by `periods` keep-alive periods, during which neighbour 1 keeps sending the island name
+/// that the function `island` returns.
 fn receive_island(harness: &mut Harness, periods: u64, mut island: impl FnMut(u64) -> Option<Island<Peer>>) {
     let end = harness.now + Duration::from_secs(periods);
     let mut beat = 0;
@@ -248,7 +249,7 @@ fn a_forged_beat_does_not_exhaust_the_roots_counter() {
     }
     receive_island(&mut harness, 3, |_| None);
     assert!((first + 2..first + 9).contains(&own(&harness).beat), "{:?} after {first}", own(&harness));
-    // The root could plausibly have sent this beat before a restart.
+    // This beat is accepted, because the root could plausibly have sent it before a restart.
     harness.node.on_island_name(harness.now, Island { root: Peer(0), beat: first + 5_000 });
     harness.wait();
     assert_eq!(own(&harness), Island { root: Peer(0), beat: first + 5_001 });
@@ -278,7 +279,7 @@ fn an_island_name_is_compared_only_once_it_is_stable() {
     harness.node.start_islands(harness.now);
     receive_island(&mut harness, 20, |beat| Some(Island { root: Peer(3), beat }));
     let probe = Control::Probe { origin: Peer(70), island: Island { root: Peer(4), beat: 1 } };
-    // The root has restarted.
+    // The root has restarted, so its beat (heartbeat counter) jumps.
     receive_island(&mut harness, 3, |beat| Some(Island { root: Peer(3), beat: beat + 5_000 }));
     harness.node.received_one_shot(harness.now, probe.clone());
     assert!(linked(&harness.effects()).is_empty());
@@ -389,7 +390,7 @@ fn a_candidate_accepts_the_initiator_when_its_own_neighbour_agrees() {
     assert_eq!(harness.active(), [1, 2, 3, 5, 9]);
 }
 
-// X-BOT, Section 4: the disconnected node.
+// X-BOT, Section 4: the displaced node, which the paper calls the disconnected node.
 #[test]
 fn a_displaced_node_has_a_new_neighbour_before_it_loses_the_old_one() {
     let mut harness = measured();
@@ -457,6 +458,7 @@ fn nodes_refuse_an_exchange_without_a_gain() {
 fn a_nodes_state_fits_in_448_bytes() {
     let bytes = size_of::<Overlay>();
     assert!(bytes <= 448, "{bytes} bytes for each node of a simulation");
-    // The hot fields fit in four cache lines, together with the data that the host stores before them.
+    // The frequently read fields fit in four cache lines, together with the 32 bytes that the simulator
+    // stores before them.
     assert!(offset_of!(Overlay, optimising) <= 4 * 64 - 32);
 }

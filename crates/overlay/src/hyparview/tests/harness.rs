@@ -69,7 +69,7 @@ impl Harness {
         effects
     }
 
-    /// Advances the clock to the next deadline and fires it.
+    /// Advances the clock to the node's next deadline, and runs the timers that are due.
     pub(super) fn wait(&mut self) -> Effects {
         self.now = self.node.deadline().expect("a timer is set");
         self.node.timeout(self.now);

@@ -21,7 +21,8 @@ pub(super) const CROSS_REGION_FACTOR: u32 = 20;
 /// The time to open a link or deliver a message.
 pub(super) const LATENCY: Duration = Duration::from_millis(1);
 
-/// `Connect` and `Down` are local events. A node sends them to itself, so that partitions do not drop them.
+/// An item in the simulated network. `Connect` and `Down` are local events. A node sends them to itself, so
+/// that partitions do not drop them.
 pub(super) enum Packet {
     Connect(usize),
     Down(usize, Epoch, Why),
@@ -37,7 +38,8 @@ pub(super) struct Net {
     pub(super) notified: Vec<BTreeSet<Peer>>,
     pub(super) sent: u64,
     options: Options,
-    /// Pending close confirmations, as (closing node, peer, epoch).
+    /// The links that a node has closed and whose `Down` event it has yet to receive, as (closing node, peer,
+    /// epoch).
     closing: VecDeque<(usize, usize, Epoch)>,
     /// Closed links, each with the node that closed it.
     closed: BTreeSet<(Epoch, usize)>,
@@ -56,7 +58,8 @@ impl Net {
         net
     }
 
-    /// Builds an overlay in which all nodes join through node 0 in sequence, then runs it for `run`.
+    /// Builds an overlay in which the nodes join through node 0 one after the other, then simulates it for
+    /// the duration `run`.
     pub(super) fn joined(count: usize, options: Options, seed: u64, run: Duration) -> Self {
         let mut net = Self::new(count, options, seed);
         for id in 1..count {

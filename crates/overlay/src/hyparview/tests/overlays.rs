@@ -1,4 +1,4 @@
-//! Tests on small overlays.
+//! Tests of the membership protocol on small overlays.
 
 use std::time::Duration;
 
@@ -44,8 +44,8 @@ fn survivors_reconnect_and_become_quiet() {
         let before = net.sent;
         net.run(seconds(100));
         let sent = net.sent - before;
-        // In ten periods each node shuffles ten times, and each shuffle takes at most ARWL hops and one
-        // reply. Nodes with a free slot add a few requests.
+        // These 100 s are ten shuffle periods, so each of the 20 nodes shuffles ten times. A shuffle takes at
+        // most six hops (`arwl`) and one reply. Nodes with a free slot add a few requests.
         assert!(sent <= 10 * 20 * 7 + 400, "seed {seed}: {sent}");
     }
 }
@@ -67,7 +67,8 @@ fn two_halves_reconnect_after_a_partition() {
     }
 }
 
-/// The roots of all island names in use.
+/// The distinct roots that the nodes report. A root is the node with the smallest id in an island (connected
+/// component).
 fn roots(net: &Net) -> Vec<Peer> {
     let mut roots: Vec<Peer> =
         net.sim.nodes().filter_map(|(_, node)| node.island().map(|island| island.root)).collect();
@@ -80,8 +81,9 @@ fn roots(net: &Net) -> Vec<Peer> {
 fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
     let dead = [0, 2, 3, 5, 6, 8, 9, 11];
     let mut islands = 0;
-    // Depending on these times, the survivors' island name is new, established, about to expire, or long
-    // expired when the dead nodes restart.
+    // The nodes are killed after `age` seconds and restart `away` seconds later. Depending on these times,
+    // the island name that the survivors held at the kill is new, established, about to expire, or long
+    // expired at the restart.
     for (age, away) in [(5, 1), (30, 1), (30, 8), (30, 15), (30, 40)] {
         for seed in 0..12 {
             let mut net = Net::joined(16, Options::default(), seed, seconds(age));

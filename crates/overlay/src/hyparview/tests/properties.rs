@@ -1,4 +1,5 @@
-//! Property tests: for any sequence of events, a node's views stay valid and its effects are bounded.
+//! Property tests: for any sequence of events, a node's views stay valid, and each event causes a bounded
+//! number of effects (output actions).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -164,7 +165,7 @@ proptest! {
             }
             net.run(Duration::from_millis(time));
         }
-        // Nodes that have left rejoin through a live node.
+        // Some nodes may have left, so make all of them join again through a live node.
         let contact = net.alive()[0];
         for id in net.alive() {
             net.act(id, |node, now| node.join(now, testing::peer(contact)));

@@ -198,7 +198,7 @@ fn the_last_node_of_a_shuffle_replies_with_as_many_passive_ids_as_it_received() 
     let [Effect::Post(Peer(50), Control::ShuffleReply { number: 3, ids })] = &effects[..] else {
         panic!("{effects:?}")
     };
-    // The shuffle carried three ids plus its origin.
+    // The shuffle carried three ids plus its origin, so the reply has four ids.
     assert_eq!(ids.len(), 4);
     assert!(ids.iter().all(|id| passive.contains(&id.0)));
     let now = harness.passive();
@@ -259,7 +259,7 @@ fn disconnect_from_a_non_neighbour_is_harmless() {
     assert_eq!((harness.active(), harness.passive()), (vec![1, 2], vec![7]));
 }
 
-// Section 4.2. The paper does not specify draining.
+// Section 4.2. Accepting a removed neighbour's in-flight messages is our addition to the paper.
 #[test]
 fn messages_of_a_removed_neighbour_arrive_until_it_closes_the_link() {
     let mut harness = Harness::new(options(), &[1, 2, 3, 4, 5], &[]);

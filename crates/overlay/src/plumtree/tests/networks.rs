@@ -1,4 +1,4 @@
-//! Tests of the whole protocol on networks of hundreds of nodes.
+//! Tests of the whole Plumtree protocol on networks of hundreds of nodes.
 
 use std::time::Duration;
 
@@ -17,8 +17,8 @@ fn network(count: usize, seed: u64, options: &PlumtreeOptions) -> Network<Plumtr
     network
 }
 
-/// Sends one broadcast and waits for it to spread. Returns the number of nodes reached, the last delivery
-/// hop, and the number of payloads sent.
+/// Sends one broadcast and waits for it to spread. Returns the number of nodes reached, the highest hop count
+/// of any delivery, and the number of payloads sent.
 fn broadcast(network: &mut Network<Plumtree<Peer, Nothing>>, node: usize) -> (usize, u16, u64) {
     let sent = |network: &Network<Plumtree<Peer, Nothing>>| network.sent.get("gossip").copied().unwrap_or(0);
     let before = sent(network);
@@ -127,7 +127,7 @@ fn a_burst_on_unstable_links_does_not_prevent_later_broadcasts() {
         tree.link(node, rng.index(60));
         tree.run(Duration::from_millis(20));
     }
-    // Messages lost with a link may never arrive, but later messages reach all nodes.
+    // Messages that were in flight on a closed link may never arrive, but later messages reach all nodes.
     tree.run(Duration::from_secs(5));
     for node in 0..60 {
         let (reached, _, _) = broadcast(&mut tree, node);

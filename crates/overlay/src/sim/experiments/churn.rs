@@ -18,7 +18,7 @@ const PERCENT: u64 = 1;
 const SECONDS: u64 = 100;
 /// The number of churn steps per second.
 const STEPS: u64 = 10;
-/// A node counts towards reliability once it has been running for this long.
+/// A node is expected to receive broadcasts only once it has been running for this long.
 const AGE_MIN: Duration = Duration::from_secs(1);
 
 impl Experiment for Churn {
@@ -98,8 +98,8 @@ impl Experiment for Churn {
     }
 }
 
-/// Sends one broadcast from a node older than `AGE_MIN`. Returns how many such nodes received it, and how
-/// many exist.
+/// Sends one broadcast from a node that has been running for at least `AGE_MIN`. Returns how many such nodes
+/// received it, and how many exist.
 fn one_broadcast(network: &mut Network<'_, Flood<Peer, Nothing>>, started_at: &[Time]) -> (u64, u64) {
     let now = network.now();
     let is_old_enough = |peer: &Peer| now.since(started_at[peer.index()]) >= AGE_MIN;

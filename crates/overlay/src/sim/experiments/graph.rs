@@ -7,7 +7,8 @@ use super::samples::{float, percent};
 /// A directed graph whose nodes are numbered from 0.
 #[derive(Clone, Debug)]
 pub(crate) struct Graph {
-    /// The offset of each node's neighbours in `targets`, followed by the total number of edges.
+    /// For each node, the offset in `targets` at which its neighbours begin. One extra entry at the end holds
+    /// the total number of edges.
     begins: Vec<u32>,
     targets: Vec<u32>,
 }
@@ -25,7 +26,8 @@ pub(crate) struct Distances {
     pub(crate) shares: Vec<f64>,
 }
 
-/// To save time, graphs with more than `SOURCES_MAX` nodes measure distances from only `SAMPLE` sources.
+/// To save time, in a graph with more than `SOURCES_MAX` nodes, distances are measured from only `SAMPLE`
+/// source nodes.
 const SOURCES_MAX: usize = 20_000;
 const SAMPLE: usize = 1_024;
 
@@ -198,7 +200,7 @@ mod tests {
     #[test]
     fn a_ring_has_the_expected_distances() {
         let distances = ring(101).distances(1);
-        // Each node has two nodes at every distance from 1 to 50.
+        // From any node, two nodes lie at each distance from 1 to 50.
         assert_eq!((distances.mean, distances.longest, distances.unreachable), (25.5, 50, 0));
         assert_eq!(distances.shares, vec![2.0; 50]);
         assert!(ring(101).clustering().abs() < f64::EPSILON);
@@ -217,7 +219,8 @@ mod tests {
 
     #[test]
     fn triangles_cluster() {
-        // Two triangles that share a node. Four nodes have a coefficient of 1, and the shared node has 2/6.
+        // Two triangles that share a node. Four nodes have a clustering coefficient of 1, and the shared node
+        // has 2/6.
         let bow = Graph::new([vec![1, 2], vec![0, 2], vec![0, 1, 3, 4], vec![2, 4], vec![2, 3]]);
         let expected = (4.0 + 2.0 / 6.0) / 5.0;
         assert!((bow.clustering() - expected).abs() < 1e-12);

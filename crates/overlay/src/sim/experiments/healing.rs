@@ -1,5 +1,6 @@
-//! Healing time: the number of shuffle cycles until broadcast reliability recovers after a failure
-//! (`HyParView` paper, Section 5.3).
+//! Healing time: how long broadcast reliability takes to recover after a mass failure (`HyParView` paper,
+//! Section 5.3). It is measured in *cycles*, the periods in each of which every node shuffles (exchanges ids
+//! with another node) once.
 
 use ovid_agent::Peer;
 

@@ -1,5 +1,6 @@
-//! A simulated overlay set up as in the `HyParView` and Plumtree papers: latency is constant, nodes join one
-//! at a time, and a number of shuffle cycles follow.
+//! A simulated overlay, set up as in the `HyParView` and Plumtree papers: latency is constant, and nodes join
+//! one at a time. The overlay then runs for a number of *cycles*, in each of which every node shuffles
+//! (exchanges ids with another node) once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +42,8 @@ impl Sent {
 
 impl MeasuredLayer for NoLayer {}
 
-/// The maximum number of sources that a node tracks. Broadcasts do not overlap here, so a few are enough.
+/// The maximum number of sources that a node tracks for duplicate detection. Broadcasts do not overlap here,
+/// so a few are enough.
 pub(super) const SOURCES_MAX: usize = 16;
 
 impl MeasuredLayer for Flood<Peer, Nothing> {
@@ -89,7 +91,7 @@ pub(super) struct Reached {
     pub(super) nodes: u64,
     /// The number of nodes that should have received it.
     pub(super) live: u64,
-    /// The last delivery hop: the longest path over which the broadcast was delivered.
+    /// The last delivery hop: the length of the longest path over which the broadcast was delivered.
     pub(super) hops: u16,
 }
 
@@ -103,7 +105,7 @@ impl Reached {
 /// The time between two joins, in units of the link latency. This is enough for a join to finish, except in
 /// the rare case that the neighbours are busy.
 const JOIN_UNITS: u32 = 12;
-/// The timeout for a broadcast, in units of the link latency. A flood takes about ten.
+/// The timeout for a broadcast, in units of the link latency. A flood takes about ten units.
 pub(super) const BROADCAST_UNITS: u32 = 60;
 /// The time between checks of a broadcast's progress, in units of the link latency.
 const CHECK_UNITS: u32 = 6;
@@ -283,7 +285,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         let begin = self.now();
         let id = self.send(source);
         loop {
-            // Check less often as the broadcast takes longer.
+            // The longer the broadcast has been running, the less often it is checked.
             self.advance((self.setup.latency * CHECK_UNITS).max(self.now().since(begin) / 4));
             let reached = self.reached(id, among);
             if reached.nodes == reached.live || self.now().since(begin) >= limit {
@@ -309,6 +311,6 @@ pub(super) fn flooding(setup: &Setup, seed: u64) -> Network<'_, Flood<Peer, Noth
 
 /// The number of shuffle cycles before measuring, as in the papers.
 pub(super) const CYCLES: u32 = 50;
-/// The session for all commands.
+/// The client session from which the experiment sends all commands.
 const OPERATOR: Session = Session(0);
 const EXPERIMENT: u64 = 0x6f76_6572_6c61_7921;

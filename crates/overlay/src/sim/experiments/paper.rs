@@ -33,7 +33,8 @@ pub(super) const SHORTEST_PATH: f64 = 6.385;
 /// `HyParView`, Table 1.
 pub(super) const LAST_HOP: f64 = 9.0;
 
-/// Plumtree, Table 1 and Section 5: the last delivery hop and the number of messages per broadcast.
+/// Plumtree, Table 1 and Section 5: the hop count of the last delivery, and the number of messages per
+/// broadcast.
 pub(super) mod plumtree {
     pub(in crate::sim::experiments) const EAGER_HOPS: f64 = 9.0;
     pub(in crate::sim::experiments) const ONE_SENDER_HOPS: f64 = 10.0;
@@ -45,7 +46,7 @@ pub(super) mod plumtree {
     pub(in crate::sim::experiments) const TREE_CONTROLS: f64 = 29_987.0;
 }
 
-/// Looks up the value for a level in one of these tables.
+/// Looks up the value for `level`, a percentage of failed nodes, in one of these tables.
 pub(super) fn at(table: &[(u64, f64)], level: u64) -> Option<f64> {
     table.iter().find(|entry| entry.0 == level).map(|entry| entry.1)
 }

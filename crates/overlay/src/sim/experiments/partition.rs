@@ -17,7 +17,7 @@ pub(super) struct Partition;
 const CUT_SECONDS: u64 = 60;
 /// How long the overlay is observed after healing.
 const WATCHED_SECONDS: u64 = 60;
-/// How often the overlay is checked for islands.
+/// How often the overlay is checked for islands (disconnected components).
 const CHECKS_PER_SECOND: u64 = 5;
 
 impl Experiment for Partition {
@@ -91,7 +91,8 @@ impl Experiment for Partition {
         row("islands 60 s after healing", "1", "islands", CUT_SECONDS + WATCHED_SECONDS, 1);
         row("flood reliability afterwards, %", "100", "reached", 0, 2);
         row("links between the halves afterwards, %", "-", "between", 0, 2);
-        // A run that never reconnected has no sample, but must still count as a failure.
+        // A run that never reconnected has no sample, but must still miss the goal, so it counts as
+        // infinitely slow.
         let slowest =
             if together == runs { samples.max("together", 0) } else { (runs > 0).then_some(f64::INFINITY) };
         let plot = Plot {
@@ -127,7 +128,7 @@ fn islands(network: &Network<'_, Flood<Peer, Nothing>>) -> (f64, f64) {
     (float(sizes.len() as u64), percent(largest, network.live().len() as u64))
 }
 
-/// The percentage of links that connect the two halves. A well-mixed graph has about 50%.
+/// The percentage of links that connect the two halves. In a well-mixed graph, this is about 50%.
 fn between(network: &Network<'_, Flood<Peer, Nothing>>, one: &[Peer]) -> f64 {
     let mut first = vec![false; network.live().len()];
     for peer in one {

@@ -197,7 +197,7 @@ impl Plot {
     }
 
     /// Renders the plot with shaded bands behind the points. Each band is a range of x values, and `meaning`
-    /// is their tooltip.
+    /// is the text of the bands' tooltip.
     pub fn svg_with_bands(&self, meaning: &str, bands: &[(f64, f64)]) -> String {
         let mut svg = String::new();
         self.draw(&mut svg, meaning, bands).expect("writing to a String cannot fail");
@@ -260,7 +260,7 @@ impl Plot {
             "<text class=\"text\" text-anchor=\"middle\" transform=\"translate(18 {middle}) rotate(-90)\">{y_label}</text>"
         )?;
         let places: Vec<Vec<(f64, f64)>> = self.series.iter().map(|series| series.places(&x, &y)).collect();
-        // The first line is drawn on top of the others.
+        // Draw in reverse order, so that the first series ends up on top of the others.
         for (number, series) in self.series.iter().enumerate().rev() {
             series.draw(svg, number, &places[number], &places[..number])?;
         }
@@ -301,8 +301,8 @@ impl Series {
         self.points.iter().map(|&(at, value)| (x.place(at), y.place(value))).collect()
     }
 
-    /// Draws the series at `places`. The series in `above` are drawn on top later, so markers that they would
-    /// cover are enlarged to stay visible.
+    /// Draws the series at the coordinates `places`. The series in `above` are drawn on top of it later, so
+    /// any marker that they would cover is enlarged to stay visible.
     fn draw(
         &self,
         svg: &mut String,

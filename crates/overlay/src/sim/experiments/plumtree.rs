@@ -14,7 +14,7 @@ use crate::{BroadcastOptions, Flood, Nothing, Plumtree, PlumtreeOptions};
 
 pub(super) struct Trees;
 
-/// The variants under comparison. A unit's level is an index into `VARIANTS`.
+/// The variants under comparison. The `level` of a `Unit` (one run) is an index into `VARIANTS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Variant {
     Eager,
@@ -38,14 +38,15 @@ const VARIANTS: [Variant; 8] = [
     Variant::Failures,
 ];
 
-/// The number of warm-up broadcasts and of measured steady-state broadcasts. There is one broadcast per
-/// cycle.
+/// The number of warm-up broadcasts and of measured steady-state broadcasts. There is one broadcast per cycle
+/// (shuffle period).
 const WARM_UP: u64 = 50;
 const STEADY: u64 = 50;
-/// The number of cycles with failures, and the nodes per thousand that fail in each cycle (50 of 10,000).
+/// The number of cycles with failures, and how many nodes per thousand fail in each of them (so 50 of
+/// 10,000).
 const FAILING_CYCLES: u64 = 40;
 const FAILING_PER_MILLE: usize = 5;
-/// The timeout for a broadcast. It is much longer than it takes to request a missing message.
+/// The timeout for a broadcast. It is much longer than a node needs to request a missing message.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Variant {
@@ -201,7 +202,7 @@ fn fail(network: &mut Network<'_, Plumtree<Peer, Nothing>>, level: u64) -> Vec<S
     let victims = network.live().len() * FAILING_PER_MILLE / 1_000;
     for number in 1..=WARM_UP + FAILING_CYCLES {
         let begin = network.now();
-        // The tree must be complete before nodes fail.
+        // Crash nodes only after the warm-up, when the tree is complete.
         if number > WARM_UP {
             network.crash(victims);
         }

@@ -1,5 +1,6 @@
 //! A minimal reference model of `HyParView` that bypasses the simulator: an array of nodes and one message
-//! queue. It is the baseline for the simulator's overhead, and shows what the paper's rules alone produce.
+//! queue. It is the baseline against which the simulator's overhead is measured, and shows what the paper's
+//! rules alone produce.
 //!
 //! The model has no links, time or message loss. Messages are handled in order, and a node detects
 //! immediately that the receiver of a message is dead. Source: `HyParView` (DSN 2007), Algorithm 1 and
@@ -222,7 +223,7 @@ impl ReferenceModel {
         self.send(me, origin, Message::ShuffleReply { ids: reply });
     }
 
-    /// Accepts a neighbour and notifies it.
+    /// Accepts `peer` as a neighbour and notifies it.
     fn accept(&mut self, me: u32, peer: u32) {
         self.activate(me, peer);
         self.send(me, peer, Message::Reply { accept: true });
@@ -243,8 +244,8 @@ impl ReferenceModel {
         self.at(me).active.push(peer);
     }
 
-    /// Adds ids to the passive view. If the view is full, evicts an id listed in `first`, or else a random
-    /// id.
+    /// Adds ids to the passive view. If the view is full, evicts one of the ids in the list `first` or, if
+    /// the view has none of them, a random id.
     fn learn(&mut self, me: u32, ids: &[u32], first: &[u32]) {
         let Member { active, passive, .. } = &mut self.nodes[me as usize];
         for &id in ids {
@@ -279,7 +280,7 @@ impl ReferenceModel {
         }
     }
 
-    /// A random neighbour that is not in `but`.
+    /// A random neighbour, excluding those in the list `but`.
     fn other_neighbour(&mut self, me: u32, but: &[u32]) -> Option<u32> {
         let active = &self.nodes[me as usize].active;
         let fitting = active.iter().filter(|&other| !but.contains(other)).count();

@@ -17,8 +17,8 @@ pub(super) struct Reliability;
 const LEVELS: [u64; 10] = [10, 20, 30, 40, 50, 60, 70, 80, 90, 95];
 /// When to send single broadcasts that show the progress of the repair, in milliseconds after the failure.
 const RAMP_MS: [u64; 7] = [0, 10, 20, 30, 50, 70, 90];
-/// How long the repair runs before the main measurement. This is a hundredth of a cycle, so only 1% of the
-/// nodes have shuffled by then.
+/// How long the repair runs before the main measurement. This is a hundredth of a cycle (the period in which
+/// every node shuffles once), so only 1% of the nodes have shuffled by then.
 const SETTLE: Duration = Duration::from_millis(100);
 /// The number of cycles allowed for rejoining, and the number of broadcasts measured afterwards.
 const REJOIN_CYCLES: u32 = 3;
@@ -140,7 +140,8 @@ fn by_rules(setup: &Setup, unit: Unit) -> f64 {
     by_component(&rules.graph())
 }
 
-/// The mean reliability of a flood in a static graph, where it reaches the whole component of its sender.
+/// The mean reliability of a flood in a static graph. There, a flood reaches exactly the connected component
+/// of its sender.
 fn by_component(graph: &Graph) -> f64 {
     let reach = graph.reach();
     let reached: usize = reach.iter().sum();
@@ -178,7 +179,8 @@ fn method(setup: &Setup) -> Vec<String> {
     ]
 }
 
-/// The `HyParView` paper rounds to two decimal places, so its 100% means at least this.
+/// The `HyParView` paper rounds to two decimal places, so a result that it gives as 100% is at least this
+/// value.
 const ROUNDED: f64 = 99.995;
 
 fn goals(samples: &Samples) -> Vec<Goal> {
@@ -237,7 +239,8 @@ mod tests {
 
     #[test]
     fn the_reach_of_a_flood_is_the_mean_over_all_senders() {
-        // The components have three and two nodes, so the senders reach three and two of five nodes.
+        // The components have three and two nodes. Three senders thus reach 3/5 of the nodes, and two senders
+        // reach 2/5.
         let graph = Graph::new([vec![1], vec![2], vec![0], vec![4], vec![3]]);
         assert!((by_component(&graph) - 52.0).abs() < 1e-9, "{}", by_component(&graph));
     }

@@ -30,7 +30,7 @@ pub struct Goal {
     pub(crate) what: String,
     pub(crate) wanted: String,
     pub(crate) measured: String,
-    /// `None` if it was not measured.
+    /// Whether the goal was met; `None` if the value was not measured.
     pub(crate) holds: Option<bool>,
 }
 

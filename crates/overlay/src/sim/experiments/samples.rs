@@ -1,4 +1,4 @@
-//! Measured values, collected over seeds.
+//! Measured values, collected from runs with different random seeds.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

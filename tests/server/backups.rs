@@ -33,7 +33,8 @@ pub(crate) fn wait_for_all_shards(boxes: &Boxes) {
     wait_until("the backups of all shards reach the present", || {
         let output = boxes.ovid("backup verify grid.json");
         let text = output.to_string();
-        let common = text.lines().find_map(|line| line.strip_prefix("note: ")?.split_once(" is the last"));
+        let common =
+            text.lines().find_map(|line| line.strip_prefix("note: ")?.split_once(" is the latest time"));
         output.is_ok() && common.is_some_and(|(at, _)| at.parse::<Timestamp>().expect("a time") >= now)
     });
 }

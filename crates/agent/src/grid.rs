@@ -80,7 +80,7 @@ pub enum GridError {
     LinkBaseTooLow(u16),
     /// The link ports would overlap the range of master ports.
     #[error(
-        "{n} servers from port {base} on would use link ports of {MASTER_PORT_MIN} and above; at most {max} fit"
+        "with base port {base}, {n} servers would use link ports of {MASTER_PORT_MIN} and above; at most {max} fit"
     )]
     TooManyServers {
         /// The number of servers.

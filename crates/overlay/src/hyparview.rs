@@ -36,13 +36,13 @@ mod active;
 mod demotion;
 mod effects;
 mod islands;
-mod joining;
+mod join;
 mod keep_alive;
 mod links;
 mod memory;
 mod optimise;
 mod requests;
-mod shuffling;
+mod shuffle;
 mod views;
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ use self::links::{Link, Links, RequestKind, Stage};
 use self::memory::Memory;
 use self::optimise::Optimising;
 use self::requests::Requests;
-use self::shuffling::Shuffling;
+use self::shuffle::Shuffling;
 use self::views::PeerSet;
 use super::{Control, Dialect, Id, Options};
 

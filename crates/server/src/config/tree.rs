@@ -21,7 +21,8 @@ const SMALL_TABLE: usize = 16;
 pub(super) enum Value {
     Null,
     Bool(bool),
-    /// Kept as JSON text, so that a probability is parsed from its digits and not from a rounded float.
+    /// Kept as JSON text, so that a setting that must be exact, such as a loss probability, is parsed from
+    /// its digits and not from a rounded float.
     Number(String),
     Text(String),
     List(Vec<Node>),

@@ -1,10 +1,10 @@
 //! Simulated disks for agents that use a log provided by their host, instead of implementing their own. The
-//! log is kept in the store's legacy single-file format.
+//! log is kept in the legacy single-file format of the crate `ovid-store`.
 //!
 //! A proposed record is written immediately. After a delay, everything written so far is synced together. The
 //! log is not replicated, so a synced record is committed, and the agent is told so. A crash keeps the synced
-//! data. The unsynced data is lost, but if [`Settings::torn`](super::Settings::torn) is set, a random prefix
-//! of it survives.
+//! data, unless a test has deliberately made the disk faulty (`forgets`). The unsynced data is lost, but if
+//! [`Settings::torn`](super::Settings::torn) is set, a random prefix of it survives.
 
 use std::collections::VecDeque;
 

@@ -17,7 +17,8 @@ pub(in crate::sim) struct History {
     seen: usize,
     /// The groups that users have left, or may have left.
     left: BTreeSet<(String, usize, String)>,
-    /// The names that may have belonged to more than one user.
+    /// The names of deleted users. Such a name can be registered again, so it may belong to several users in
+    /// one run.
     deleted: BTreeSet<String>,
 }
 

@@ -149,7 +149,7 @@ impl Node {
         Ok(())
     }
 
-    /// Creates and opens an invitation to a private group.
+    /// Creates an invitation to a private group, and records it as valid in the group's policy.
     pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
         let group = self.groups.get(&id).ok_or(CommandError::NotFollowed)?;
         let group = group.follower.group().clone();
@@ -160,7 +160,7 @@ impl Node {
         Invitation::new(&group, seed, nodes).ok_or(CommandError::Ruling(PolicyError::Public))
     }
 
-    /// Announces the user as a member of a private group, by signing a membership setting.
+    /// Announces this node's user as a member of a private group, by publishing a signed membership record.
     pub(super) fn introduce(
         &mut self,
         now: Time,
@@ -190,8 +190,8 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// Notifies the users who have not yet joined their direct conversation with this user. For each of them,
-    /// the user's presence announcement gets a *call token* that only that user recognizes.
+    /// Notifies each recipient who has not yet joined a direct conversation that this node started. The node
+    /// adds a *call token* to its presence announcement, which only that recipient can recognize.
     pub(super) fn call_others(&mut self, now: Time) {
         let me = self.me.identity.id();
         let waiting = self.groups.values().filter_map(|group| {

@@ -111,8 +111,8 @@ impl Logs {
         }
     }
 
-    /// Reports a failed store. The store stays open, because its folder must remain locked until the log is
-    /// closed.
+    /// Reports that the `LogStore` of `log` has failed. It stays open, because its folder must remain locked
+    /// until the log is closed.
     fn fail(&mut self, log: LogId, error: &StoreError, responses: &mut Vec<Response>) {
         self.unsynced.remove(&log);
         if !matches!(error, StoreError::Failed { .. }) {

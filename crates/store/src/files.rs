@@ -50,7 +50,18 @@ pub struct Folder {
     path: PathBuf,
     /// The lock file, held while the folder is in use. `None` if the folder is only being inspected and has
     /// no lock file.
-    _lock: Option<Arc<File>>,
+    _lock: Option<Arc<LockedFile>>,
+}
+
+/// A file whose `flock` is released when it is dropped. Closing it is not enough: a child process that
+/// another thread is spawning has a copy of the descriptor, and with it the lock, until it calls `exec`.
+#[derive(Debug)]
+pub(super) struct LockedFile(pub(super) File);
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 impl Folder {
@@ -65,7 +76,7 @@ impl Folder {
             .open(path.join(LOCK))
             .map_err(failed("open"))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(Arc::new(lock)) }),
+            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(Arc::new(LockedFile(lock))) }),
             Err(rustix::io::Errno::WOULDBLOCK) => Err(StoreError::InUse(path.to_owned())),
             Err(error) => Err(failed("lock")(error.into())),
         }
@@ -87,7 +98,7 @@ impl Folder {
             Err(rustix::io::Errno::WOULDBLOCK) => true,
             Err(error) => return Err(error.into()),
         };
-        Ok((Self { path: path.to_owned(), _lock: Some(Arc::new(lock)) }, in_use))
+        Ok((Self { path: path.to_owned(), _lock: Some(Arc::new(LockedFile(lock))) }, in_use))
     }
 
     /// Opens a file for reading only.
@@ -201,6 +212,17 @@ const LOCK: &str = "lock";
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_a_closed_folder_locked() {
+        let path = tempfile::tempdir().expect("a scratch folder");
+        let Folder { _lock: lock, .. } = Folder::open(path.path()).expect("opened");
+        let lock = lock.expect("a lock");
+        let _inherited_by_a_child = lock.0.try_clone().expect("a copy");
+        assert!(matches!(Folder::open(path.path()), Err(StoreError::InUse(_))));
+        drop(lock);
+        Folder::open(path.path()).expect("the lock was released");
+    }
 
     #[test]
     fn an_impossible_path_is_an_error_that_names_it() {

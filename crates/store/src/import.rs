@@ -8,7 +8,7 @@ use ovid_agent::{Entry, Found, Index, Read, Term, Write};
 use rustix::fs::{FlockOperation, flock};
 
 use super::error::StoreError;
-use super::files::sync_folder;
+use super::files::{LockedFile, sync_folder};
 use super::log_store::{LogStore, Opened};
 use super::record::{Scan, scan};
 
@@ -34,7 +34,7 @@ impl LogStore {
 /// A legacy log, locked against other processes.
 struct OldLog {
     path: PathBuf,
-    _lock: File,
+    _lock: LockedFile,
     scan: Scan,
 }
 
@@ -54,7 +54,7 @@ impl OldLog {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).map_err(failed("read"))?;
         // A torn write at the end can be ignored, because it was never acknowledged.
-        Ok(Some(Self { path: path.to_owned(), _lock: file, scan: scan(&bytes) }))
+        Ok(Some(Self { path: path.to_owned(), _lock: LockedFile(file), scan: scan(&bytes) }))
     }
 
     /// Checks that the store is empty or holds a prefix of this log's records.

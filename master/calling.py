@@ -15,7 +15,7 @@ def called_as(default: str) -> str:
 
 
 def quiet_on_closed_pipe(main: Callable[[], int]) -> int:
-    """Runs `main` and returns its exit status, or 1 without a message if the reader of its output has exited."""
+    """Runs `main` and returns its exit status, or 141 (as for SIGPIPE) without a message if its output is closed."""
     try:
         try:
             return main()
@@ -27,4 +27,4 @@ def quiet_on_closed_pipe(main: Callable[[], int]) -> int:
         null = os.open(os.devnull, os.O_WRONLY)
         os.dup2(null, 1)
         os.dup2(null, 2)
-        return 1
+        return 141

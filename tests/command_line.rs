@@ -69,6 +69,23 @@ fn aliases_reach_their_commands() {
 }
 
 #[test]
+fn the_list_of_scenarios_is_json_on_request() {
+    assert_eq!(ovid(&["sim", "list", "--json"]).run().json()[0]["name"], "bayou");
+}
+
+#[test]
+fn status_fails_if_no_box_has_a_control_port() {
+    let folder = temp_dir();
+    let configuration = r#"{
+        "store": {"type": "dummy", "box": "127.0.0.1:4000"},
+        "host": {"type": "box", "box": "127.0.0.1:4000", "attrs": {"control": false}}
+    }"#;
+    fs::write(folder.path().join("grid.json"), configuration).expect("written");
+    let status = ovid(&["grid", "status"]).current_dir(folder.path()).run();
+    assert!(status.code == Some(1) && status.stdout.contains("has no control port"), "{status:?}");
+}
+
+#[test]
 fn only_the_long_help_of_sim_has_the_tuning_flags() {
     let (short, long) = (ovid(&["sim", "-h"]).run().ok(), ovid(&["sim", "--help"]).run().ok());
     assert!(short.contains("--explore") && !short.contains("--arwl"), "{short}");

@@ -128,7 +128,7 @@ impl CounterGrid {
         let mut settings = String::new();
         for (number, id) in (0..).zip(AGENTS) {
             let (before, on) =
-                (format!("127.0.0.1:{}", 4031 + number), format!("127.0.0.1:{}", links + number));
+                (format!("127.0.0.1:{}", 4151 + number), format!("127.0.0.1:{}", links + number));
             assert!(configuration.contains(&before), "the box of {id}");
             configuration = configuration.replace(&before, &on);
             let control = format!("127.0.0.1:{}", control + number);

@@ -64,7 +64,8 @@ class WithoutServers(WithFolder):
         for words in ((GRADER, "--help"), (GRADER, "--list"), (MASTER, "--help"), (MASTER, script)):
             with self.subTest(words):
                 done = run_without_reader(*words)
-                self.assertEqual((done.returncode, done.stderr), (1, ""))
+                status = 1 if script in words else 141  # The script has an error.
+                self.assertEqual((done.returncode, done.stderr), (status, ""))
 
 
 class WithServers(InSandbox):
@@ -86,7 +87,7 @@ class WithServers(InSandbox):
         done = run_without_reader(
             GRADER, write_submission(self.folder / "alice", SERVE), "--tests", self.tests
         )
-        self.assertEqual(done.returncode, 1)
+        self.assertEqual(done.returncode, 141)
         self.assertNotRegex(done.stderr, "Traceback|Broken pipe|internal error")
 
 

@@ -118,7 +118,8 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
             "{on} is no longer in the file; if it is running, it continues unchanged until it is stopped"
         ));
     }
-    (lines, all_ok)
+    // `known` is empty if no box responded, and then nothing was reloaded.
+    (lines, all_ok && !known.is_empty())
 }
 
 /// Asks the box `on` whether it would reject the configuration, and if so returns the reason. Boxes that run
@@ -227,6 +228,12 @@ mod tests {
         let configuration = fake::configuration(&[(ONE, Some(control)), (FAR, Some(unused_port()))]);
         let (lines, all_ok) = reload(&configuration, "f");
         assert!(all_ok && lines[1].ends_with("run the reload on that machine too"), "{lines:?}");
+    }
+
+    #[test]
+    fn a_reload_that_reaches_no_box_fails() {
+        let (lines, all_ok) = reload(&fake::configuration(&[(ONE, None), (TWO, None)]), "f");
+        assert!(!all_ok, "{lines:?}");
     }
 
     #[test]

@@ -26,7 +26,8 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
         show(&[String::new(), pending.join("\n")])?;
     }
     let all_ok = responses.iter().all(|(_, response)| matches!(response, Ok(_) | Err(ControlError::NoPort)));
-    Ok(if all_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let any_ok = responses.iter().any(|(_, response)| response.is_ok());
+    Ok(if all_ok && any_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 fn describe(responses: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String> {

@@ -92,7 +92,7 @@ pub struct SimArgs {
     /// Write a trace of the shrunk failing run, or of a single run, to this file.
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Print the report as one line of JSON.
+    /// Print each report as one line of JSON.
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
@@ -155,7 +155,7 @@ fn run_one_of(
     out: &mut impl Write,
 ) -> anyhow::Result<Verdict> {
     if args.scenario == "list" {
-        report::list(scenarios, out)?;
+        report::list(scenarios, args.json, out)?;
         return Ok(Verdict::Passed);
     }
     let scenario = find(scenarios, &args.scenario)?;

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use log::warn;
 use ovid_agent::grid::hosts;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
@@ -40,6 +41,8 @@ pub(super) struct Greeting {
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
+/// A seed that has never responded is reported once, after about ten seconds.
+const WARN_AT_ATTEMPT: u32 = 5;
 /// Each `Hello` carries a number that the reply echoes, normally the index of a seed. This value marks a
 /// `Hello` that is not for a seed.
 pub(super) const NOT_A_SEED: u32 = u32::MAX;
@@ -88,6 +91,12 @@ impl Contacts {
                 continue;
             }
             contact.attempts += 1;
+            if contact.attempts == WARN_AT_ATTEMPT && contact.member.is_none() {
+                warn!(
+                    "gossip: cannot join through {}, which does not respond; retrying. Check its port and the key",
+                    hosts::shown(contact.address)
+                );
+            }
             // Use TCP if the seed is a host name, because only TCP connections resolve names. For other
             // seeds, use TCP on every second attempt, because some networks drop UDP.
             let by_stream =

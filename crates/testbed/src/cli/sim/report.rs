@@ -27,7 +27,12 @@ pub(super) struct Report<'a> {
 }
 
 /// Prints all scenarios.
-pub(super) fn list(scenarios: &[Box<dyn Scenario>], out: &mut impl Write) -> io::Result<()> {
+pub(super) fn list(scenarios: &[Box<dyn Scenario>], json: bool, out: &mut impl Write) -> io::Result<()> {
+    if json {
+        let entries =
+            scenarios.iter().map(|scenario| json!({"name": scenario.name(), "about": scenario.about()}));
+        return writeln!(out, "{}", entries.collect::<Value>());
+    }
     for scenario in scenarios {
         let plan = scenario.default_plan();
         writeln!(out, "{}: {}", scenario.name(), scenario.about())?;

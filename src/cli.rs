@@ -28,11 +28,11 @@ use ovid_server::cli::server::{self, Lab};
 
 use crate::registry::Registry;
 
-/// The exit status when a command cannot run, for example because of invalid arguments or a port that is in
-/// use.
+/// The exit status of a command that cannot run, for example because of invalid arguments or a port that is
+/// in use.
 pub const EXIT_USAGE: u8 = 2;
-/// The exit status when the program that reads standard output has closed the pipe. It is the same as if
-/// SIGPIPE had killed the process. It is not 0, because the command did not finish.
+/// The exit status after the reader of standard output has closed the pipe. It matches the status of a
+/// process killed by SIGPIPE. It is not 0, because the command did not finish.
 const EXIT_CLOSED_OUTPUT: u8 = 141;
 
 /// A toolkit for teaching, testing and running distributed systems.
@@ -72,7 +72,7 @@ pub fn run_with(registry: Registry, scenarios: Vec<Box<dyn ovid_sim::Scenario>>)
     start(registry, whole::Extras { scenarios, ..whole::Extras::default() })
 }
 
-/// Like [`run`]. The commands `master`, `grade` and `lab` take their scripts, tests and starter code from
+/// Like [`run`], but the commands `master`, `grade` and `lab` take their scripts, tests and starter code from
 /// `files`.
 #[cfg(feature = "full")]
 pub fn run_with_files(registry: Registry, files: &'static [File]) -> ExitCode {

@@ -1,6 +1,6 @@
-//! Support for the old names that `unsupported` keeps from version 0.1. `#[deprecated]` has no effect on a
-//! `pub use`, so each old name is defined as a separate item. Renamed methods are in the module `deprecated`
-//! of the crate that owns their type.
+//! Support for the names from version 0.1 that the module `unsupported` still exports. `#[deprecated]` has no
+//! effect on a `pub use`, so each old name is defined as a separate item. Renamed methods are in the module
+//! `deprecated` of the crate that owns their type.
 
 use ovid_server::server::ListenerId;
 

@@ -1,5 +1,5 @@
-//! The engines (the systems under test) of the log benchmark. They are listed here because they include the
-//! chat, which the benchmark's own crate cannot depend on.
+//! The engines (the systems under test) of the log benchmark. They are listed here because one of them is the
+//! chat, and the benchmark's crate cannot depend on the chat's.
 
 use std::path::PathBuf;
 

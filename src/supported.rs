@@ -50,15 +50,15 @@ pub mod agents {
     #[doc(hidden)]
     pub use crate::unsupported::agents::*;
 
-    /// Runs any agent on an overlay network, where it can reach thousands of other agents while connecting to
-    /// only a few.
+    /// Runs any agent on an overlay network. The agent can then reach thousands of other agents while
+    /// connecting to only a few.
     pub mod overlaid {
         #[doc(inline)]
         pub use ovid_overlay::overlaid::Overlaid;
     }
 
-    /// Partitions a service into shards by the keys of its messages, and moves keys between shards while
-    /// clients use them.
+    /// Partitions a service into shards by the keys in its messages, and moves keys between shards without
+    /// interrupting clients.
     pub mod shard {
         #[doc(hidden)]
         pub use ovid_log::shard::{
@@ -88,10 +88,11 @@ pub mod sim {
     //! from one seed; there is no thread, clock or socket.
     //!
     //! There are two hosts. [`World`] runs bare agents, thousands of them if need be;
-    //! [`servers::ServerWorld`] runs whole servers over simulated byte streams. A [`Scenario`] is a service
+    //! [`servers::ServerWorld`] runs entire servers over simulated byte streams. A [`Scenario`] is a service
     //! in such a world together with the properties that it must satisfy.
 
-    // `ovid_sim::explore` would export the module of that name too.
+    // Use the full path of the function, because `ovid_sim::explore` also names a module, which must not be
+    // exported.
     #[doc(inline)]
     pub use ovid_sim::explore::explore;
     #[doc(inline)]
@@ -122,7 +123,7 @@ pub mod sim {
         };
     }
 
-    /// Whole servers over simulated byte streams.
+    /// Simulation of entire servers, including their links, over simulated byte streams.
     pub mod servers {
         #[doc(inline)]
         pub use ovid_testbed::sim::servers::{

@@ -1,5 +1,5 @@
-//! The paths that version 0.1 made public but that are not part of the supported interface. They keep
-//! compiling, but are hidden from the documentation and get no new items.
+//! The paths that version 0.1 made public but that are not part of the supported interface. Code that uses
+//! them still compiles, but they are hidden from the documentation and get no new items.
 
 #![allow(deprecated, reason = "version 0.1 has these paths")]
 

@@ -30,8 +30,8 @@ const START: &str =
 /// it is current.
 const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 
-/// Commands that users may try although they do not exist, each with a tip about the command that they
-/// probably want.
+/// Nonexistent commands that users are likely to try, each with a tip about the command that they probably
+/// want.
 const GUESSES: [(&[&str], &str); 7] = [
     (&["demo"], "`ovid chat demo` starts a replicated chat"),
     (
@@ -52,8 +52,8 @@ const GUESSES: [(&[&str], &str); 7] = [
     ),
 ];
 
-/// The definition of the command line for help pages and completions. It is not used for parsing, because the
-/// scripts parse their own flags.
+/// The command line definition from which help pages and completions are generated. It includes the Python
+/// scripts' flags and is not used to parse arguments, because the scripts parse those flags themselves.
 pub(super) fn documented() -> Command {
     Cli::command()
         .help_template(overview())
@@ -109,8 +109,7 @@ fn overview() -> StyledStr {
     format!("{page}\n{header}Options:{header:#}\n{{options}}").into()
 }
 
-/// Takes a command that passes its arguments on to a Python script, and returns a version of it that lists
-/// the script's flags.
+/// Adds the flags of a Python script to the help of the command that runs the script.
 #[expect(clippy::needless_pass_by_value, reason = "`mut_subcommand` passes the command by value")]
 fn with_script_flags(original: Command) -> Command {
     let rows = SCRIPT_FLAGS

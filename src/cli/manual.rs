@@ -24,9 +24,9 @@ pub(super) struct ManArgs {
     folder: PathBuf,
 }
 
-/// A bash wrapper that makes file names complete. Where a file is expected, the generated script offers `-`,
-/// and bash falls back to file names only if there is no other candidate. The wrapper therefore drops the
-/// candidates that start with `-`, unless the current word does too.
+/// A wrapper around the generated bash script that enables file name completion. Where a file is expected,
+/// the generated script offers flags, and bash falls back to file names only if there is no other candidate.
+/// The wrapper therefore drops the candidates that start with `-`, unless the current word does too.
 const FILES_IN_BASH: &str = r#"
 _ovid_or_files() {
     _ovid "$@"

@@ -1,5 +1,4 @@
-//! docs/reference.md: the help of every command, as the program prints it. A test fails when the page is
-//! stale.
+//! Generates `docs/reference.md`, which holds the help of every command. A test fails if that page is stale.
 
 use std::fmt::Write as _;
 use std::fs;

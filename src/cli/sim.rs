@@ -32,8 +32,8 @@ pub(super) fn run(args: &SimArgs, more: Vec<Box<dyn Scenario>>) -> anyhow::Resul
     sim::run(&args.args, known, &SUITES)
 }
 
-/// Keeps `-h` short by hiding the options of experiments and overlays, which are recognised by having their
-/// own help heading. `--help` still shows them.
+/// Keeps `-h` short by hiding the options of experiments and overlays; `--help` still shows them. These are
+/// all the options under a help heading, except those of `--explore` and `--serve`.
 fn hide_tuning(arg: Arg) -> Arg {
     let is_mode = ["explore", "depth", "serve"].contains(&arg.get_id().as_str());
     let is_tuning = arg.get_help_heading().is_some() && !is_mode;

@@ -95,7 +95,8 @@ fn print_remark(remark: &str) {
     text::print_note(&format!("ovid: {}", printable(remark, "")));
 }
 
-/// Calls `fill` to write to `path`, where `-` is standard output. A broken pipe there is not an error.
+/// Calls `fill` to write to `path`. The path `-` means standard output, on which a broken pipe is not an
+/// error.
 fn write(path: &Path, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
     if path == Path::new("-") {
         let mut out = BufWriter::new(text::stdout());

@@ -11,8 +11,7 @@ use ovid_sim::Scenario;
 pub(super) use super::guide::explain;
 use super::{bench, chaos, manual, sim};
 
-/// The additions that a program built on this library can make to the command line, apart from its agent
-/// types.
+/// What a program built on this library can add to the command line, besides agent types.
 #[derive(Default)]
 pub(super) struct Extras {
     /// More scenarios for `ovid sim`.

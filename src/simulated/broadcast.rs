@@ -1,5 +1,5 @@
-//! Runs Maelstrom's `broadcast` workload on the chat servers of the Paxos lab. Each value is a chat message,
-//! which every server must show.
+//! Runs Maelstrom's `broadcast` workload on the chat servers of the Paxos lab. Each value is sent as a chat
+//! message, which must appear in every server's chat log.
 
 use ovid_agent::Peer;
 use ovid_labs::paxos::sim::{ChatServers, PaxosScenario};

@@ -43,8 +43,8 @@ impl Adapter for GCounter {
     }
 
     fn reply(_: &Body, line: &str) -> Option<Reply> {
-        // A line that is not a number reports a disk error. The outcome of the request is then unknown,
-        // because its record may reappear after a restart.
+        // Any response other than a number is a disk error. The outcome of the request is then unknown,
+        // because its log record may still be recovered after a restart.
         Some(line.parse().map_err(|_| Code::Crash).map(|value: u64| body(json!({ "value": value }))))
     }
 }

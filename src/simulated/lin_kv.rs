@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{Adapter, Reply, kind};
 
-/// The message type of stores on a replicated log.
+/// The message type of a key-value store that runs on a replicated log.
 pub(super) type StoreMessage = ReplicatedMessage<Message, KvsMessage>;
 
 pub(super) struct Kvs;
@@ -56,7 +56,7 @@ impl Adapter for Kvs {
             None if line == "ok" => Ok(Body::new()),
             None if line == "nothing" => Err(Code::KeyDoesNotExist),
             Some(("value", value)) => {
-                // Pass a non-numeric value on as a string, so that the workload reports it.
+                // Pass a non-numeric value on as a string, so that the workload's checker reports it.
                 let value = value.parse::<i64>().map_or_else(|_| json!(value), |value| json!(value));
                 Ok(body(json!({ "value": value })))
             }

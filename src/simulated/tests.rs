@@ -69,7 +69,7 @@ impl Agent for StaleReads {
     }
 }
 
-/// Whether the workload's checker finds a violation in one of the first runs.
+/// Whether the workload's checker finds a violation with one of the first 10 seeds.
 fn is_found<A: Adapter>(service: impl Fn(&Plan) -> A::Service) -> bool {
     plans(&Simulated::<A>(PhantomData), 10).any(|plan| {
         let violation = run::<A>(service(&plan), &plan, None).violation;

@@ -1,5 +1,5 @@
-//! Runs Maelstrom's `txn-list-append` workload on the replicated log. Each record is a transaction, which the
-//! service [`Lists`] executes.
+//! Runs Maelstrom's `txn-list-append` workload on the replicated log. Each log record is a transaction. The
+//! service [`Lists`] executes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,8 +70,7 @@ const UNKNOWN: &str = "unknown";
 #[derive(Debug, Default)]
 struct Lists {
     lists: BTreeMap<u64, Vec<u64>>,
-    /// The keys that have changed since the log last took rows (the key-value pairs of an incremental
-    /// snapshot).
+    /// The keys that have changed since the last call to `take_rows`.
     changed: BTreeSet<u64>,
     /// The transactions that this server has proposed, by their `msg_id`.
     waiting: BTreeMap<u64, Request>,
@@ -108,8 +107,8 @@ impl Lists {
 
     fn restore(&mut self, rows: &[Row], first: bool) {
         if first {
-            // Forget pending proposals: the snapshot may include them, in which case they will never be
-            // delivered as committed.
+            // Forget pending proposals. If the snapshot already includes one, this agent will never receive
+            // `Input::Committed` for it.
             *self = Self { bypasses_log: self.bypasses_log, ..Self::default() };
         }
         for row in rows {

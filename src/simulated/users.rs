@@ -35,13 +35,13 @@ struct PendingRequest {
     request: Body,
 }
 
-/// Requests per second. This is usually more than one client can send.
+/// The target request rate, per second. It is usually more than one client can send.
 const RATE: f64 = 100.0;
 /// The recovery time between the end of the faults and the final reads.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
-/// A time limit that is never reached. The load phase ends instead when the simulation runs out of steps.
+/// A time limit that is never reached. The load phase ends when the simulation runs out of steps.
 const TIME_LIMIT: Duration = Duration::from_secs(1_000_000);
-/// A salt for the clients' seed, chosen to be far from typical seeds.
+/// A salt for the clients' seed, so that it differs from the seeds that simulations typically use.
 const CLIENT_SEED_SALT: u64 = 0x6D61_656C_7374_726D;
 
 impl<A: Adapter> Users<A> {
@@ -172,7 +172,7 @@ impl<A: Adapter> Users<A> {
     }
 }
 
-/// A checker that forwards replies as they arrive, and checks the history when the run is over.
+/// A checker that forwards the agents' replies to the `Run`, and checks the history when the run is over.
 pub(super) struct HistoryChecker<A> {
     users: Rc<RefCell<Users<A>>>,
     verdict: Option<Verdict>,

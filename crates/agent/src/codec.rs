@@ -18,8 +18,8 @@
 //! If each tag is followed by a name (`1 "vote" => Vote(candidacy)`), the enum also gets a `kind_name`
 //! method.
 //!
-//! Other servers and existing disks depend on these encodings. So never change the meaning or the fields of a
-//! tag, or the fields of a struct.
+//! Other servers and existing disks depend on these encodings. So never change a tag's meaning, a variant's
+//! fields or a struct's fields.
 
 mod table;
 mod values;
@@ -57,7 +57,8 @@ pub trait Encoding<T> {
 /// Decodes values from the front of a byte slice. Invalid input never panics.
 pub struct Reader<'b> {
     rest: &'b [u8],
-    /// The buffer that decoded byte strings share. If `None`, they are copied.
+    /// The buffer that `rest` points into. Decoded byte strings share its memory, or are copied if this is
+    /// `None`.
     owner: Option<&'b Bytes>,
 }
 
@@ -121,8 +122,8 @@ impl<'b> Reader<'b> {
         std::str::from_utf8(self.item()?).map_err(|_| WireError::new("not UTF-8"))
     }
 
-    /// Decodes a length-prefixed list. Rejects a length above the number of remaining bytes, which bounds the
-    /// allocation.
+    /// Decodes a length-prefixed list. To bound the allocation, it rejects an item count that exceeds the
+    /// number of remaining bytes.
     pub fn list<T>(
         &mut self,
         mut read: impl FnMut(&mut Self) -> Result<T, WireError>,
@@ -145,7 +146,7 @@ impl<'b> Reader<'b> {
         self.own(rest)
     }
 
-    /// Exposes the remaining bytes to a function that consumes from a slice.
+    /// Returns the remaining bytes as a cursor, for decoding functions that advance a slice themselves.
     #[inline]
     pub fn slice(&mut self) -> &mut &'b [u8] {
         &mut self.rest

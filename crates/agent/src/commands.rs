@@ -8,8 +8,8 @@ use memchr::memchr;
 use super::Outbox;
 use crate::wire::is_utf8;
 
-/// A client that sends commands to agents: the test driver (master), a terminal or a program. The host
-/// assigns the number.
+/// A client that sends commands to agents: a master, a terminal or a program. The agent's host assigns each
+/// session its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Session(pub u64);
 
@@ -22,7 +22,7 @@ pub struct Request {
     pub number: u64,
 }
 
-/// How much of the offered input an agent has consumed.
+/// Records how much of a batch of `Commands` an agent has consumed.
 #[derive(Debug, Default)]
 pub struct Taken {
     bytes_left: Cell<usize>,
@@ -50,15 +50,15 @@ pub struct Commands<'a> {
     rest: &'a [u8],
     utf8: bool,
     taken: &'a Taken,
-    /// The batch ends before the first line for which this function returns true. The function is called only
-    /// as lines are taken, to avoid repeated work: after each reply, the remaining lines are offered again as
-    /// a new batch, and each batch would otherwise check them all.
+    /// The batch ends before the first line for which this function returns true. Lines are checked only as
+    /// they are taken. Checking them all in advance would repeat work, because after each reply the remaining
+    /// lines are offered again as a new batch.
     stop: Option<fn(&[u8]) -> bool>,
 }
 
 impl<'a> Commands<'a> {
-    /// Offers `region`, which must consist of complete lines with their newlines. `utf8` says that it is
-    /// known to be valid UTF-8. `request` identifies the next command that gets a reply.
+    /// Creates a batch from `region`, which must consist of complete lines with their newlines. `utf8` says
+    /// whether `region` is known to be valid UTF-8. `request` identifies the next command that gets a reply.
     pub fn new(region: &'a [u8], utf8: bool, request: Request, taken: &'a Taken) -> Self {
         taken.bytes_left.set(region.len());
         taken.asked.set(false);
@@ -105,7 +105,7 @@ impl<'a> Commands<'a> {
     }
 
     /// Marks the last line taken as one that will get a reply, and leaves the remaining lines for the next
-    /// input.
+    /// batch.
     #[must_use]
     pub fn will_answer(self) -> Request {
         self.taken.asked.set(true);
@@ -142,8 +142,8 @@ impl<'a> Commands<'a> {
         Commands { stop: Some(stop), ..Commands::new(self.rest, self.utf8, self.request, taken) }
     }
 
-    /// Consumes the lines that the inner agent took from a [part](Self::part). Returns whether the following
-    /// lines can be handled now, which is the case if at least one line was taken and none of them will get a
+    /// Consumes the lines that the inner agent took from a [part](Self::part). Returns whether the caller can
+    /// go on to the following lines, which it can if the inner agent took at least one line and owes no
     /// reply.
     pub fn took(&mut self, taken: &Taken) -> bool {
         let offered_bytes = self.rest.len();

@@ -13,8 +13,8 @@ pub const MEMORY_KIB_MAX: u32 = 1024 * 1024;
 /// The maximum number of passes for hashing one password.
 pub const PASSES_MAX: u32 = 1024;
 
-/// Runs a computation. Its duration depends on the cost parameters: tens of milliseconds with the currently
-/// recommended 19 MiB and two passes.
+/// Hashes or checks a password. The time this takes depends on the cost parameters: tens of milliseconds with
+/// the currently recommended 19 MiB and two passes.
 pub fn compute(work: &Work) -> Done {
     match work {
         Work::HashPassword { password, salt, cost } => match hash(password, salt, *cost) {

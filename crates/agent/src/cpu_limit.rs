@@ -1,4 +1,5 @@
-//! A test helper that limits a computation's CPU time, which does not depend on other load on the machine.
+//! A test helper that limits a computation's CPU time. Unlike elapsed time, CPU time does not depend on other
+//! load on the machine.
 
 use std::time::Duration;
 

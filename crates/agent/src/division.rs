@@ -2,8 +2,8 @@
 //!
 //! A configuration can partition a service by key into several **shards**. The agents that replicate a shard
 //! are its members. Clients talk to a proxy, called the service's **front** (`ovid_log::front`), which routes
-//! each request to the shard that owns its key, and each response back to the client. Only the agent type
-//! knows where the key is in a message, so it provides a function that extracts the key
+//! each request to the shard that owns its key, and each response back to the client. The front does not know
+//! the service's message format, so each agent type provides a function that extracts the key from a message
 //! ([`super::Configure::division`]).
 
 use super::registry::Make;
@@ -65,9 +65,9 @@ impl Key {
         Self(fnv(text))
     }
 
-    /// Returns the zero-based shard that owns this key when there are `shards` shards. This is jump
-    /// consistent hashing, so adding a shard moves only the keys that the new shard gets (Lamping and Veach,
-    /// "A Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
+    /// Returns the zero-based shard that owns this key when there are `shards` shards. It uses jump
+    /// consistent hashing, so when a shard is added, keys move only to the new shard (Lamping and Veach, "A
+    /// Fast, Minimal Memory, Consistent Hash Algorithm", 2014).
     pub fn shard(self, shards: u32) -> u32 {
         let mut state = scramble(self.0);
         let (mut shard, mut next) = (0, 0_u64);

@@ -134,7 +134,8 @@ impl Wire for AgentBytes {
     }
 }
 
-/// An [`ErasedAgent`] that implements [`Agent`] with byte messages, so that another agent can wrap it.
+/// Adapts an [`ErasedAgent`] to the [`Agent`] trait, with encoded bytes as its messages, so that another
+/// agent can wrap it.
 pub struct AnyAgent {
     agent: Box<dyn ErasedAgent>,
     misunderstood: u64,

@@ -38,7 +38,7 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// A logical port on which an agent receives messages. The receiving agent defines its meaning. The
+/// A logical port on which an agent receives messages. The receiving agent defines what each port means. The
 /// configuration selects the port of each route, and replies arrive on [`Port::ANSWERS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Port(pub u16);
@@ -145,7 +145,8 @@ impl Grid {
         (0..self.n).map(ServerId).filter(move |id| *id != own)
     }
 
-    /// Whether this server dials the link to `peer`. Of each pair, the server with the higher ID dials.
+    /// Whether this server opens the connection to `peer`. In each pair of servers, the one with the higher
+    /// ID dials.
     pub fn dials(&self, peer: ServerId) -> bool {
         self.id > peer
     }

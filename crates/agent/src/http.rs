@@ -92,7 +92,8 @@ pub struct HttpRequest {
     pub headers: Vec<(String, String)>,
     /// The body.
     pub body: Bytes,
-    /// The name of the user, if the port has users ([`HttpAccess::users`]).
+    /// The name of the authenticated user, if the port is configured with user accounts
+    /// ([`HttpAccess::users`]).
     pub user: Option<String>,
     /// The client's address, if the host knows it. It may be a proxy's address.
     pub peer: Option<SocketAddr>,
@@ -152,7 +153,7 @@ impl HttpRequest {
         pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
     }
 
-    /// Parses the body as JSON. The error is a ready-made response with status 400 and the reason.
+    /// Parses the body as JSON. On failure, returns a ready-made response with status 400 and the reason.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, HttpResponse> {
         serde_json::from_slice(&self.body)
             .map_err(|error| HttpResponse::error(400, format!("the request body is invalid: {error}")))

@@ -15,7 +15,7 @@ pub enum Input<'a, M> {
     Start,
     /// The agent's deadline has passed. This input may also come early, or more than once.
     Timeout,
-    /// The configuration has changed, and with it the agent's routes (virtual destinations).
+    /// The configuration has changed, and so have the agent's routes.
     Rerouted {
         /// The names of the current routes, in ascending order.
         routes: &'a [String],
@@ -24,8 +24,8 @@ pub enum Input<'a, M> {
     LinkUp {
         /// The other end of the link.
         peer: Peer,
-        /// The link's epoch, which is higher than the epoch of every earlier link to this peer. It starts at
-        /// 1 if the configuration defines the links.
+        /// The link's epoch, which is higher than the epoch of every earlier link to this peer. For links
+        /// that the configuration defines, epochs start at 1.
         epoch: Epoch,
     },
     /// A link is down. Messages to the peer that have not arrived by now are lost.
@@ -47,8 +47,8 @@ pub enum Input<'a, M> {
         /// The decoded message.
         message: M,
     },
-    /// The messages that arrived in one read from a link between two servers of the chatroom lab. They are
-    /// delivered as a batch because this is that lab's hot path.
+    /// A batch of chatroom lab messages, which arrived in one read from a link. They are delivered together
+    /// because this is the lab's hot path.
     Lines {
         /// The server that sent them.
         from: Peer,
@@ -68,8 +68,8 @@ pub enum Input<'a, M> {
         /// The record, proposed by this agent or by its replica on another server.
         record: &'a [u8],
     },
-    /// A record that this agent proposed was refused. The [`Refusal`] says whether it may still be in the
-    /// log.
+    /// The log has not confirmed a record that this agent proposed. The [`Refusal`] says whether the record
+    /// may be in the log anyway.
     NotCommitted {
         /// The proposed record.
         record: &'a [u8],
@@ -77,10 +77,10 @@ pub enum Input<'a, M> {
         why: &'a Refusal,
     },
     /// The response to [`super::Outbox::barrier`]. The agent has now received every record that was committed
-    /// before its request, so its state is not stale. There is no response if the log cannot be read: see
-    /// [`Input::StoreFailed`].
+    /// before it requested the barrier, so its state is not stale. There is no response if the log cannot be
+    /// read: see [`Input::StoreFailed`].
     Barrier {
-        /// The token of the request.
+        /// The token that the agent passed to `Outbox::barrier`.
         token: u64,
     },
     /// This server has become the leader of the agent's log, or has stopped being the leader. A replicated
@@ -96,18 +96,17 @@ pub enum Input<'a, M> {
         /// The rows found.
         looked: RangeRows,
     },
-    /// A network event from outside the grid (the servers of this system): from a client, an external service
-    /// or a socket.
+    /// A network event from outside the grid: from a client, an external service or a socket.
     Outside(NetworkEvent<'a>),
     /// A computation has finished ([`super::Outbox::compute`]).
     Computed {
-        /// The token of the computation.
+        /// The token that the agent passed to `Outbox::compute`.
         token: u64,
         /// The output of the computation, or why it failed.
         done: Done,
     },
-    /// A chunk of a snapshot that replaces the agent's whole state. The snapshot consists of rows (key-value
-    /// pairs) from this agent or from its replica on another server. The agent discards its state at the
+    /// A chunk of a snapshot that replaces the agent's whole state. The snapshot consists of rows
+    /// from this agent or from its replica on another server. The agent discards its state at the
     /// first chunk and resumes after the last one.
     ///
     /// A snapshot arrives before [`Input::Start`], or later if this server has fallen too far behind. In the
@@ -122,10 +121,12 @@ pub enum Input<'a, M> {
         rows: &'a [Row],
         /// Whether this is the first chunk.
         first: bool,
-        /// Set in the last chunk, to the index of the last record that the snapshot covers.
+        /// In the last chunk, the index of the last record that the snapshot covers. `None` in earlier
+        /// chunks.
         last: Option<Index>,
     },
-    /// The recovered contents of the disk. Only an agent that implements a log gets this, as its first input.
+    /// The recovered contents of the disk, as the agent's first input. Only an agent that implements a log,
+    /// such as Raft, gets this. An agent that merely uses a log does not.
     Recovered {
         /// The recovered state.
         recovered: &'a Recovered,

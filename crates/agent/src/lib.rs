@@ -88,8 +88,9 @@ pub use self::work::{CommandExit, CommandResult, Done, HostCommand, PasswordCost
 pub use crate::grid::Port;
 use crate::time::Time;
 
-/// A host-local ID for another agent (in the chatroom lab, another server). Other hosts use different IDs for
-/// the same agent. The ID stays the same for the lifetime of the local agent.
+/// An ID by which an agent refers to another agent (in the chatroom lab, another server). IDs are local to a
+/// host, so other hosts use different IDs for the same agent. An ID stays the same for the lifetime of the
+/// agent that uses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Peer(pub u32);
 
@@ -129,9 +130,8 @@ pub trait Agent {
         None
     }
 
-    /// Whether the agent exposes its whole state as key-value pairs, called rows, through
-    /// [`take_rows`](Self::take_rows). If so, the rows serve as a snapshot, and the log need not replay the
-    /// records that they cover.
+    /// Whether the agent exposes its whole state as rows, through [`take_rows`](Self::take_rows). If so, the
+    /// rows serve as a snapshot, and the log need not replay the records that they cover.
     fn keeps_rows(&self) -> bool {
         false
     }
@@ -141,9 +141,9 @@ pub trait Agent {
     /// is never copied, and even a row that changes with every record is written only once per call.
     ///
     /// After a [`Restore`](Input::Restore), the first call returns the changes since that restore. The host
-    /// calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows). It never calls
-    /// this for an in-memory log. With such a log, the agent must not collect changed rows, because they
-    /// would accumulate forever ([`Setup::log_keeps_rows`]).
+    /// calls this only between inputs, and only if the agent [keeps rows](Self::keeps_rows) and its log is
+    /// not in-memory. With an in-memory log, the agent must not collect changed rows, because they would
+    /// accumulate forever ([`Setup::log_keeps_rows`]).
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }
@@ -160,7 +160,7 @@ pub trait Agent {
 
     /// Returns the agent's state as names and values, to be shown to users who step through a simulated run.
     /// Use the names from the protocol's paper. The simulator calls this after each input of such a run, and
-    /// at no other time. By default, it returns the counters.
+    /// at no other time. The default implementation returns the counters.
     fn visible_state(&self) -> Vec<(&'static str, String)> {
         self.counters().into_iter().map(|(name, count)| (name, count.to_string())).collect()
     }

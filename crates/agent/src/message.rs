@@ -85,7 +85,7 @@ impl Wire for NoMessage {
     }
 }
 
-/// A line of plain text, as exchanged between terminals and agents.
+/// A line of plain text, the message type that terminals and agents exchange.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Text(pub String);
 

@@ -15,7 +15,7 @@ use super::{
 pub enum Dest {
     /// A specific peer and port.
     Peer(Peer, Port),
-    /// A named route (virtual destination), which the configuration maps to one or more agents.
+    /// A named route, which the configuration maps to one or more agents.
     Route(Cow<'static, str>),
 }
 
@@ -64,7 +64,7 @@ pub enum Output<M> {
         message: M,
     },
     /// Send complete lines verbatim, including their newlines. Only the servers of the chatroom lab have
-    /// line-based links, so a box (a server that hosts the agents of a configuration) drops this output.
+    /// line-based links, so a box drops this output.
     Lines {
         /// Every peer whose link is up, or one of them.
         to: Audience,
@@ -79,7 +79,7 @@ pub enum Output<M> {
         /// The reply without its newline, in parts that are concatenated.
         parts: Vec<Bytes>,
     },
-    /// Show a line to every session that sends commands to this agent.
+    /// Send a line to every session that sends commands to this agent.
     Say {
         /// The line, without its newline.
         line: Bytes,
@@ -91,7 +91,8 @@ pub enum Output<M> {
         record: Vec<u8>,
     },
     /// Request a read barrier, which confirms that the agent's state is up to date. The response is
-    /// [`super::Input::Barrier`]. There is no response if the log cannot confirm this.
+    /// [`super::Input::Barrier`]. There is no response if the log cannot confirm that the state is up to
+    /// date.
     Barrier {
         /// Returned with the response.
         token: u64,
@@ -100,7 +101,7 @@ pub enum Output<M> {
     /// [`super::Agent::take_rows`]. The response is [`super::Input::Looked`], which is empty if the log
     /// stores no rows. A [`super::Input::Restore`] cancels all pending scans, which then get no response.
     Look(RangeScan),
-    /// Use a socket to communicate with clients and services outside the grid (the servers of this system).
+    /// Use a socket to communicate with clients and services outside the grid.
     Outside(NetworkRequest),
     /// Run an operating system command, or a computation that would take too long for the event loop. The
     /// response is [`super::Input::Computed`].
@@ -110,11 +111,12 @@ pub enum Output<M> {
         /// What to run.
         work: Work,
     },
-    /// Write to the disk. The host drops this output unless the agent implements a log.
+    /// Write to the disk. Only an agent that implements a log, such as Raft, may do so. The host drops this
+    /// output from other agents.
     Write(Write),
-    /// Read from the disk. The host drops this output unless the agent implements a log.
+    /// Read from the disk. Like `Write`, this is only for an agent that implements a log.
     Read(Read),
-    /// Open a link. Only hosts with sparse links, where agents open links on demand, support this. On other
+    /// Open a link. This works only on hosts with sparse links, where agents open links on demand. On other
     /// hosts, the configuration or the overlay's membership defines the links.
     ///
     /// On success, both ends get [`super::Input::LinkUp`]. On failure, this end gets
@@ -130,7 +132,7 @@ pub enum Output<M> {
     /// Close a link that either end opened with [`Output::Link`].
     ///
     /// Messages that were already sent still arrive. The other end then gets [`super::Input::LinkDown`] with
-    /// [`super::Why::Closed`]. This end gets the same input as soon as all outputs of the current input have
+    /// [`super::Why::Closed`]. This end gets the same input as soon as the outputs in the current outbox have
     /// been executed, and receives no more messages from the peer.
     ///
     /// If the link is not up yet, this end stops opening it and gets no input about it. The link still comes
@@ -140,9 +142,9 @@ pub enum Output<M> {
         peer: Peer,
     },
     /// Send a one-shot message to an agent without opening a link. The message uses its own connection, which
-    /// is then closed, and the sender does not learn whether it arrived. Hosts with sparse links support
-    /// this. So do the nodes of an overlay, but only for a receiver that has sent this agent a message
-    /// before.
+    /// is then closed, and the sender does not learn whether it arrived. This works on hosts that support
+    /// `Link`. It also works on the nodes of an overlay, but only if the receiver has sent this agent a
+    /// message before.
     ///
     /// For a single message this is cheaper than a link, which notifies both agents when it comes up and when
     /// it goes down.
@@ -152,11 +154,12 @@ pub enum Output<M> {
         /// The message.
         message: M,
     },
-    /// Shut down the host and all its agents gracefully. Earlier outputs of this input are still executed,
-    /// later ones are not, and no agent gets any further input. Simulated hosts ignore this.
+    /// Shut down the host and all its agents gracefully. Outputs that precede this one in the outbox are
+    /// still executed, later ones are not, and no agent gets any further input. Simulated hosts ignore this
+    /// output.
     Stop,
-    /// Delete this agent's stored data, and restart the agent. This is for agents that implement a log, and
-    /// only boxes support this.
+    /// Delete this agent's stored data, and restart the agent. This works only for an agent that implements a
+    /// log and runs on a box.
     Discard,
     /// Add a note about the agent's state to the trace.
     Note {
@@ -190,7 +193,7 @@ impl<M> Output<M> {
     }
 }
 
-/// The outputs of one input, in order.
+/// The outputs that an agent produces while it handles one input, in order.
 #[derive(Debug)]
 pub struct Outbox<M> {
     outputs: Vec<Output<M>>,
@@ -220,7 +223,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Lines { to, lines });
     }
 
-    /// Opens a link ([`Output::Link`]), on hosts with sparse links.
+    /// Opens a link on a host that supports on-demand links ([`Output::Link`]).
     pub fn link(&mut self, peer: Peer) {
         self.outputs.push(Output::Link { peer });
     }
@@ -245,7 +248,7 @@ impl<M> Outbox<M> {
         self.outputs.push(Output::Reply { to, parts });
     }
 
-    /// Shows a line, given without its newline, to every session that sends commands to this agent.
+    /// Sends a line, given without its newline, to every session that sends commands to this agent.
     pub fn say(&mut self, line: impl Into<Bytes>) {
         self.outputs.push(Output::Say { line: line.into() });
     }

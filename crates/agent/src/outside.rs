@@ -1,8 +1,8 @@
-//! An agent's networking outside its grid (the servers of its own system): inbound connections from clients,
+//! An agent's networking outside its grid: inbound connections from clients,
 //! outbound connections to services, datagrams, and HTTP.
 //!
 //! The agent sends [`NetworkRequest`]s and receives [`NetworkEvent`]s.
-//! - **Connections.** The host (the server or simulator that runs the agent) splits received bytes according
+//! - **Connections.** The agent's host splits received bytes according
 //!   to the [`Framing`]: into lines, into length-prefixed frames, or not at all. Outgoing bytes are sent
 //!   verbatim, so the agent must add newlines and length prefixes itself.
 //! - **Datagrams**, including multicast.
@@ -54,9 +54,9 @@ pub enum Carries {
     Datagrams,
     /// Connections with any framing.
     Stream(Stream),
-    /// Connections on an address that this port shares with other ports, which belong to the same agent or to
-    /// other agents on the same server. The first eight bytes of a connection select the port, and the agent
-    /// receives the bytes after them.
+    /// Connections on an address that several ports share. These ports may belong to different agents on the
+    /// same server. The first eight bytes that a client sends select the port, and the agent receives only
+    /// the bytes after them.
     Shared {
         /// The number that selects this port. Clients send it as their first eight bytes, in network byte
         /// order.
@@ -224,26 +224,26 @@ pub enum NetworkEvent<'a> {
     },
     /// A connection could not be opened.
     Unreachable {
-        /// The token of [`NetworkRequest::Dial`].
+        /// The token of the `Connect` or [`NetworkRequest::Dial`] request.
         token: u64,
         /// The reason, as text.
         why: &'a str,
     },
-    /// The complete frames from one read.
+    /// The complete frames that arrived in one read from the socket.
     Frames {
         /// The connection.
         conn: Conn,
         /// The frames, in order.
         frames: LengthFrames<'a>,
     },
-    /// The complete lines from one read.
+    /// The complete lines that arrived in one read from the socket.
     Lines {
         /// The connection.
         conn: Conn,
         /// The lines, in order, without their newlines.
         lines: StreamLines<'a>,
     },
-    /// The bytes from one read.
+    /// The bytes that arrived in one read from the socket.
     Bytes {
         /// The connection.
         conn: Conn,
@@ -270,7 +270,7 @@ pub enum NetworkEvent<'a> {
     },
     /// The connection's send queue is empty. This event is delivered only if some data had to wait in the
     /// queue, or if at least [`DRAINED_BYTES`] were sent since the last such event. So an agent can implement
-    /// flow control by pausing after that many bytes and resuming on this event.
+    /// flow control by pausing after it has sent `DRAINED_BYTES`, and resuming on this event.
     Drained {
         /// The connection.
         conn: Conn,
@@ -310,7 +310,7 @@ pub enum NetworkEvent<'a> {
 }
 
 impl<'a> NetworkEvent<'a> {
-    /// Converts the data completed by one read into an event.
+    /// Converts the frames, lines or bytes that one read from a socket yielded into an event.
     #[doc(hidden)]
     pub fn of_pieces(conn: Conn, pieces: Pieces<'a>) -> Self {
         match pieces {
@@ -325,9 +325,9 @@ impl<'a> NetworkEvent<'a> {
 /// Which side opened a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Opening {
-    /// The peer opened it by connecting to this port.
+    /// The peer opened it by connecting to the given port.
     Accepted(PortId),
-    /// The agent opened it with a [`NetworkRequest::Dial`] that had this token.
+    /// The agent opened it. The value is the token of its `Connect` or [`NetworkRequest::Dial`] request.
     Dialled(u64),
 }
 

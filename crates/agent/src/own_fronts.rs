@@ -1,32 +1,32 @@
-//! Sharding for a service whose requests cannot be partitioned by a key ([`Division`](super::Division)). Such
-//! a service provides its own fronts: the agents that accept requests from clients and route them to the
-//! shards.
+//! Sharding for services that cannot use a [`Division`](super::Division), because their requests cannot be
+//! partitioned by a key. Such a service provides its own fronts: the agents that accept requests from clients
+//! and route them to the shards.
 
 use std::any::Any;
 
 use super::registry::Make;
 use super::{Agent, Configure, ErasedAgent, Row};
 
-/// The type name suffix of a service's fronts.
+/// The suffix that turns a service's type name into the type name of its fronts.
 pub const FRONT: &str = "/front";
-/// The type name suffix of a shard's members, if the service has its own fronts.
+/// The suffix that turns a service's type name into the type name of its shard members. It applies only to
+/// services with their own fronts.
 pub const SHARD: &str = "/shard";
 
-/// Describes how a service of type `T` is sharded. A configuration expands the service into `T/shard` agents,
-/// which are the members (replicas) of the shards, and one `T/front` agent on each box (a server that hosts
-/// agents).
+/// Describes how a service of type `T` is sharded. A configuration expands the service into one `T/front`
+/// agent on each box, and `T/shard` agents, which are the members (replicas) of the shards.
 #[derive(Clone, Copy, Debug)]
 pub struct OwnFronts {
     pub(super) front: Make,
     pub(super) shard: Make,
     /// The attributes that hold client-facing addresses. Each may be a list with one entry per box.
     pub addresses: &'static [&'static str],
-    /// The name of the attribute whose address is only advertised and never bound, so that boxes on the same
-    /// machine may use the same value.
+    /// The name of the attribute that holds an address that is advertised but never bound. Boxes on the same
+    /// machine may therefore use the same value for it.
     pub advertised: &'static str,
     /// The attributes that are passed to the shard members as well as to the fronts.
     pub shared: &'static [&'static str],
-    /// Creates an empty shard state for validating a restore.
+    /// Creates an empty shard state, into which a backup is loaded to validate it.
     pub restored: fn() -> Box<dyn RestoredShard>,
 }
 
@@ -58,17 +58,17 @@ pub trait RestoredShard: Any {
     /// Applies a log record.
     fn add_record(&mut self, record: &[u8]);
 
-    /// Returns the number of shards that the service had. Called on the first shard.
+    /// Returns the number of shards that the service had when it was backed up. Called on the first shard.
     fn shard_count(&self) -> Option<usize>;
 
-    /// Returns the kind of change that `other` has applied and this shard lacks, if any. Called on the first
-    /// shard.
+    /// Checks whether `other` has applied a change that this shard lacks, and if so, returns the kind of
+    /// change. Called on the first shard.
     fn lacks(&self, other: &dyn RestoredShard) -> Option<&'static str>;
 }
 
-/// Whether an agent of one of these types can take over the log of an agent of the other type. That holds for
-/// `T` and `T/shard`, because when a service with its own fronts is sharded, its log becomes the first
-/// shard's log.
+/// Whether agents of the types `one` and `other` can take over each other's logs. That holds for equal types.
+/// It also holds for `T` and `T/shard`, because when a service with its own fronts is sharded, its log
+/// becomes the first shard's log.
 pub fn have_same_records(one: &str, other: &str) -> bool {
     one.strip_suffix(SHARD).unwrap_or(one) == other.strip_suffix(SHARD).unwrap_or(other)
 }

@@ -1,7 +1,7 @@
 //! The only source of random numbers. It is seeded, uses only integer arithmetic, and gives the same results
 //! on every machine.
 //!
-//! The algorithm is part of the contract, because a recorded seed must replay the same failure later. It is
+//! The algorithm must not change, because a recorded seed must replay the same failure later. It is
 //! xoshiro256++ (Blackman and Vigna, "Scrambled Linear Pseudorandom Number Generators", 2021), seeded through
 //! `SplitMix64`.
 

@@ -42,8 +42,8 @@ impl Mistake {
 
 /// An agent that can be created from a configuration.
 pub trait Configure: Agent + Sized + Send + 'static {
-    /// Creates the agent from the attributes and routes in `setup`. Attributes and routes that this function
-    /// does not read are reported as errors.
+    /// Creates the agent from the attributes and routes in `setup`. Any attribute or route that this function
+    /// does not read is reported as a configuration error.
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake>;
 
     /// Returns the hooks that let a configuration partition the service with its `shards` setting. A
@@ -53,7 +53,8 @@ pub trait Configure: Agent + Sized + Send + 'static {
         None
     }
 
-    /// Returns the agent types of a service that routes requests to its shards itself.
+    /// Returns the front and shard types, if the service provides its own fronts to route requests to its
+    /// shards.
     #[doc(hidden)]
     fn own_fronts() -> Option<super::OwnFronts> {
         None
@@ -67,8 +68,8 @@ pub enum LogKeeper {
     Nothing,
     /// In the memory of the agent's process.
     Memory,
-    /// On the disk of the agent's own box (the server that hosts it). The agent is always the leader of such
-    /// a log, and gets no [`Input::Leads`](super::Input::Leads).
+    /// On the disk of the agent's own box. The agent is always the leader of such a log, and gets no
+    /// [`Input::Leads`](super::Input::Leads).
     Disk,
     /// Replicated across several boxes.
     Members,
@@ -175,8 +176,8 @@ impl<'a> Setup<'a> {
     }
 
     /// Returns the Unix time in milliseconds at [`Time::ZERO`], when the host's clock started, or 0 if the
-    /// host has no calendar. The host may correct the time later, so an agent that needs it more than once
-    /// should use the [`calendar`](Self::calendar).
+    /// host has no calendar. The host may correct its calendar later, so an agent that needs wall-clock time
+    /// more than once should use the [`calendar`](Self::calendar).
     pub fn unix_ms_at_start(&self) -> u64 {
         self.calendar.unix_ms(Time::ZERO)
     }
@@ -196,13 +197,13 @@ impl<'a> Setup<'a> {
         self.shard.unwrap_or_default()
     }
 
-    /// Whether the agent is part of a service on several boxes.
+    /// Whether the agent has been given a shard number, as part of a service that spans several boxes.
     #[doc(hidden)]
     pub fn is_shard(&self) -> bool {
         self.shard.is_some()
     }
 
-    /// Whether the host will call [`Agent::take_rows`] and store the rows (key-value pairs) as a snapshot.
+    /// Whether the host will call [`Agent::take_rows`] and store the rows as a snapshot.
     pub fn log_keeps_rows(&self) -> bool {
         matches!(self.log, LogKeeper::Disk | LogKeeper::Members)
     }

@@ -9,8 +9,8 @@ pub use self::database::Database;
 
 /// Statements that take effect atomically. After a failure, it is unknown whether the transaction committed.
 ///
-/// If the database hangs, there is no result until it resumes, so an agent needs its own timeout.
-/// Transactions may be reordered.
+/// If the database hangs, the agent gets no result until the database resumes, so the agent needs its own
+/// timeout. Transactions may run in a different order than they were submitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SqlTransaction {
     /// The database to connect to.
@@ -24,7 +24,7 @@ pub struct SqlTransaction {
     pub time_max: Duration,
 }
 
-/// One statement. Its text is static, so user input can only be passed as a parameter.
+/// One statement. Its text is a static string, so user input can reach the database only as a parameter.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SqlStatement {
     /// SQL, without `BEGIN` and `COMMIT`.
@@ -35,7 +35,8 @@ pub struct SqlStatement {
     pub error_if_empty: Option<&'static str>,
 }
 
-/// A parameter or a result column. Statements must cast other types to these, and must not return `NULL`.
+/// The value of a parameter or a result column. Statements must cast other SQL types to one of these types,
+/// and must not return `NULL`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SqlValue {
     /// `bigint`

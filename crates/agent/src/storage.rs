@@ -1,9 +1,9 @@
 //! The storage interface for agents that implement a log.
 //!
 //! Most agents just propose records and do not know which log stores them. But an agent that *implements* a
-//! log, such as a replicated one, needs more. It has to truncate the log, read parts of it, persist a small
+//! log, such as Raft, needs access to the disk. It has to truncate the log, read parts of it, persist a small
 //! hard state (a term and a vote), and know exactly what is durable. Such an agent sends [`Write`]s and
-//! [`Read`]s. Its host (the server or simulator that runs it) executes them in order, batches pending writes
+//! [`Read`]s. Its host executes them in order, batches pending writes
 //! into one disk access, and responds with [`Stored`](super::Input::Stored) and
 //! [`Found`](super::Input::Found).
 //!
@@ -87,7 +87,7 @@ pub struct Applied {
     pub index: Index,
     /// The term of that entry.
     pub term: Term,
-    /// Additional data that the agent stores with the snapshot, such as members and sessions.
+    /// Additional data that the agent stores with the snapshot, such as the log's membership and sessions.
     pub meta: Bytes,
 }
 
@@ -110,7 +110,7 @@ pub enum Write {
         /// The first entry to remove.
         from: Index,
     },
-    /// Atomically updates rows, together with the position of the last entry that they cover.
+    /// Atomically updates rows and records the last entry that they now cover.
     Apply {
         /// The last entry that the rows cover after this write.
         applied: Applied,
@@ -131,8 +131,8 @@ pub enum Write {
         /// The last entry that the snapshot covers.
         applied: Applied,
     },
-    /// Allows the disk to delete the entries up to `upto`, which the rows must cover. It may keep some of
-    /// them.
+    /// Allows the disk to delete the entries up to `upto`. The rows must already cover these entries. The
+    /// disk may keep some entries anyway.
     Compact {
         /// The last entry that may be deleted.
         upto: Index,
@@ -157,7 +157,8 @@ pub struct RangeScan {
 }
 
 impl RangeScan {
-    /// Builds the result of this scan from all rows in its range, given in scan order. For hosts.
+    /// Builds the result of this scan, applying its limits. Hosts call this with all rows in the range, in
+    /// scan order.
     pub fn gather<E>(&self, rows: impl Iterator<Item = Result<Row, E>>) -> Result<RangeRows, E> {
         let mut found = RangeRows { token: self.token, rows: Vec::new(), more: false };
         let mut bytes = 0;
@@ -248,7 +249,7 @@ pub enum Found {
     },
 }
 
-/// The contents of the disk when its agent is created.
+/// What an agent's disk holds at the time the agent is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     /// The hard state ([`Write::State`]), or `None` if there is none.
@@ -262,7 +263,8 @@ pub struct Recovered {
     /// The last entry, even if it is damaged. If the log is empty, this is the last entry that the rows
     /// cover.
     pub last: Index,
-    /// The first index of each term in the log, in ascending order, starting with the log's first entry.
+    /// Each term in the log with the index of its first entry, in ascending order. The first index is that of
+    /// the first entry that the log still holds.
     pub terms: Vec<(Index, Term)>,
     /// The inclusive ranges of damaged entries, in ascending order.
     pub damaged: Vec<(Index, Index)>,

@@ -1,5 +1,5 @@
-//! Time as nanoseconds since the start of the host, the server or simulator that runs an agent. This module
-//! never reads a clock, because the host passes the time in.
+//! Time, measured in nanoseconds since an agent's host (its server or simulator) started. This module never
+//! reads a clock, because the host passes the time in.
 
 use std::ops::{Add, Sub};
 use std::sync::Arc;
@@ -55,13 +55,14 @@ impl Sub<Duration> for Time {
 /// runs, so the host calls [`Calendar::set`] before it delivers an input. All clones see the change.
 #[derive(Clone, Debug, Default)]
 pub struct Calendar {
-    /// The Unix time at [`Time::ZERO`], in milliseconds. Wraps around if it would be negative.
+    /// The Unix time at [`Time::ZERO`], in milliseconds. It uses wrapping arithmetic, so a negative value is
+    /// stored modulo 2^64.
     unix_ms_at_start: Arc<AtomicU64>,
 }
 
 impl Calendar {
-    /// Creates a calendar that starts at the given Unix time in milliseconds at [`Time::ZERO`], and advances
-    /// from there until it is set.
+    /// Creates a calendar in which [`Time::ZERO`] corresponds to the Unix time `unix_ms_at_start`, in
+    /// milliseconds, until `set` corrects it.
     pub fn new(unix_ms_at_start: u64) -> Self {
         Self { unix_ms_at_start: Arc::new(AtomicU64::new(unix_ms_at_start)) }
     }

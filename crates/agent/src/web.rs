@@ -22,7 +22,7 @@ pub const LIVE: &str = include_str!("web/live.js");
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
      base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Returns the response for an HTML page. Its style sheet and script are served separately.
+/// Returns the response for an HTML page. The page's style sheet and script are served separately.
 pub fn page(html: &'static str) -> HttpResponse {
     part("text/html; charset=utf-8", html)
         .with_header("content-security-policy", POLICY)

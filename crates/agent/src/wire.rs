@@ -1,12 +1,12 @@
-//! The wire formats between servers and to clients: splitting streams into lines and frames, and encoding
-//! them. This module uses no sockets.
+//! The wire formats that servers use with each other and with clients. This module encodes lines and frames,
+//! and splits byte streams into them. It uses no sockets.
 //!
 //! The links of the chatroom lab carry two kinds of newline-terminated UTF-8 lines: the heartbeat
 //! `ping <sender>`, and the message `msg <sender> <contents>`. The first line on a link identifies the peer.
 //!
-//! Boxes (servers that host the agents of a configuration) exchange frames ([`frame`]). So do the servers of
-//! an overlay, which use [`LengthCutter`], or [`HyparFrame`] when they talk to nodes of `gen_hypar`, an
-//! Erlang implementation of the overlay.
+//! Boxes exchange frames with a text header ([`frame`]). The nodes of an overlay exchange length-prefixed
+//! frames ([`LengthCutter`]). To talk to `gen_hypar`, an Erlang implementation of the overlay, they use its
+//! format instead ([`HyparFrame`]).
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -38,7 +38,7 @@ pub enum PeerLine<'a> {
     /// `msg <sender> <contents>`: a chat message, which the receiver adds to its message log.
     Msg {
         sender: ServerId,
-        /// The rest of the line, with all spaces.
+        /// The rest of the line, with its spaces preserved.
         contents: &'a str,
     },
 }
@@ -75,7 +75,7 @@ impl<'a> PeerLine<'a> {
         }
     }
 
-    /// Returns the sender that the line claims.
+    /// Returns the sender ID that the line states, without verifying it.
     pub fn sender(&self) -> ServerId {
         match self {
             Self::Ping { sender } | Self::Msg { sender, .. } => *sender,

@@ -20,7 +20,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The cost of hashing a password, which also slows down brute-force attacks (Argon2id, RFC 9106).
+/// The cost parameters for hashing a password (Argon2id, RFC 9106). A higher cost slows down brute-force
+/// attacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PasswordCost {
     /// Memory, in KiB; at least 8.
@@ -31,9 +32,9 @@ pub struct PasswordCost {
 
 /// An operating system command. It runs in the host's working directory and inherits the host's environment.
 ///
-/// Background processes that the command starts keep running. They should not hold its output open: the host
-/// waits only one second for them to close it, and then closes it itself. A command that is still running
-/// when the host exits also keeps running, with no time limit.
+/// Background processes that the command starts keep running after it exits. They should not keep its output
+/// pipe open, because the host waits only one second for them before it closes the pipe. If the host exits
+/// while the command is running, the command keeps running with no time limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostCommand {
     /// The program and its arguments. A name without `/` is looked up in the host's `PATH`.
@@ -109,7 +110,8 @@ impl fmt::Display for CommandExit {
     }
 }
 
-/// Work for the host to run. Computations are deterministic, but commands and requests need not be.
+/// Work for the host to run. Password hashing and checking are deterministic, but the other kinds need not
+/// be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Work {
     /// Hash a password. The result is a string in PHC format, which includes the salt and the cost.
@@ -151,6 +153,7 @@ pub enum Done {
     /// The rows that a committed transaction's statements returned, in order.
     #[cfg(feature = "full")]
     Selected(Vec<Vec<super::SqlValue>>),
-    /// The reason why the computation failed, the command could not be started, or there was no response.
+    /// The reason for a failure: a computation failed, a command could not be started, or a request got no
+    /// response.
     Failed(String),
 }

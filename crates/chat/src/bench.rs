@@ -53,7 +53,7 @@ pub struct Options {
     pub clusters: usize,
     /// The number of servers in each remote cluster.
     pub cluster_servers: usize,
-    /// The number of messages sent to each remote cluster, where one client receives them.
+    /// The number of messages sent to each remote cluster. Each such cluster has one receiving client.
     pub cluster_messages: u64,
     /// How many clients each send one message per second; 0 skips this phase.
     pub crowd: usize,
@@ -85,7 +85,7 @@ pub fn run(options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     // After an error, still report the results measured so far.
     for figure in &figures.0 {
         report.table.push(vec![figure.name.clone(), spread(&figure.values, figure.decimals)]);
-        // Programs select samples by these names, so the names of released figures must not change.
+        // Programs select samples by `figure.name`, so a name must not change once it has been released.
         report.samples.push(json!({"figure": figure.name, "values": figure.values}));
     }
     if let (Some(bare), Some(chat)) = (figures.values(BARE), figures.values(SENDING)) {

@@ -1,10 +1,10 @@
-//! A blocking chat client for ovid's own tools, which reconnects when servers fail.
+//! A blocking chat client for ovid's own tools. It reconnects when servers fail.
 //!
 //! The protocol logic is in the sans-io [`Client`]. [`BlockingClient`] adds the socket: it connects, reads
 //! and writes when the `Client` asks it to, and returns the `Client`'s events. [`Line`] is a plain connection
 //! that only handles framing, for load generators that implement the protocol themselves.
 //!
-//! This module may use sockets and a clock, but must not depend on the modules that use it.
+//! This module may use sockets and a clock, but must not depend on the tools that are built on it.
 
 #![expect(clippy::disallowed_methods, reason = "a client of real servers needs the real time")]
 
@@ -40,8 +40,8 @@ pub struct BlockingClient {
 }
 
 impl BlockingClient {
-    /// Creates a client that starts connecting once events are requested. `rng` must have a different seed
-    /// for each client, because the id of the client instance is drawn from it.
+    /// Creates a client, which does not connect until the caller asks for an event. `rng` must have a
+    /// different seed for each client, because the ID of the client instance is drawn from it.
     pub fn new(options: ClientOptions, rng: Rng) -> Self {
         let dial = options.dial;
         let mut client = Client::new(options, rng);
@@ -87,8 +87,8 @@ impl BlockingClient {
         self.carry_out();
     }
 
-    /// Sends a request other than a message. Returns the request number, which the response will carry.
-    /// Without a connection the response is an error.
+    /// Sends a request other than a chat message. Returns the request number, which the response will carry.
+    /// If the client is not connected, the response is an error.
     pub fn ask(&mut self, route: Route) -> u64 {
         let now = self.now();
         let request = self.client.ask(now, route);

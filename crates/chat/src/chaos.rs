@@ -1,5 +1,5 @@
-//! Fault injection for the chat: two clusters of real servers, with users who send, read, log out, return and
-//! move between clusters.
+//! Fault injection for the chat: two clusters of real servers, with users who send, read, log out, log in
+//! again and move between clusters.
 //!
 //! Each cluster has its own fault schedule, so both can fail at the same time. At the end all servers are
 //! running, and every user logs in to each of their clusters and is given time to fetch their messages.
@@ -45,7 +45,8 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// Runs a chat under faults. An error means that the run has no result.
+/// Runs a chat under faults. An error means that the run could not be completed. Violations are in the
+/// report.
 pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     run_on(&mut Engine::default(), options, progress)
 }

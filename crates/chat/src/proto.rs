@@ -39,7 +39,8 @@ pub fn read_route(bytes: &[u8]) -> Result<(Route, Option<Numbering>), DecodeErro
     let route = Route::decode(bytes)?;
     match &route.payload {
         // A request never contains a `Response`, so field 9 is probably a `Header` in the other numbering.
-        // Decoding it as a `Response` overwrote the real payload, so swap the numbers and decode again.
+        // When that field was decoded as a `Response`, it overwrote the real payload, so swap the numbers and
+        // decode again.
         Some(route::Payload::Response(_)) if route.path() != route::Path::Response || has_payload(bytes) => {
             let mut bytes = bytes.to_vec();
             swap_numbering(&mut bytes);

@@ -21,7 +21,7 @@
 //!   least once, starting after the last one that the client has. The client drops duplicates.
 //! - A client instance's messages are accepted exactly once, in the order of their numbers.
 //! - Read marks never decrease, and advance only when a client acknowledges. (The legacy 2017 client never
-//!   acknowledges, so each of its requests marks the messages pushed before it as read.)
+//!   acknowledges, so any request from it marks all messages pushed so far as read.)
 //! - Passwords enter the replicated log only as hashes. Passwords, tokens and secrets never appear in log
 //!   output, traces or errors.
 //! - All state that clients and other servers can create is bounded. Beyond a limit, the response is "busy".
@@ -86,8 +86,8 @@ pub const IRC_SERVED: &str = ", clients of IRC to ";
 /// Precedes the web page's address in a server's status line.
 pub const PAGE_SERVED: &str = ", browsers to ";
 
-/// The agent `messenger`: one chat server. It needs a log that can store rows (an incremental snapshot). If
-/// the log is replicated, every chat server must be a member of the log's replica group.
+/// The agent `messenger`: one chat server. It needs a log that can store rows. If the log is replicated,
+/// every chat server must be a member of the log's replica group.
 #[derive(Debug)]
 pub struct Messenger {
     settings: Arc<Settings>,
@@ -102,7 +102,7 @@ pub struct Messenger {
     /// The address on which clients connect, once the port is open.
     listening: Option<SocketAddr>,
     leads: bool,
-    /// Whether the log is local to this server. If so, the server always leads and gets no [`Input::Leads`].
+    /// Whether the log is unreplicated. If so, this server is always the leader and gets no [`Input::Leads`].
     is_alone: bool,
     /// Whether all rows of the last restore could be decoded.
     rows_decoded: bool,
@@ -278,8 +278,8 @@ impl Messenger {
     }
 
     /// False if the stored rows are damaged, or if a sharded chat was started without its shards. The
-    /// Postgres archive must not be written then, because the data missing here would be deleted from the
-    /// database too.
+    /// Postgres archive must not be written then, because it mirrors the state and would lose whatever the
+    /// state lacks.
     fn has_whole_state(&self) -> bool {
         self.rows_decoded && (self.state.is_view() || self.state.shards().is_none())
     }
@@ -392,8 +392,8 @@ impl Messenger {
         for (conn, id, packet) in self.front.take_cluster_handshakes() {
             let Some(peer) = self.front.peer(conn) else { continue };
             let welcome = self.welcome();
-            // A cluster's identity is derived from its key. Reject other clusters until the key is committed,
-            // so that they all see the same identity.
+            // A cluster's identity is derived from its key. Reject other clusters until this cluster's key is
+            // committed, so that they all see the same identity.
             if self.state.key().is_some() && self.clusters.adopt(now, conn, peer, id, &packet, welcome, out) {
                 for route in self.front.hand_over(conn) {
                     self.clusters.on_route(conn, &route, &self.state, out);
@@ -520,7 +520,7 @@ fn servers(front: &Front) -> Vec<ServerLoad> {
     front.servers().map(|(client, sessions)| ServerLoad { client: client.to_owned(), sessions }).collect()
 }
 
-/// The maximum number of servers of this cluster that are announced to another one.
+/// The maximum number of this cluster's servers that are announced to another cluster.
 const SERVERS_ANNOUNCED_MAX: usize = 16;
 /// The help text for control port commands.
 const HELP: &str = "clients (the client address), page (the web address), \

@@ -6,8 +6,8 @@
 //! never acknowledges messages.
 //!
 //! The seed decides whether there are one or two clusters. With two, users log in to both and move between
-//! them, and the clusters are sometimes partitioned. At the end one cluster may be permanently unreachable,
-//! with all users in the other.
+//! them, and the clusters are sometimes partitioned. At the end one cluster may become permanently
+//! unreachable, and all users then move to the other.
 //!
 //! The checkers see only what users observe on their connections and in responses.
 
@@ -91,7 +91,7 @@ struct Chat {
     journal: Journal,
     current_clients: CurrentClients,
     moves: AddressSwaps,
-    /// The current partition between clusters, and when it ends.
+    /// The current partition between clusters, and the time at which it ends.
     partition: Option<([PartitionId; 2], Time)>,
     /// The fault severity, or `None` to choose it at random.
     severity: Option<Severity>,
@@ -132,7 +132,7 @@ struct Setting {
 
 /// The settings for wall clock faults.
 struct CalendarSetting {
-    /// The percentage of steps that set a server's wall clock, to a wrong or the correct time.
+    /// The percentage of steps that set a server's wall clock, either to a wrong time or to the correct one.
     sets: u32,
     /// An injected bug for testing the checkers: servers read the wall clock only once, at startup.
     reads_once: bool,
@@ -223,7 +223,7 @@ fn address(peer: Peer) -> SocketAddr {
 }
 
 /// The users' devices in a run: two for the first user, and one for each other user. Every third device runs
-/// a class client, and some users are in a group.
+/// a class client. Some of the users are members of `GROUP`.
 fn users(plan: &Plan, setting: &Setting) -> Vec<UserIdentity> {
     let clusters = setting.clusters;
     let servers: Vec<Vec<SocketAddr>> =
@@ -327,7 +327,7 @@ impl Chat {
         (self.make_server)(raft, messenger, Identity { name, life: seed, greets: None })
     }
 
-    /// The members of the group.
+    /// The members of each group, by group name.
     fn members(&self) -> BTreeMap<String, BTreeSet<String>> {
         let makers = self.users.iter().filter_map(|user| Some((user, user.makes.as_ref()?)));
         let members = makers.map(|(user, (group, members))| {
@@ -544,8 +544,8 @@ impl Service for Chat {
     }
 
     fn patience(&self) -> Duration {
-        // The time allowed is long, because servers take up to 15 s to retry an unreachable cluster, and
-        // users may then still visit both clusters.
+        // Two clusters get more time, because servers take up to 15 s to retry an unreachable cluster, and
+        // users may still have to visit both clusters afterwards.
         Duration::from_secs(if self.setting.clusters > 1 { 100 } else { 60 })
     }
 

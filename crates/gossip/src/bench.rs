@@ -1,8 +1,9 @@
 //! Benchmarks the gossip daemon against Serf: join time, failure detection time, event latency and bandwidth.
 //!
 //! All members run on this machine in a dedicated network namespace, where member `i` has the address
-//! `127.0.0.(i + 1)`. The loopback interface therefore counts exactly the bytes that members send each other.
-//! Each member's view is read from its log output, which both programs write unbuffered.
+//! `127.0.0.(i + 1)`. Nothing else uses that namespace's loopback interface, so it counts exactly the bytes
+//! that members send each other. Each member's view is read from its log output, which both ovid and Serf
+//! write unbuffered.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -56,14 +57,17 @@ struct Member {
 /// The measurements of one run.
 #[derive(Debug, Default)]
 struct Sample {
+    /// The time until all members had joined, in seconds.
     joined: f64,
     bytes_per_second: f64,
+    /// For each kill, the time until all members had detected it, in seconds.
     detected: Vec<f64>,
+    /// For each event, the time until all members had received it, in milliseconds.
     spread: Vec<f64>,
     false_deaths: usize,
 }
 
-/// The timeout for each wait for members to notice a join, an event or a failure.
+/// How long members may take to notice a join, an event or a failure.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay between starting one member and the next.
@@ -179,7 +183,7 @@ impl Program {
         }
     }
 
-    /// The command that starts a member. All other members join through member 0.
+    /// The command that starts a member. Every member except member 0 joins through member 0.
     fn member(&self, member: usize, folder: &Path) -> Command {
         let (ip, name) = (ip_of(member), format!("m{member}"));
         let join = (member > 0).then(|| ["--join".to_owned(), ip_of(0)]);
@@ -230,8 +234,8 @@ impl Program {
         }
     }
 
-    /// The log text that marks a join, and the number to add to the count of such lines to get the cluster
-    /// size. That number is 1 for ovid, because an ovid member does not log its own join.
+    /// Returns the log text that marks a join, and the number of members whose join is not logged. That
+    /// number is 1 for ovid, because an ovid member does not log its own join.
     fn joined(&self) -> (&'static str, usize) {
         match self {
             Self::Ovid(_) => ("member joined name=m", 1),

@@ -1,5 +1,5 @@
-//! Injects faults into a cluster of real gossip daemons while client programs on their hosts register
-//! services and publish events.
+//! Injects faults into a cluster of real gossip daemons while a client program on each host registers
+//! services and publishes events.
 //!
 //! Several daemons fail at the same time: they are killed, frozen, partitioned and moved to other addresses
 //! ([`faults`]).
@@ -56,8 +56,8 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// The daemons must agree within this time after the last fault. The limit leaves time for members that have
-/// lost contact, which try to reconnect at least every 15 s.
+/// The daemons must agree within this time after the last fault. It is long enough for members that have lost
+/// contact to reconnect, which they attempt at least every 15 s.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(30);
 /// The timeout for all daemons to start and discover each other.
 const START_TIMEOUT: Duration = Duration::from_secs(60);

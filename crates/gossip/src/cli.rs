@@ -15,8 +15,8 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use ovid_agent::Registry;
 
-/// The first of the daemon's two default HTTP addresses. Other programs, such as `ovid herd`, often use this
-/// port, so the daemon skips this address if the port is in use.
+/// The first of the daemon's two default HTTP addresses. The daemon skips it if the port is taken, as it
+/// often is by other programs such as `ovid herd`.
 const HTTP: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
 /// The second default HTTP address, where Consul clients look for their agent.
 const HTTP_CONSUL: SocketAddr = SocketAddr::new(HTTP.ip(), 8500);

@@ -2,7 +2,8 @@
 //! events, without a central server.
 //!
 //! **Components.** Each is a separate state machine that shares only the types in [`model`] with the others.
-//! - [`cluster`]: membership and the key-value items that each member publishes, over encrypted packets.
+//! - [`cluster`]: exchanges membership, and the key-value items that each member publishes, in encrypted
+//!   packets.
 //! - [`directory`]: the catalog of members, services and checks, which [`consul`] (HTTP), [`dns`],
 //!   [`prometheus`] and [`page`] serve.
 //! - [`checks`] and [`handlers`]: this host's health checks and event handlers.
@@ -62,7 +63,7 @@ pub use self::settings::check_overlay_name;
 use self::settings::{OverlaySettings, Settings};
 use self::storage::Storage;
 
-/// The gossip daemon as an agent (a state machine without I/O). Its type in configuration files is `gossip`.
+/// The gossip daemon as an agent. Its type in configuration files is `gossip`.
 pub struct Gossip {
     settings: Settings,
     rng: Rng,
@@ -75,7 +76,7 @@ pub struct Gossip {
     /// Open DNS-over-TCP connections.
     dns_connections: BTreeMap<Conn, Questions>,
     bridge: Option<GossiperlBridge>,
-    /// Client requests waiting for their change to be persisted, by the change's token.
+    /// The client requests that are waiting for their change to be persisted, keyed by the change's token.
     waiting: BTreeMap<u64, Pending>,
     changes: u64,
     /// The next time at which member addresses are persisted.
@@ -206,7 +207,7 @@ impl Gossip {
         self.overlays.first().map(|overlay| &overlay.directory)
     }
 
-    /// The number of live members in the first cluster, and the digest of this member's view of it.
+    /// The number of live members in the first cluster, and the digest of this member's view of that cluster.
     pub fn view(&self) -> (usize, u32) {
         self.overlays.first().map_or((0, 0), |overlay| (overlay.cluster.alive(), overlay.cluster.digest()))
     }
@@ -248,7 +249,7 @@ impl Gossip {
         self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL / 4;
         for (port, at) in (HTTP.0..).zip(self.settings.http.clone()) {
             let http = HttpSettings {
-                // Local `ovid gossip` commands use plain HTTP.
+                // Loopback addresses never use TLS, because local `ovid gossip` commands use plain HTTP.
                 tls: self.settings.tls && !at.ip().is_loopback(),
                 time_max: HTTP_TIME_MAX,
                 connections_max: HTTP_CONNECTIONS_MAX,
@@ -284,7 +285,7 @@ impl Gossip {
         if let Some(bridge) = &mut self.bridge {
             bridge.leave(now);
         }
-        // Flush now, because nothing more is sent if the caller then calls `out.stop()`.
+        // Flush now, because the caller may call `out.stop()` next, and nothing is sent after that.
         self.flush_bridge(now, out);
         self.persist_changes(out);
     }
@@ -328,6 +329,7 @@ impl Gossip {
         self.propose(0, values, out);
     }
 
+    /// Proposes `values` for persistence. `token` identifies the waiting request, and is 0 if there is none.
     fn propose(&self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
         let is_new = |(key, value): &(String, Option<Bytes>)| self.storage.get(key) != value.as_ref();
         if self.has_log && (token > 0 || values.iter().any(is_new)) {

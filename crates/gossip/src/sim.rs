@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 
 use crate::daemon::{Gossip, Key};
 
-/// The gossip port and the client port.
+/// The port for gossip between daemons, and the HTTP port for clients.
 const PORT: u16 = 7946;
 const HTTP: u16 = 8080;
 /// The number of distinct service names. It is small so that programs often change the same service.
@@ -200,14 +200,15 @@ struct Kept {
     services: BTreeMap<(Peer, String), Registration>,
 }
 
-/// The client programs' knowledge of one service.
+/// What the client programs know about one service.
 #[derive(Default)]
 struct Registration {
     /// The number of changes that have no response yet.
     open: usize,
     /// Whether changes overlapped, so that their order is unknown.
     ambiguous: bool,
-    /// The port after the last change, if known.
+    /// The service's port after the last change, which is null after a deregistration. `None` if it is
+    /// unknown.
     port: Option<Value>,
 }
 
@@ -229,7 +230,7 @@ impl Checker<Gossip> for Kept {
             let service = self.services.entry((reply.to.to, name)).or_default();
             service.open = service.open.saturating_sub(1);
             let is_done = reply.response().is_some_and(|response| response.status == 200);
-            // A request without a successful response may still have taken effect.
+            // A request that got no success response may nevertheless have taken effect.
             service.ambiguous |= !is_done;
             service.port = (is_done && service.open == 0 && !service.ambiguous).then_some(port);
         }

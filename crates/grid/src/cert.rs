@@ -40,8 +40,8 @@ pub fn run(args: &CertArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Creates the files in `folder`, unless they exist. The certificate is valid for `127.0.0.1`, `::1` and
-/// `localhost`.
+/// Creates a CA and a certificate in `folder`, unless it already has a CA. The certificate is valid for
+/// `127.0.0.1`, `::1` and `localhost`.
 pub fn create_for_this_machine(folder: &Path) -> anyhow::Result<()> {
     let exists = folder.join("authority.pem").exists();
     let args = CertArgs { out: folder.to_owned(), names: Vec::new(), days: 30 };
@@ -90,7 +90,7 @@ fn generate(args: &CertArgs) -> anyhow::Result<[String; 4]> {
     }
     let mut params = CertificateParams::new(names).context("--name")?;
     params.distinguished_name.push(DnType::CommonName, "ovid");
-    // Allow both uses, because either server can be the TLS client on a connection between two servers.
+    // Allow both server and client authentication, because either end of a link can be the TLS client.
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

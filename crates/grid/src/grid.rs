@@ -1,8 +1,8 @@
 //! `ovid grid`: operates a grid, which is a set of server processes called *boxes*. A configuration file
 //! defines the agents that each box hosts and the routes between the agents.
 //!
-//! Only with `ovid grid run` does the command's own process become a box. The other subcommands work with the
-//! file and with the boxes' control ports, which accept administrative commands.
+//! `ovid grid run` runs a box in the current process. The other subcommands work with the file and with the
+//! boxes' control ports, which accept administrative commands.
 
 mod attach;
 mod check;

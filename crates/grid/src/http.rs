@@ -13,8 +13,7 @@ use hyper_util::rt::TokioIo;
 use thiserror::Error;
 use tokio::net::TcpStream;
 
-/// How long a command waits for a response when it probes a default port to find out whether its daemon
-/// listens there.
+/// The response timeout for a request that checks whether a daemon is listening on its default port.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a request failed.
@@ -31,7 +30,8 @@ pub enum HttpError {
     NoAnswer(anyhow::Error),
 }
 
-/// Sends a request to `host:port`, and passes each chunk of the response body to `on_part` as it arrives.
+/// Sends a request to `at`, given as `host:port`, and passes each chunk of the response body to `on_part` as
+/// it arrives.
 pub async fn exchange(
     at: &str,
     request: Request<Full<Bytes>>,
@@ -58,7 +58,7 @@ pub async fn exchange(
         let text = String::from_utf8_lossy(&error).trim().to_owned();
         Err(HttpError::Refused { status: status.as_u16(), text })
     };
-    // The connection future performs the I/O, so poll both until the response is complete.
+    // `answer` makes progress only while `connection`, which performs the I/O, is polled too.
     tokio::pin!(answer);
     tokio::select! {
         result = &mut answer => result,

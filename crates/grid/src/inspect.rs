@@ -158,8 +158,8 @@ fn report_damage(seen: &Inspection) -> Vec<String> {
     lines
 }
 
-/// Whether this is one agent's local (unreplicated) log. A local log never elects a leader, so its term is
-/// always 0.
+/// Whether this is one agent's local (unreplicated) log. Such a log has no elections, so its term is always
+/// 0.
 fn is_local_log(seen: &Inspection) -> bool {
     let terms = seen.terms.iter().map(|run| run.term).chain(seen.rows.map(|rows| rows.term));
     terms.max() == Some(0)

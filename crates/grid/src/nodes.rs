@@ -23,8 +23,8 @@ pub struct ServeOptions {
     pub plain: bool,
 }
 
-/// Builds the configuration that a nodes file describes. Host names are resolved at connection time, so they
-/// need not be resolvable now.
+/// Builds the configuration that a nodes file describes. Host names need not be resolvable yet, because
+/// servers resolve them when they connect.
 pub fn configuration_of(
     file: &Path,
     nodes: &NodesFile,
@@ -38,8 +38,8 @@ pub fn configuration_of(
             findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
         anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
     })?;
-    // A server whose name resolves to loopback gets a control port, as it would with a literal loopback
-    // address.
+    // Give a control port to each server whose host name resolves to loopback, as if the file had the
+    // loopback address itself.
     let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
     let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
     for (host, at) in resolve_all(&named) {
@@ -51,7 +51,7 @@ pub fn configuration_of(
     Ok(configuration)
 }
 
-/// The loopback control port of a server on this machine, whatever the server's address.
+/// The address of a server's control port on `127.0.0.1`, regardless of the IP address in `on`.
 pub fn control_on_loopback(on: BoxAddress) -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), on.port().saturating_add(CONTROL_PORT_ABOVE))
 }
@@ -83,5 +83,5 @@ pub fn resolve_all(hosts: &BTreeSet<IpAddr>) -> BTreeMap<IpAddr, Vec<IpAddr>> {
     }
 }
 
-/// How long `resolve_all` waits. Its callers can do without the addresses that take longer.
+/// How long `resolve_all` waits. Its callers still work if some hosts stay unresolved.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,5 +1,5 @@
-//! A serverless chat in which each participant is an agent that knows its contacts. It demonstrates routes,
-//! multicast, and agents that are used from terminals. There is no log, so an offline participant misses
+//! A peer-to-peer chat in which each participant is an agent that knows its contacts. It demonstrates routes,
+//! multicast, and how users reach agents from terminals. There is no log, so an offline participant misses
 //! messages.
 //!
 //! **Contacts** are all of the agent's routes except `tty`. Each contact leads to one participant, or to
@@ -322,7 +322,7 @@ mod tests {
         assert_eq!(type_line(&mut alice, "/contacts"), [tty("contacts: bob, carol")]);
         let routes = ["dave".to_owned()];
         assert_eq!(handle(&mut alice, Input::Rerouted { routes: &routes }), []);
-        // The route to the terminal was removed.
+        // There is no output, because the new routes do not include `tty`.
         assert_eq!(type_line(&mut alice, "/contacts"), []);
         assert_eq!(type_line(&mut alice, "hi"), [to("dave", text("hi"))]);
     }

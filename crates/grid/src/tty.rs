@@ -117,7 +117,7 @@ fn repeat(line: &str) -> Option<Option<u64>> {
     }
 }
 
-/// The most recent lines, numbered from 1 since the agent started.
+/// The most recent lines. Line 1 is the first line since the agent started.
 #[derive(Debug)]
 struct History {
     lines: VecDeque<String>,

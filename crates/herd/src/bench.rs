@@ -32,7 +32,7 @@ mod people;
 #[derive(Clone, Debug)]
 pub struct Options {
     pub nodes: Vec<usize>,
-    /// The number of messages that one user sends to the others, and how many of them are sent per second.
+    /// The number of messages that one user sends to the others. `rate` is in messages per second.
     pub messages: usize,
     pub rate: u32,
     /// How many messages a new node has to fetch.
@@ -54,7 +54,7 @@ struct Nodes {
 
 /// The chat group that the measurements use.
 const GROUP: &str = "bench";
-/// The timeout of every wait.
+/// The timeout whenever the benchmark waits for a node.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(10);
 /// How long nodes need to become idle. They are busy right after they start, because they look for peers more
@@ -62,8 +62,8 @@ const POLL: Duration = Duration::from_millis(10);
 const SETTLE: Duration = Duration::from_secs(60);
 /// The number of groups per JOIN command, since an IRC line is limited to 512 bytes.
 const GROUPS_PER_JOIN: usize = 40;
-/// The number of users who write the history that a new node fetches. It takes several, because a node limits
-/// how much of the history one author can fill.
+/// The number of users who write the history that a new node fetches. One user is not enough, because a node
+/// limits how much of the history one author can fill.
 const AUTHORS: usize = 4;
 
 /// Runs all measurements, one after the other.
@@ -113,7 +113,9 @@ fn measure_all(options: &Options, report: &mut Report) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Delivery latencies in milliseconds, from sending a message until each of the other users received it.
+/// Delivery latencies in milliseconds, from the sending of a message to its arrival at a reader. `first` is
+/// the first message's latency to its slowest reader. `later` has one value per reader for each other
+/// message.
 struct Delays {
     first: f64,
     later: Vec<f64>,

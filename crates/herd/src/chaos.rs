@@ -53,15 +53,15 @@ pub struct Report {
     pub findings: Findings,
 }
 
-/// How long followers may take to converge after the last fault. The limit is long because, if a group's
-/// followers have split into two disconnected parts, a node may wait up to 375 s before it searches for the
-/// other part.
+/// How long followers may take to converge after the last fault. The limit is long because a group's
+/// followers can split into two disconnected sets, and a node may wait up to 375 s before it searches for
+/// followers again.
 pub const SETTLE_LIMIT: Duration = Duration::from_secs(400);
 /// How long the nodes may take to discover each other at startup. Each node first has to generate a key that
 /// solves the DHT's proof-of-work puzzle, which takes a while.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 const STEP: Duration = Duration::from_millis(500);
-/// A message count large enough to list all messages of any run.
+/// A limit for message lists that is higher than the number of messages in any run.
 const ALL: usize = 1_000_000;
 /// The file in the run's directory that lists all messages and when they were shown.
 const MESSAGE_LOG: &str = "messages.log";
@@ -161,7 +161,7 @@ fn begin(members: &Members<Nodes>, groups: &[Group]) -> anyhow::Result<Vec<Node>
 }
 
 /// Waits until all followers of each group list the same messages. Returns the time this took (`None` after a
-/// timeout) and the last lists.
+/// timeout) and each follower's final list.
 fn settle(
     members: &Members<Nodes>,
     groups: &[Group],

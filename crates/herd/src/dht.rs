@@ -4,7 +4,7 @@
 //! server. There are thousands of nodes, each may stay online for only minutes, and some nodes are malicious.
 //!
 //! **State.** A node's 256-bit id ([`id`]) is the hash of its public key ([`keys`]). Its routing table
-//! ([`table`]) covers the id space most densely near that id. The node stores the records whose keys are
+//! ([`table`]) covers the id space most densely near its own id. The node stores the records whose keys are
 //! close to its id ([`store`]).
 //!
 //! **Messages** ([`packet`]). The RPCs are Kademlia's: `Ping`, `FindNode`, `FindValue` and `Store`. A
@@ -31,8 +31,8 @@
 //!   address can be spoofed.
 //! - S/Kademlia signs every message. Here a node proves its id once per address, and request nonces
 //!   authenticate its later responses.
-//! - Records are replicated when the closest nodes change, not hourly: if nodes stay for only minutes, no
-//!   holder would be left after an hour.
+//! - Kademlia replicates records hourly. Here a record is replicated whenever its closest nodes change,
+//!   because nodes that stay for only minutes would all be gone within the hour.
 //!
 //! **Attacks that remain possible.** A node can relay requests to another node and impersonate it for as long
 //! as it keeps relaying. A malicious node that is among the closest to a key can drop that key's records,
@@ -144,8 +144,8 @@ pub enum DhtEvent {
     Joined,
     /// None of the contacts in the routing table responds any more. The node rejoins automatically.
     Alone,
-    /// Most peers now see this node at a new address. The owner must republish any values that contain the
-    /// address.
+    /// Most peers now see this node at a new address. The owner must update any published values that contain
+    /// the old one.
     SeenAt { address: SocketAddr },
     /// One of this node's values is now stored on `copies` nodes. It is republished automatically until it is
     /// withdrawn.
@@ -250,7 +250,7 @@ impl Dht {
         }
     }
 
-    /// When the next [`DhtInput::Timeout`] is due. An early or repeated timeout is harmless.
+    /// The time at which the next [`DhtInput::Timeout`] is due. An early or repeated timeout is harmless.
     pub fn deadline(&self) -> Time {
         if self.is_search_due() {
             return Time::ZERO;
@@ -309,6 +309,6 @@ impl Dht {
 
 /// The domain separator for deriving the store's sampling salt.
 const SALT_PURPOSE: u64 = 2;
-/// The lifetime of a directory entry: how long a group stays listed after its last follower goes offline
-/// without unlisting it.
+/// The lifetime of a record in the group directory. A group stays listed for up to this long if its last
+/// follower goes offline without unlisting it.
 const LISTING_LIFETIME: Duration = Duration::from_secs(1_800);

@@ -1,5 +1,5 @@
-//! Herd: group chat without a server. [`groups`] implements a chat node, [`dht`] is its distributed hash
-//! table, and [`original`] serves the clients of the original Herd, its predecessor from 2012.
+//! Herd: group chat without a server. [`groups`] implements a chat node, [`dht`] is the nodes' distributed
+//! hash table, and [`original`] serves clients of the original Herd from 2012.
 
 pub mod bench;
 pub mod chaos;

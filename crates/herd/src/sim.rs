@@ -7,13 +7,13 @@
 //! - *order*: no message is shown before one that its author had seen, and all followers of a group (the
 //!   nodes that follow it) have the same order.
 //! - *kept*: within 60 s of simulated time after the last fault, every follower of a group has every message
-//!   that any follower has. This includes all acknowledged messages, unless the author lost their disk or
-//!   left the group.
+//!   that any follower has, with the exception below. This includes all acknowledged messages, unless the
+//!   author lost their disk or left the group.
 //! - *called*: the recipient of a direct message follows the conversation, if the two users share a group.
 //! - *for whom*: no node shows a direct message between other users, or has its plaintext on disk.
 //! - *members*: a message in a private group cannot be read by a user who was never a member, or by a user
 //!   whom its author knew to be removed. Every other user who is a member at the end of the run can read it.
-//!   Its plaintext is not on any disk.
+//!   The message's plaintext is not on any disk.
 //! - *agree*: all followers of a group have the same settings, and know who is online under which nickname.
 //!
 //! As an exception to *kept*, a message does not have to reach all followers if its author is not allowed to
@@ -154,7 +154,7 @@ impl<A> People<A> {
     }
 }
 
-/// The name of all private groups.
+/// The name that every private group is given.
 const DEN: &str = "den";
 
 /// Mixed into the seed so that the clocks get their own random stream. The value is arbitrary, but far from
@@ -241,7 +241,7 @@ impl<A: HasHerd + 'static> Service for People<A> {
     }
 
     /// The time allowed for convergence. It is long because a crashed user counts as online for up to a
-    /// minute, and is notified of a direct conversation again only after that.
+    /// minute, and other nodes notify only offline users of a direct conversation.
     fn patience(&self) -> Duration {
         Duration::from_secs(120)
     }

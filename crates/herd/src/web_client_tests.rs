@@ -1,5 +1,6 @@
-//! Tests the web interface against a Herd node. The tests cover what is special about Herd: it has a service
-//! bot that runs commands, channels can be joined by invitation, and listing the channels needs a search.
+//! Tests the web interface against a Herd node. The tests cover what is special about Herd: a service bot
+//! runs commands, users can join channels by invitation, and a node must discover channels before it can list
+//! them.
 
 use std::time::Duration;
 

@@ -26,7 +26,7 @@ pub(super) struct Client {
     pub(super) nick: Option<Arc<str>>,
     pub(super) account: Option<Arc<str>>,
     pub(super) sasl: Sasl,
-    /// The received lines that are queued until an earlier request has completed, and their total size.
+    /// Received lines that wait for an earlier request to complete. `lines_bytes` is their total size.
     pub(super) lines: VecDeque<Vec<u8>>,
     pub(super) lines_bytes: usize,
     /// The remaining requests of the current command.
@@ -41,20 +41,20 @@ pub(super) struct Client {
     batches: u64,
     /// The nicknames on the `MONITOR` list, keyed by their case-folded form.
     pub(super) monitored: BTreeMap<String, String>,
-    /// `unconfirmed` holds, for each conversation, the id of the last message whose delivery the client has
-    /// not confirmed. The server asks for confirmation by sending a `PING`. `pending_confirmation` holds the
-    /// token of the unanswered `PING`, and the ids of the messages that its `PONG` will confirm.
+    /// For each conversation, the id of the last message whose delivery the client has not confirmed. The
+    /// server asks for confirmation by sending a `PING`.
     unconfirmed: BTreeMap<Arc<str>, Arc<str>>,
+    /// The token of the unanswered `PING`, and the ids of the messages that its `PONG` will confirm.
     pub(super) pending_confirmation: Option<(String, Vec<Arc<str>>)>,
     pings: u64,
     pub(super) opened_at: Time,
     pub(super) heard_at: Time,
-    /// When the unanswered keepalive `PING` was sent.
+    /// The time at which the unanswered keepalive `PING` was sent.
     pub(super) pinged_at: Option<Time>,
     pub(super) out: Vec<u8>,
     /// The number of bytes sent since the connection's send buffer last drained.
     pub(super) sent_bytes: usize,
-    /// The reason, if the connection is closing.
+    /// Why the connection is closing, or `None` if it is not.
     pub(super) closing: Option<String>,
     /// Set if the client uses a WebSocket.
     pub(super) web: Option<WebSocket>,
@@ -151,7 +151,7 @@ impl Client {
         }
     }
 
-    /// Starts a line from the server to this client.
+    /// Builds the beginning of a line from the server to this client.
     pub(super) fn server_reply(&self, rules: &Rules, command: &str) -> Reply {
         Reply::new(&rules.server, command).param(self.nick.as_deref().unwrap_or("*"))
     }
@@ -177,7 +177,8 @@ impl Client {
         self.send(reply.text(text));
     }
 
-    /// Starts the response to a command. It carries `label` if the client supports labeled responses.
+    /// Starts the response to a command. The response carries `label` if the client supports labeled
+    /// responses.
     pub(super) fn begin_response(&mut self, label: Option<&str>) {
         self.answers = true;
         self.is_quiet = false;

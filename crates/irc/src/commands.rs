@@ -19,8 +19,8 @@ impl Client {
             "REGISTER" if !rules.without.contains(&Cap::AccountRegistration) => self.register(line, service),
             "PING" => self.ping(line, rules),
             "PONG" | "ERROR" => {}
-            // Close the connection, because a malicious web page can make a browser send an HTTP request to
-            // this port. The body of that request must not be executed as IRC commands.
+            // A malicious web page can make a browser send an HTTP request to this port. Close the
+            // connection, so that the request's body is not executed as IRC commands.
             "POST" | "PUT" | "GET" | "HEAD" | "OPTIONS" if !self.entered() => self.close("This is IRC"),
             command if !self.entered() => self.numeric(rules, 451, &[command], "You have not registered"),
             "PRIVMSG" => self.say(line, Kind::Message, service),

@@ -198,7 +198,7 @@ impl Client {
     }
 }
 
-/// Starts a line whose source is a user.
+/// Builds the beginning of a line whose source is a user.
 fn line_of(who: &Person, command: &str) -> Reply {
     Reply::new(&who.source(), command)
 }

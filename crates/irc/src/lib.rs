@@ -1,10 +1,10 @@
 //! An IRC front end for chat services: RFC 1459 and 2812, plus the IRCv3 extensions that current clients
 //! expect.
 //!
-//! **What it does.** It consumes bytes from clients and produces bytes for them. Commands become [`Request`]s
-//! to a [`Service`], which owns the users, channels and messages, and the service's [`Event`]s become lines.
-//! The front end knows nothing else about the service. [`IrcServer`] runs an in-memory service, while
-//! `ovid chat` and `ovid herd` provide their own.
+//! **What it does.** The front end consumes bytes from clients and produces bytes for them. Commands become
+//! [`Request`]s to a [`Service`], which owns the users, channels and messages, and the service's [`Event`]s
+//! become lines. The front end knows nothing else about the service. [`IrcServer`] runs an in-memory service,
+//! while `ovid chat` and `ovid herd` provide their own.
 //!
 //! **Invariants.**
 //! - A client's commands take effect, and are answered, in the order in which it sent them. The reply to a
@@ -64,7 +64,7 @@ pub struct Irc {
     clients: BTreeMap<Conn, Client>,
     /// The clients that may have output to flush.
     touched: BTreeSet<Conn>,
-    /// The current and the peak number of registered users.
+    /// The current number of registered users. `most` is the peak.
     users: usize,
     most: usize,
     check_at: Option<Time>,
@@ -130,8 +130,8 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Whether the client has so much pending output that the server will send a `Drained` event once that
-    /// output has been written to the socket.
+    /// Whether the client's pending output is large enough to trigger a `Drained` event, which the server
+    /// sends once the output has been written to the socket.
     pub fn is_draining(&self, conn: Conn) -> bool {
         self.clients.get(&conn).is_some_and(|client| client.sent_bytes + client.out.len() >= DRAINED_BYTES)
     }
@@ -144,7 +144,7 @@ impl Irc {
         }
     }
 
-    /// Sends the reason to a client and closes its connection.
+    /// Sends `why` to a client and closes its connection.
     pub fn hang_up(&mut self, conn: Conn, why: &str) {
         if conn >= WEB_CLIENTS_FROM {
             return self.forwarded.push(Forwarded::HangUp(conn, why.to_owned()));
@@ -182,7 +182,7 @@ impl Irc {
         self.advance(at, conn, service);
     }
 
-    /// Takes the events and results for web clients.
+    /// Takes the events and results that must be forwarded to web clients.
     pub(crate) fn take_forwarded(&mut self) -> Vec<Forwarded> {
         std::mem::take(&mut self.forwarded)
     }
@@ -236,7 +236,7 @@ impl Irc {
     /// Takes the bytes to send.
     pub fn take_output(&mut self, at: Moment, service: &mut dyn Service) -> Vec<Output> {
         let mut outputs = Vec::new();
-        // Removing a client creates output for others, so loop until none is left.
+        // Removing a client creates output for other clients, so loop until all output is collected.
         while let Some(conn) = self.touched.pop_first() {
             let Some(client) = self.clients.get_mut(&conn) else { continue };
             if service.rules().confirms {
@@ -356,8 +356,8 @@ impl Irc {
             }
             for conn in &receivers {
                 let Some(client) = self.clients.get_mut(conn) else { continue };
-                // A message that is delivered to a recipient is never part of the response to a command, even
-                // if the recipient is the client that sent it.
+                // A delivered message is never part of the response to a command, even if a client sent the
+                // message to itself.
                 let belongs = Some(*conn) == requester && !matches!(event, Event::Said(_));
                 let answers = std::mem::replace(&mut client.answers, belongs);
                 client.event(at, &event, false, service);
@@ -371,8 +371,8 @@ impl Irc {
         }
     }
 
-    /// Also reports away, account and real name changes to the clients that monitor the user
-    /// (`extended-monitor`).
+    /// Reports away, account and real name changes to the clients that monitor the user (`extended-monitor`).
+    /// Skips the clients in `shown`, which already have the event.
     fn show_to_monitors(&mut self, at: Moment, shown: &[Conn], event: &Event, service: &dyn Service) {
         if service.rules().without.contains(&Cap::ExtendedMonitor) {
             return;
@@ -426,7 +426,7 @@ const LINE_OVERHEAD_BYTES: usize = 64;
 /// The maximum size of a client's pending output.
 const OUT_BYTES_MAX: usize = 8 * 1024 * 1024;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a client may be idle before it is pinged, and how long it then has to respond.
+/// How long a client may be idle before it is pinged. It then has `PING_TIMEOUT` to respond.
 const IDLE_BEFORE_PING: Duration = Duration::from_secs(120);
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a client may take to register.

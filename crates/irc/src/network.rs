@@ -34,7 +34,8 @@ pub(super) struct Network {
     accounts: BTreeMap<String, Account>,
     /// The account of each logged-in connection.
     logged_in: BTreeMap<Conn, Arc<str>>,
-    /// The password hashes and checks in progress, by the token that identifies the background computation.
+    /// The pending password hashing and verification jobs, keyed by the token of their background
+    /// computation.
     checks: BTreeMap<u64, Check>,
     tokens: u64,
     works: Vec<(u64, Work)>,
@@ -54,7 +55,7 @@ struct User {
     is_invisible: bool,
     /// The channels to which the user is invited.
     invited: BTreeSet<String>,
-    /// The read markers (how far the user has read each conversation) of a user without an account.
+    /// How far the user has read each conversation. Used only if the user has no account.
     read: BTreeMap<String, u64>,
 }
 
@@ -93,7 +94,7 @@ impl Status {
 
 const FORMER_MAX: usize = 1000;
 const CHANNELS_MAX: usize = 100;
-/// The maximum length of a message from a web client. IRC clients receive it as several lines.
+/// The maximum length of a message from a web client. A long message reaches IRC clients as several lines.
 const TEXT_BYTES_MAX: usize = 4000;
 
 impl Network {

@@ -245,5 +245,5 @@ impl Client {
     }
 }
 
-/// This many nicknames fit into one line, even at the maximum length.
+/// The number of nicknames that fit into one line, even if each has the maximum length.
 const NICKS_IN_LINE: usize = 6;

@@ -143,7 +143,8 @@ impl Client {
     }
 }
 
-/// The counts that `LUSERS` reports.
+/// The counts that `LUSERS` reports. `unknown` counts unregistered connections, and `most` is the peak number
+/// of users.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) unknown: usize,

@@ -14,7 +14,7 @@ use super::limits::{CHANGES_MAX, HISTORY_MAX, MONITORED_MAX, REALNAME_BYTES_MAX,
 use super::service::{Entry, Person, Request, Rules, Service};
 use crate::wire::{Line, beginning};
 
-/// The maximum size of one SASL chunk and of a whole SASL message, in Base64.
+/// The maximum size of one Base64-encoded SASL chunk. `SASL_BYTES_MAX` limits all chunks together.
 const SASL_PART_BYTES: usize = 400;
 const SASL_BYTES_MAX: usize = 4096;
 
@@ -77,7 +77,7 @@ impl Client {
             host: self.peer.ip().to_canonical().to_string(),
             password: password.clone(),
         };
-        // Clear the requested nickname, so that the client has to send another one if this one is rejected.
+        // Clear the requested nickname, so that after a rejection the client has to send a new one.
         *wanted = None;
         if std::mem::take(&mut self.sasl) != Sasl::Idle {
             self.numeric(rules, 906, &[], "SASL authentication aborted");

@@ -19,8 +19,9 @@ pub struct Moment {
 
 /// A chat service with users, channels and messages.
 ///
-/// The front end calls it in two ways. Queries return immediately. A [`Request`] may complete later: its
-/// results are [`Event`]s, and the client's next commands wait until it is done.
+/// The front end calls the service in two ways: queries and requests. A query returns immediately. A
+/// [`Request`] produces [`Event`]s and may complete later, in which case the client's next commands wait for
+/// it.
 pub trait Service {
     /// The service's features and limits.
     fn rules(&self) -> &Rules;
@@ -34,7 +35,7 @@ pub trait Service {
     /// The channel with this name, if visible to the client.
     fn channel(&self, client: Conn, name: &str) -> Option<Channel>;
 
-    /// The members of a channel, if visible to the client.
+    /// The members of a channel, if the channel is visible to the client.
     fn members(&self, client: Conn, channel: &str) -> Vec<Member>;
 
     /// The channels to list for the client.
@@ -56,7 +57,7 @@ pub trait Service {
         false
     }
 
-    /// A user's channels that are visible to the client, each with the user's membership prefixes.
+    /// The channels of `person` that are visible to the client, each with that user's membership prefixes.
     fn channels_of(&self, client: Conn, person: &Person) -> Vec<(String, Arc<str>)>;
 
     /// The modes that the client's user has set.
@@ -95,7 +96,8 @@ pub trait Service {
         None
     }
 
-    /// Called when a web client starts a session as `client`. An error rejects the session with that reason.
+    /// Called when a web client starts a session, which `client` identifies. Return an error to reject the
+    /// session, with the error as the reason.
     fn opened(&mut self, _at: Moment, _client: Conn, _peer: SocketAddr) -> Result<(), String> {
         Ok(())
     }
@@ -118,7 +120,7 @@ pub enum Progress {
 /// The credentials that a web client must provide to start a session.
 #[derive(Clone, Debug, Default)]
 pub struct Admission {
-    /// The nickname of every client, if clients cannot choose one.
+    /// The nickname that the service assigns to every client, or `None` if clients choose their own.
     pub nick: Option<Arc<str>>,
     pub accounts: Accounts,
     /// Whether a server password is required.
@@ -143,8 +145,8 @@ pub struct Rules {
     pub network: Arc<str>,
     /// The message of the day.
     pub greeting: Vec<String>,
-    /// The four `CHANMODES` groups: list modes, modes that always take a parameter, modes that take one only
-    /// when set, and modes without a parameter.
+    /// The four `CHANMODES` groups: list modes, modes that always take a parameter, modes that take a
+    /// parameter only when they are being set, and modes without a parameter.
     pub channel_modes: [&'static str; 4],
     /// The membership modes and their prefixes, highest first.
     pub prefixes: &'static [(char, char)],
@@ -180,9 +182,9 @@ pub struct Person {
     pub is_bot: bool,
     /// Whether the user appears online to the client.
     pub is_online: bool,
-    /// When the user connected, in Unix milliseconds, or 0 if unknown.
+    /// The time at which the user connected, in Unix milliseconds, or 0 if unknown.
     pub since_ms: u64,
-    /// When the user last sent a message.
+    /// The time at which the user last sent a message.
     pub active_ms: u64,
 }
 
@@ -278,8 +280,8 @@ pub enum Request {
     Realname(String),
     /// Reads past messages. The result is [`Event::History`] or [`Event::Fail`].
     History(HistoryRequest),
-    /// Finds the messages that contain all of `words`, in one conversation or in all. The result is
-    /// [`Event::Found`] or [`Event::Fail`].
+    /// Finds the messages that contain all of `words`. `only` restricts the search to one conversation. The
+    /// result is [`Event::Found`] or [`Event::Fail`].
     Search {
         words: String,
         only: Option<String>,
@@ -303,8 +305,8 @@ pub enum Request {
         id: String,
         why: Option<String>,
     },
-    /// Discovers channels. Once [`Service::channels`] can list them, the result is [`Event::Channels`] with
-    /// the same `LIST` conditions.
+    /// Discovers channels. Once [`Service::channels`] can list them, the service replies with
+    /// [`Event::Channels`] and passes `conditions` (the filters of `LIST`) back unchanged.
     Channels {
         conditions: Vec<String>,
     },
@@ -355,8 +357,8 @@ pub struct HistoryRequest {
     pub events: bool,
 }
 
-/// The `CHATHISTORY` subcommand that selects messages. The referenced messages are excluded, except with
-/// `Around`.
+/// The `CHATHISTORY` subcommand, which selects messages relative to a reference (a message id or a time).
+/// Only `Around` includes the referenced message itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The latest messages, optionally only those after a given message or time.
@@ -364,7 +366,7 @@ pub enum Part {
     Before(Place),
     After(Place),
     Around(Place),
-    /// The messages between two references (message ids or times), starting from the first.
+    /// The messages between two references, starting from the first reference.
     Between(Place, Place),
 }
 
@@ -374,7 +376,8 @@ pub enum Place {
     Time(u64),
 }
 
-/// A notification for clients. The front end omits events for which a client lacks the capability.
+/// A notification for clients. If an event requires a capability, the front end sends it only to clients that
+/// have enabled that capability.
 #[derive(Clone, Debug)]
 pub enum Event {
     Entered(Arc<Person>),
@@ -517,8 +520,8 @@ pub(crate) enum Receivers {
 }
 
 impl Events {
-    /// Replies to the client that sent the current request. A client's own message that is passed here is
-    /// echoed only if the client has enabled `echo-message`.
+    /// Replies to the client that sent the current request. If the event is the client's own chat message, it
+    /// is sent only if the client has enabled `echo-message`.
     pub fn reply(&mut self, event: Event) {
         self.0.push((Receivers::Requester, event));
     }
@@ -539,7 +542,7 @@ impl Events {
     }
 }
 
-/// The first connection number for web sessions. Real connections have smaller numbers.
+/// The lowest `Conn` number that identifies a web session. Network connections have smaller numbers.
 pub const WEB_CLIENTS_FROM: Conn = Conn(1 << 63);
 
 /// Output for web sessions, which is forwarded to [`WebFrontEnd`](crate::web_client::WebFrontEnd).

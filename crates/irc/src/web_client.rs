@@ -1,6 +1,6 @@
 //! The web front end: an HTTP API with JSON and server-sent events, and a browser client.
 //!
-//! **What it does.** It turns HTTP requests into responses. It runs next to [`Irc`] on the same [`Service`],
+//! **What it does.** It answers HTTP requests. It shares a [`Service`] with the IRC front end, [`Irc`],
 //! so every service that supports IRC also has a web client, and both kinds of client see each other's
 //! messages. Logging in creates a session, which the service sees as a client with a connection number from a
 //! separate range.
@@ -15,11 +15,12 @@
 //! - after each input: `web.take_output(at, &mut irc, &mut service)`, passing each result to `out.outside`
 //!
 //! The agent does not call [`Irc::take_output`] itself, since `web.take_output` returns the output of both
-//! front ends. The agent calls [`Irc::deliver`], [`Irc::finish`] and [`Irc::hang_up`] only on `irc`, which
-//! forwards whatever concerns web sessions. [`Service::admission`] determines whether users must log in.
+//! front ends. The agent uses [`Irc::deliver`], [`Irc::finish`] and [`Irc::hang_up`] for both kinds of
+//! client: `irc` forwards the calls that concern web sessions. [`Service::admission`] determines whether
+//! users must log in.
 //!
 //! **Invariants.**
-//! - A session's requests that change state take effect, and are answered, in the order of their arrival.
+//! - A session's state-changing requests take effect, and are answered, in the order of their arrival.
 //! - An event stream that reconnects receives the events that it missed, or is told to reload everything.
 //! - Posting is idempotent: a message that is resent with the same id is posted once.
 //! - All state that a client can create on the server is bounded. The HTTP server closes streams that are not
@@ -68,7 +69,7 @@ pub struct WebFrontEnd {
 }
 
 const SESSIONS_MAX: usize = 1000;
-/// The limits per session on queued requests and on open event streams.
+/// The maximum number of queued requests per session. `STREAMS_MAX` limits its open event streams.
 const JOBS_MAX: usize = 32;
 const STREAMS_MAX: usize = 16;
 /// A session expires after this long without a request or an open stream.
@@ -80,7 +81,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 512 * 1024;
 
 impl WebFrontEnd {
-    /// Session tokens are derived from `secret`, so it must be new for each start
+    /// Session tokens are derived from `secret`, so pass a new secret each time the agent starts
     /// ([`Setup::secret`](ovid_agent::Setup::secret)).
     pub fn new(secret: [u8; 32], tls: bool) -> Self {
         Self {
@@ -281,7 +282,7 @@ impl WebFrontEnd {
             password: admission.password,
             nick: admission.nick.as_deref().map(str::to_owned),
             text_bytes_max: service.text_bytes_max(),
-            // The mode `t` controls who can set topics, so its presence implies that topics exist.
+            // The mode `t` controls who can set topics, so a service that has this mode supports topics.
             topics: rules.channel_modes[3].contains('t'),
             own: nick.and_then(|(conn, nick)| jobs::own(conn, nick, service)),
         })
@@ -378,8 +379,8 @@ impl WebFrontEnd {
                     session.note_posted(id, response.clone());
                 }
             }
-            // The login failed or the client has gone, so nobody receives the token and the session is
-            // unusable.
+            // The login failed or the client has disconnected, so nobody will receive the token. End the
+            // unusable session.
             Answer::Session { .. } if has_left || !is_done => {
                 self.end(at, conn, "The login was not completed", service);
             }
@@ -439,8 +440,8 @@ impl WebFrontEnd {
                 {
                     session.nick = Some(nick.clone());
                 }
-                // Keep this event for the response, because if the channel was joined by invitation, only
-                // this event has the channel's name.
+                // Keep this event for the response. If the user joined by invitation, the event is the only
+                // source of the channel's name.
                 if requester == Some(conn)
                     && let (Event::Joined { .. }, Some(job)) = (&event, &mut session.current)
                     && let Answer::Joined(_) = job.answer
@@ -450,8 +451,8 @@ impl WebFrontEnd {
                 let bytes = stream_event.clone().map(|event| session.push(event));
                 send(session, bytes, &mut self.output);
             }
-            // Forward changes to a user even if they have no IRC recipient, because IRC clients may monitor a
-            // user without sharing a channel.
+            // Forward a change of away status, account or real name even if it has no IRC recipient, because
+            // IRC clients may monitor the user without sharing a channel.
             if !others.is_empty() || matches!(event, Event::Away(_) | Event::Account(_) | Event::Realname(_))
             {
                 self.forwarded.send(others, event);

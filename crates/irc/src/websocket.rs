@@ -53,8 +53,8 @@ impl WebSocket {
     }
 
     /// Handles one line of the upgrade request, and writes the response after the last line. Returns `false`
-    /// if the request is not a WebSocket handshake, or if it is cross-origin and `any_page`, which allows all
-    /// origins, is not set.
+    /// if the request is not a WebSocket handshake or its origin is not allowed. Cross-origin requests are
+    /// allowed only if `any_page` is set.
     pub(super) fn header(&mut self, line: &[u8], any_page: bool, out: &mut Vec<u8>) -> bool {
         let Some(headers) = &mut self.headers else { return false };
         if !line.is_empty() {
@@ -166,8 +166,8 @@ impl Headers {
     /// Whether the request's `Origin` matches its `Host`. Clients other than browsers send no `Origin` and
     /// are allowed.
     ///
-    /// Another site could point its own name at this machine (DNS rebinding). On loopback, the `Host` header
-    /// must therefore name this machine, as it must for ordinary HTTP requests.
+    /// A malicious site could get a match by pointing its own name at this machine (DNS rebinding). On
+    /// loopback, the `Host` header must therefore name this machine, as it must for ordinary HTTP requests.
     fn is_same_origin(&self, on_loopback: bool) -> bool {
         let host =
             |address: &str| address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase();
@@ -228,7 +228,7 @@ const PING: u8 = 9;
 const PONG: u8 = 10;
 const HEADERS_MAX: usize = 100;
 /// The maximum size of a WebSocket message. A longer one closes the connection. The limit is twice the line
-/// limit, so that a line that is only slightly too long gets an error reply instead.
+/// limit, so that a client that sends a slightly overlong line gets an error reply and stays connected.
 const MESSAGE_BYTES_MAX: usize = 2 * (LINE_BYTES_MAX + TAGS_BYTES_MAX);
 
 #[cfg(test)]

@@ -171,8 +171,8 @@ fn middle(word: &str) -> Cow<'_, str> {
     }
     let word = word.replace(is_bad, "_");
     Cow::Owned(match word.strip_prefix(':') {
-        // A leading colon is not allowed, so put a zero in front. An IPv6 address such as `::1` then keeps
-        // its meaning.
+        // A leading colon is not allowed, so prepend a zero. This preserves the meaning of an IPv6 address
+        // such as `::1`.
         Some(_) => format!("0{word}"),
         None => word,
     })

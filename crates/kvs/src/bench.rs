@@ -21,8 +21,7 @@ use self::store::{Shape, Store};
 
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The shard counts to measure. Every shard has three replicas, on the same three boxes (server
-    /// processes).
+    /// The shard counts to measure. Every shard has three replicas, and all shards use the same three boxes.
     pub shards: Vec<u32>,
     /// The number of clients, each with one request in flight.
     pub clients: usize,
@@ -78,8 +77,8 @@ fn rate(store: &mut Store, duration: Duration) -> anyhow::Result<f64> {
     Ok(as_f64(puts) / begun.elapsed().as_secs_f64())
 }
 
-/// Fills one shard, then times two migrations: one of its replicas moves to another box, and half of its keys
-/// move to a new shard.
+/// Fills one shard, then times two migrations. First one of the shard's replicas moves to another box, and
+/// then half of the shard's keys move to a new shard.
 fn moves(store: &mut Store, mib: u64, report: &mut Report) -> anyhow::Result<()> {
     let (begun, mut keys, mut bytes) = (Instant::now(), 0, 0);
     while bytes < mib << 20 {

@@ -2,7 +2,8 @@
 //!
 //! **Checks.** Each client sends one operation at a time and waits for its result, which may be "unknown".
 //! The history of every key must be linearizable. Once all servers are healthy again, every key is read one
-//! last time. These reads must succeed, so that the history shows whether an acknowledged write was lost.
+//! last time. These reads are required to succeed, because they reveal whether an acknowledged write was
+//! lost.
 
 #![expect(clippy::disallowed_methods, reason = "real processes need real time")]
 
@@ -40,7 +41,7 @@ pub fn run(options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report>
     run_on(&mut Engine::default(), options, progress)
 }
 
-/// Like [`run`], but `engine` (Raft or NATS JetStream) provides the replicated log.
+/// Like [`run`], but the replicated log comes from `engine` (Raft or NATS JetStream).
 pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     if let Some(nats) = engine.start(options)? {

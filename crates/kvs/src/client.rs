@@ -1,5 +1,6 @@
-//! The store's client. It accepts text commands from sessions on the server's control port and from terminal
-//! agents. It turns each command into a request, which it retries until it gets a response or times out.
+//! The store's client. It accepts text commands from terminal agents and from sessions on the server's
+//! control port. It turns each command into a request, which it retries until it gets a response or times
+//! out.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Peer, Request, Setup,
 use super::command::{Refused, parse};
 use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 
-/// A message to or from a client. Store messages arrive on port 0, and terminal lines on any other port.
+/// A message to or from a client. Store messages arrive on the agent's port 0, and terminal lines on its
+/// other ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientMessage {
     /// From or to a store.
@@ -47,10 +49,10 @@ impl Wire for ClientMessage {
 
 /// The `client` agent.
 ///
-/// It has one request in flight at a time, and retries it with exponential backoff. If it has routes to
-/// several stores, each retry goes to the next store. When it gives up, it reports whether the request may
-/// have been applied. If a store rejects a request, for instance because its disk is full, the client tries
-/// the next store immediately.
+/// The client has one request in flight at a time, and retries with exponential backoff. If the client has
+/// routes to several stores, each retry goes to the next store. If a store rejects a request, for instance
+/// because its disk is full, the client tries the next store immediately. When the client gives up, it
+/// reports whether the request may have been applied.
 #[derive(Debug)]
 pub struct Client {
     rng: Rng,
@@ -63,7 +65,7 @@ pub struct Client {
     /// The sequence number of the session's last request.
     number: u64,
     jobs: VecDeque<Job>,
-    /// The in-flight request for the first job, if any.
+    /// The first job's request, if it is in flight.
     attempt: Option<Attempt>,
     counts: Counts,
 }
@@ -111,8 +113,8 @@ struct Attempt {
     give_up_at: Time,
     /// The number of stores that have rejected the request.
     refusals: usize,
-    /// The result to report if all stores reject the request. `Unknown` takes precedence, because one store
-    /// may have applied the request even though the others did not.
+    /// The result to report if all stores reject the request. `Unknown` takes precedence over `Refused`,
+    /// because a store that answered `Unknown` may have applied the request.
     refusal: Option<Answer>,
 }
 
@@ -291,7 +293,8 @@ impl Client {
         }
     }
 
-    /// Handles the response to the in-flight request. After a rejection, the next store may still succeed.
+    /// Handles the response to the in-flight request. After a rejection, tries the next store, unless all
+    /// stores have rejected the request.
     fn accept_or_try_next(&mut self, now: Time, answer: Answer, out: &mut Outbox<ClientMessage>) {
         let Some(attempt) = &mut self.attempt else { return };
         if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) {

@@ -27,7 +27,7 @@ pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
     Ok(operation)
 }
 
-/// A reply that the client gives without contacting a store.
+/// A reply that the client generates without contacting a store: the help text or a parse error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Refused(pub(super) String);
 

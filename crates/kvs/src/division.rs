@@ -66,9 +66,9 @@ fn route(message: &KvsMessage) -> Routed<&str> {
     }
 }
 
-/// The fast path for routing: parses only the start of a request or final response, in the exact form that
-/// this program writes. Any other JSON needs a full decode, which costs more than all other work of the front
-/// (the agent that routes requests to shards).
+/// The fast path for routing: parses only the start of a request or final response. Returns `None` unless the
+/// JSON has exactly the form that this program writes. The front (the agent that routes requests to shards)
+/// then has to decode the whole message, which costs more than all its other work.
 fn route_from_prefix(bytes: &[u8]) -> Option<Routed<&str>> {
     if let Some(rest) = bytes.strip_prefix(br#"{"ask":"#) {
         let (call, rest) = take_call(rest)?;
@@ -98,9 +98,8 @@ fn take_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((digits.iter().try_fold(0, add).filter(|_| !digits.is_empty())?, rest))
 }
 
-/// The call id of a request to open a session. A call id is the number by which a response is matched to its
-/// request. If the store rejects a request to open a session, its response has session index 0 and sequence
-/// number 0, so the id uses those values.
+/// The call id of a request to open a session. Call ids match responses to requests. This one uses session
+/// index 0 and sequence number 0, because the store's response has those values if it rejects the request.
 fn opening(nonce: u64) -> u64 {
     call(ClientSession { index: 0, nonce }, 0)
 }

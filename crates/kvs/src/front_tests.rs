@@ -34,7 +34,8 @@ impl Harness {
         Self { front: front.expect("all routes"), now: Time::ZERO, replies: Vec::new() }
     }
 
-    /// Like `new`, after the first shard has reported that the keys are divided among `shards` shards.
+    /// Like `new`, but also tells the front, in a status from the first shard, that the keys are divided
+    /// among `shards` shards.
     fn divided(shards: u32) -> Self {
         let mut harness = Self::new();
         harness.input(Input::Start);

@@ -16,25 +16,26 @@
 //! request's record is committed.
 //!
 //! **Invariants.**
-//! - A request gets its result only after its record is committed.
+//! - A request's result is sent only after its record is committed.
 //! - A write is applied at most once. A duplicate is recognised by its sequence number and gets the original
 //!   response. The store keeps a bounded number of sessions. A client whose session was evicted cannot write
 //!   until it opens a new session.
-//! - Reads also go through the log, because a deposed leader would otherwise serve stale data. That cannot
-//!   happen with a local log, but the store does not know which kind of log it has.
+//! - Reads also go through the log, because a deposed leader could otherwise serve stale data. A local log
+//!   would not need this, but the store does not know which kind of log it has.
 //! - Log corruption loses only the corrupt records: the store applies the rest and counts the missing
 //!   records. If the record that opened a session is lost, the session's later requests are still applied.
 //! - The rows (the key-value pairs of the incremental snapshot) hold the entire state, so a replicated log
-//!   can be compacted. The store starts to track changed rows when the server that runs it first requests
+//!   can be compacted. The store tracks changed rows only after its server has first asked for
 //!   rows. When another server's snapshot replaces the state, pending requests get no response: they may have
 //!   been applied, and their clients will retry them.
 //!
 //! **Shards.** A configuration can divide the keys among several stores ([`division`]). A client opens its
 //! session at the first shard, whose log assigns the session id. Every other shard registers a session when
-//! it first sees it. Such a shard also tracks the highest session id that it has evicted, and registers only
-//! higher ids. It therefore never mistakes an evicted session, whose requests it may have applied, for a new
-//! session. The cost is that a client may have to open a new session if it first contacts a shard after that
-//! shard has evicted a higher session id. When keys migrate to a new shard, the sessions migrate with them.
+//! the session's first request arrives. Such a shard also tracks the highest session id that it has evicted,
+//! and registers only higher ids. It therefore never mistakes an evicted session, whose requests it may have
+//! applied, for a new session. The cost is that a client may have to open a new session if it first contacts
+//! a shard after that shard has evicted a higher session id. When keys migrate to a new shard, the sessions
+//! migrate with them.
 //!
 //! **Differences from Ongaro.** Responses to reads are not cached. A retried read is executed again, which is
 //! still linearizable and needs no memory.
@@ -78,7 +79,7 @@ pub struct Kvs {
     counts: Counts,
 }
 
-/// Identifies a client request. For a request to open a session, only the nonce is set.
+/// Identifies a client request. In the id of a request to open a session, everything but the nonce is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RequestId {
     session: ClientSession,
@@ -184,8 +185,9 @@ impl Kvs {
     fn restore(&mut self, rows: &[Row], first: bool, last: Option<Index>) {
         if first {
             // Forget the pending requests. The snapshot may already include them, in which case this store
-            // would never be told that they were committed. Each client retries, and the retry is either
-            // answered from the state, or proposed again and applied once.
+            // would never be told that they were committed. Their clients will retry. A retry is answered
+            // from the state if possible, and is otherwise proposed again. Either way, the request is applied
+            // once.
             self.waiting.clear();
             self.state.begin_restoring();
         }

@@ -1,4 +1,4 @@
-//! The messages between clients and the store, which also serve as the store's log records.
+//! The messages between clients and the store. The requests also serve as the store's log records.
 
 use std::fmt;
 
@@ -31,8 +31,8 @@ pub enum KvsMessage {
         number: u64,
         answer: Answer,
     },
-    /// A record that appears only in logs written by older versions. If the store has no keys and no earlier
-    /// `Divide` record, this record sets its initial number of shards.
+    /// A record that appears only in logs written by older versions. It sets the store's initial number of
+    /// shards, provided that the store has no keys and its log has no earlier `Divide` record.
     Divide { shards: u32 },
 }
 
@@ -113,8 +113,8 @@ pub enum Answer {
     Refused(String),
     /// The operation may or may not have been applied.
     Unknown(String),
-    /// The client's session was evicted, so the store cannot tell whether the request is a duplicate. This
-    /// copy was not applied, but an earlier copy may have been.
+    /// The client's session was evicted, so the store cannot tell whether the request is a duplicate. The
+    /// store did not apply the request this time, but may have applied it earlier.
     Forgotten,
 }
 

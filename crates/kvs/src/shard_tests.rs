@@ -87,8 +87,8 @@ impl Member {
     }
 }
 
-/// Delivers a parcel (a batch of migrating keys) or the receipt for a parcel to the shard that it is
-/// addressed to. Returns the messages that this shard sends in response.
+/// Delivers a parcel (a batch of migrating keys) or its receipt to the destination shard. Returns the
+/// messages that this shard sends in response.
 fn carry(members: &mut [Member], message: Message) -> Vec<Message> {
     match message {
         Message::Control(

@@ -1,6 +1,6 @@
 //! The `kvs` and `kvs-replicated` scenarios, in which clients put, get and delete keys. `kvs` has one store
 //! with its log on a simulated disk. `kvs-replicated` has three stores with a replicated log. Both use the
-//! same store agent, and `kvs-sharded` reuses their checkers.
+//! same store agent. A third scenario, `kvs-sharded`, reuses their checkers.
 //!
 //! Checked properties: the history that clients observe is linearizable, and a crash loses no committed
 //! record. After all faults have ended, every command of a running client gets a response, and every client
@@ -79,7 +79,7 @@ impl Scenario for ReplicatedKvsScenario {
     }
 }
 
-/// Creates a store from its session limit, the address at which it first started, and a seed.
+/// Creates a store, given its session limit, the address at which it first started, and a seed.
 type MakeStore<M> = Box<dyn Fn(u32, Peer, u64) -> Store<M>>;
 
 /// The stores and their clients.
@@ -98,15 +98,15 @@ pub struct Cluster<M = KvsMessage> {
 /// The simulated users, who send commands to the clients.
 #[derive(Default)]
 struct Users {
-    /// The clients whose user is waiting for a response. Each user has one command in flight, because more
-    /// concurrency would make the linearizability check too expensive.
+    /// The clients whose user is waiting for a response. Each user has at most one command in flight, because
+    /// more concurrency would make the linearizability check too expensive.
     waiting: BTreeSet<Peer>,
     /// Whether all faults have ended and the final commands have been sent.
     closing: bool,
 }
 
 impl Users {
-    /// Makes each idle user send a command with a probability of 50%.
+    /// Each idle user sends a command with a probability of 50%.
     fn act<M: ServiceMessage>(
         &mut self,
         world: &mut World<Node<M>>,
@@ -131,15 +131,15 @@ impl Users {
     }
 }
 
-/// The peer id of the first or only store. The other stores have the next ids, followed by the clients.
+/// The peer id of the first or only store. The next ids belong to the other stores, and then to the clients.
 const STORE: Peer = Peer(0);
-/// The number of stores with a replicated log.
+/// The number of stores if the log is replicated.
 const STORES: u32 = 3;
 /// The port at which a store receives requests.
 const REQUESTS: Port = Port(1);
 /// The number of keys. It is small so that clients contend for them.
 const KEYS: u64 = 4;
-/// The session of a client's user.
+/// The control session in which each user sends commands to their client.
 const USER: Session = Session(1);
 /// The maximum clock drift of a store, in parts per million.
 const DRIFT_PPM_MAX: i32 = 24_000;
@@ -328,8 +328,8 @@ impl<M: ServiceMessage> Service for Cluster<M> {
     fn severity(&self, plan: &Plan) -> Severity {
         let defaults = Severity::of(plan);
         Severity {
-            // Only faults that hit a store are interesting, but most faults hit clients, which outnumber the
-            // stores. Faults are therefore made frequent, but short.
+            // Most faults hit clients, which outnumber the stores, but only faults that hit a store are
+            // interesting. To get enough of those, make faults frequent and short.
             per_step: Probability::percent(40),
             longest: defaults.longest.min(Duration::from_millis(400)),
             disks: self.stores > 1,
@@ -346,8 +346,9 @@ impl<M: ServiceMessage> Service for Cluster<M> {
         settings.forgetful_disks = self.forgetful_disks;
         // Use a slow disk, so that crashes often happen between a request and its commit.
         settings.syncing = Delay::uniform_ms(0, 20);
-        // Shorten the tail of the message delay distribution. Without faults no client should time out, even
-        // on its first command, which takes four messages: two to open a session and two for the request.
+        // Shorten the tail of the message delay distribution, so that no client times out in a run without
+        // faults. A client's first command is the slowest, since it takes four messages: two to open a
+        // session and two for the request.
         if let Delay::LongTailed { usual_excess, .. } = &mut settings.delay {
             *usual_excess /= 10;
         }

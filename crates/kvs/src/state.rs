@@ -17,7 +17,8 @@ pub(super) struct State {
     entries: BTreeMap<String, String>,
     /// The client sessions, keyed by the index of the record that opened them.
     clients: BTreeMap<u64, SessionState>,
-    /// The sessions in least-recently-used order, as pairs of last record index and session index.
+    /// The sessions in least-recently-used order. Each pair holds the index of the session's latest record
+    /// and the session's own index.
     by_use: BTreeSet<(u64, u64)>,
     clients_max: usize,
     /// The index of the last applied record.
@@ -29,9 +30,9 @@ pub(super) struct State {
     /// The highest session index that this shard has evicted. `None` on the first shard, where sessions are
     /// opened.
     evicted_max: Option<u64>,
-    /// The rows (key-value pairs of the snapshot; see `rows`) that have changed since the last call of
-    /// `take_rows`. Tracking starts only with the first call, because a server whose log is always replayed
-    /// in full never calls `take_rows`.
+    /// The rows that have changed since the last call of `take_rows` (see the module `rows`). `None` until
+    /// the first call, so that a server that always replays its whole log, and never takes rows, tracks
+    /// nothing.
     changed: Option<Changed>,
 }
 
@@ -54,8 +55,8 @@ pub(super) enum Lookup {
     Answered(Answer),
     /// The request is older than the client's last write, so it needs no response.
     Superseded,
-    /// The session is not known yet or was evicted. The outcome is decided when the request's record is
-    /// applied.
+    /// The session is not known yet or was evicted. The store finds out which when it applies the request's
+    /// record.
     UnknownSession,
 }
 
@@ -122,7 +123,7 @@ impl State {
         }
     }
 
-    /// Applies the record at `index` and returns the response, or `None` if no client is waiting for it.
+    /// Applies the record at `index` and returns the response, or `None` if the record needs no response.
     pub(super) fn apply(&mut self, index: Index, record: &KvsMessage) -> Option<KvsMessage> {
         self.advance(index);
         match record {
@@ -157,8 +158,9 @@ impl State {
         let opened_at = ask.session.index;
         let is_new = match self.evicted_max {
             Some(evicted) => opened_at > evicted,
-            // This is the first shard, so a session is new only if the record that opened it was lost. The
-            // session's later requests were applied originally, so replay must apply them too.
+            // This is the first shard, where a session is registered when it is opened. It can be new here
+            // only if the record that opened it was lost. The session's requests were applied before that
+            // loss, so a replay must apply them too.
             None => self.missing.iter().any(|(first, last)| (*first..=*last).contains(&opened_at)),
         };
         if is_new && !self.clients.contains_key(&opened_at) {
@@ -276,8 +278,8 @@ mod tests {
         assert_eq!(answer(state.apply(Index(3), &ask(ann, 1, put("old")))), Some(Answer::Done));
         assert_eq!(answer(state.apply(Index(4), &delete)), Some(Answer::Done));
         assert_eq!(answer(state.apply(Index(5), &ask(bob, 1, put("new")))), Some(Answer::Done));
-        // A duplicate gets the original response and leaves the new value intact. An older duplicate gets no
-        // response.
+        // A duplicate of the client's last write gets the original response and leaves the new value intact.
+        // A duplicate of an older write gets no response.
         assert_eq!(answer(state.apply(Index(6), &delete)), Some(Answer::Done));
         assert_eq!(state.apply(Index(7), &ask(ann, 1, put("old"))), None);
         assert_eq!(answer(state.apply(Index(8), &ask(ann, 3, get()))), Some(Answer::Value("new".into())));

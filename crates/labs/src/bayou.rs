@@ -5,14 +5,14 @@
 //! - *Accepting.* A server gives each write an accept stamp from its logical clock. The write starts out
 //!   tentative.
 //! - *Anti-entropy.* Each server periodically sends its version vector to the servers it is connected to, and
-//!   they reply with the writes it lacks. Writes therefore also reach servers that have no connection to the
-//!   server that accepted them.
+//!   they reply with the writes that it lacks. Writes therefore also reach servers that have no connection to
+//!   the server that accepted them.
 //! - *Committing.* One server, the primary, commits every write it receives. The commit order is final and
 //!   also spreads by anti-entropy. [`writes`] describes how tentative writes are reordered.
 //! - *Sessions.* A client may use a different server for each request and still gets the session guarantees:
 //!   see [`client`].
 //! - *Retirement.* A retiring server accepts one last write, the retirement write. It stops once the primary
-//!   has committed that write and another server has all of its writes. A retiring primary names its
+//!   has committed that write and another server has all the writes that it has. A retiring primary names its
 //!   successor in the retirement write. The successor receives that write after all earlier commits, so there
 //!   are never two primaries.
 //!
@@ -88,7 +88,7 @@ enum Record {
     Own(Change),
     /// Writes from another server.
     Learn(Missing),
-    /// A command from the master (the test driver) to connect to a server or disconnect from it.
+    /// A command from the master to connect to a server or disconnect from it.
     Switch { server: u32, up: bool },
     /// The connection state reported by the server at the other end.
     Agree { server: u32, connection: Connection },
@@ -120,8 +120,8 @@ impl Agent for Server {
                 let retired = self.writes.has_retired(self.id);
                 for (&server, connection) in &self.connections {
                     // Servers normally do not initiate anti-entropy with a retired server, because it may
-                    // have stopped. To make up for that, a retired server that is still running initiates
-                    // anti-entropy with all connected servers.
+                    // have stopped. So that it is not left out, a retired server that is still running
+                    // initiates anti-entropy with all connected servers, even retired ones.
                     if connection.is_up() && (retired || !self.writes.has_retired(server)) {
                         out.send(format!("server-{server}"), self.have(*connection));
                     }
@@ -331,17 +331,16 @@ impl Server {
         }
         let id = self.id;
         self.writes.commit_all(|write| !is_retirement_of(id, write));
-        // A primary commits its own retirement last, once its other writes are committed and it has a
-        // successor.
+        // A primary commits its own retirement write last, and only once it has a successor.
         let first = self.writes.tentative().find(|write| write.stamp.server == id).cloned();
         if let (Some(write), Some(heir)) = (first.filter(|write| is_retirement_of(id, write)), self.heir()) {
             self.writes.commit(Write { change: Change::Retire { heir: Some(heir) }, ..write });
         }
     }
 
-    /// Picks the next primary: a connected server whose creation write is known and that has not retired. The
-    /// chosen server cannot have stopped, because stopping requires a committed retirement write, and only
-    /// this server commits writes.
+    /// Picks the next primary: a connected server that has not retired and whose creation write this server
+    /// has. The chosen server cannot have stopped without this server's knowledge, because stopping requires
+    /// a committed retirement write, and only this server commits writes.
     fn heir(&self) -> Option<u32> {
         let connected = self.connections.iter().filter(|(_, connection)| connection.is_up());
         let mut servers = connected.map(|(&server, _)| server);

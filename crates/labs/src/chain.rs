@@ -1,4 +1,5 @@
-//! Chain replication (the agent `chain`): a replicated playlist that survives as long as any one server does.
+//! Chain replication (the agent `chain`): a replicated playlist that survives as long as at least one server
+//! does.
 //!
 //! The live servers form a **chain** ordered by id. The highest id is the head and the lowest is the tail.
 //! - *Updates* go to the head, which orders them. Each server receives them in order from its predecessor and
@@ -45,7 +46,7 @@ pub enum Update {
     Add { song: String, url: String },
     /// Removes a song.
     Delete { song: String },
-    /// Makes each server print its history on receipt.
+    /// Makes each server print its history when it receives this update.
     Snapshot,
 }
 
@@ -68,7 +69,7 @@ enum Body {
 }
 
 impl Update {
-    /// Parses a command from the master (the lab's test driver). Returns `None` if it is not an update.
+    /// Parses a command from the master. Returns `None` if it is not an update.
     pub(crate) fn from_command(line: &str) -> Option<Self> {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["add", song, url] => Some(Self::Add { song: song.to_owned(), url: url.to_owned() }),
@@ -113,7 +114,7 @@ pub struct Chain {
     ticks: u32,
 }
 
-/// When to crash while processing the next update, as ordered by the master.
+/// The point in processing the next update at which the master has told the server to crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Crash {
     AfterReceiving,
@@ -134,8 +135,8 @@ pub enum Flaw {
     Careless,
 }
 
-/// How often a server sends its status to its neighbours. Sending also detects a dead neighbour whose link
-/// still appears to be up.
+/// How often a server sends its status to its neighbours. A failed send also reveals a dead neighbour whose
+/// link still appeared to be up.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// A new server starts a new chain if it finds no older server within this many status intervals. The
 /// protocol assumes that every live server responds within that time.
@@ -146,7 +147,7 @@ const COPYING: &str = "error this server is still copying the history";
 impl Configure for Chain {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         setup.all_routes();
-        // The attribute is accepted but ignored: the number of servers is unlimited.
+        // Accept but ignore the attribute `n` (the number of servers), since a chain can have any length.
         setup.attr::<u32>("n")?;
         Ok(Self::new(setup.need_attr("id")?, setup.attr("mistake")?))
     }
@@ -235,8 +236,8 @@ impl Chain {
         self.others.keys().copied().rfind(|&id| id < self.id)
     }
 
-    /// Executes a command from the master and returns the reply, if any. Acknowledgements are sent later,
-    /// separately from replies.
+    /// Executes a command from the master and returns the reply, if any. An update's acknowledgement is not a
+    /// reply: it is sent later.
     fn obey(&mut self, line: &str, out: &mut Outbox<ChainMessage>) -> Option<String> {
         if let Some(update) = Update::from_command(line) {
             return self.update(update, out);
@@ -299,7 +300,8 @@ impl Chain {
                 self.is_member = true;
                 self.send_status(out);
             }
-            // Skip duplicates. If there is a gap, the next status message makes the predecessor retransmit.
+            // Skip duplicates. If there is a gap, drop the updates: this server's next status message makes
+            // the predecessor retransmit.
             Body::Updates { skipped, mut updates } if self.is_member && from > self.id => {
                 if let Some(known) = self.history.len().checked_sub(skipped) {
                     updates.drain(..known.min(updates.len()));
@@ -343,8 +345,8 @@ impl Chain {
         }
     }
 
-    /// Marks the first `count` updates as acknowledged, and notifies the predecessor and the clients that
-    /// submitted them.
+    /// Marks the first `count` updates as acknowledged. Notifies the predecessor, and the clients that
+    /// submitted these updates.
     fn acknowledge(&mut self, count: usize, out: &mut Outbox<ChainMessage>) {
         if count <= self.acknowledged {
             return;

@@ -49,7 +49,8 @@ pub fn run_killall(args: &KillallArgs, files: &[File]) -> anyhow::Result<ExitCod
     become_script("master/groups.py", arguments, "ovid killall", files)
 }
 
-/// Replaces this process with the script. `called` is the name of the command in the script's messages.
+/// Replaces this process with the script. `called` is the command name that the script prints in its
+/// messages.
 fn become_script(
     path: &str,
     arguments: &[impl AsRef<OsStr>],
@@ -60,8 +61,8 @@ fn become_script(
     let mut command = Command::new(find_python()?);
     command.arg(path).args(arguments).env("OVID_CALLED_AS", called);
     let this = std::env::current_exe().context("cannot find the path of this program")?;
-    // The scripts use this executable as the server. They also record the processes that they start, in a
-    // folder that all versions of ovid share.
+    // `OVID_BIN` makes the scripts use this executable as the server. `OVID_RUN_DIR` is where they record the
+    // processes that they start; all versions of ovid share that folder.
     for (name, value) in [("OVID_BIN", this), ("OVID_RUN_DIR", state_folder()?.join("run"))] {
         if std::env::var_os(name).is_none_or(|value| value.is_empty()) {
             command.env(name, value);

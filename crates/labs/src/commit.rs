@@ -20,8 +20,8 @@
 //! commits. If all are uncertain, no server can have committed, so it aborts.
 //!
 //! **Total failure.** After all servers have crashed, the first one to restart may have missed changes. Each
-//! server therefore keeps its *group* in its on-disk log. The group is the set of servers that are
-//! participating, as far as this server knows. A restarted server waits until its whole group has recovered.
+//! server therefore keeps its *group* in its on-disk log. The group is the set of servers that are currently
+//! participating, as far as that server knows. A restarted server waits until its whole group has recovered.
 //! It can stop waiting earlier if another recovered server has logged a smaller group that excludes the
 //! servers that are still down.
 //!
@@ -70,7 +70,7 @@ pub struct Commit {
     /// The term of the latest known coordinator. The coordinator of a term is server `term % servers`.
     term: u64,
     role: Role,
-    /// After startup, the server waits until this time for a coordinator before it starts an election.
+    /// The time until which a starting server waits for a coordinator before it begins an election.
     election_at: Option<Time>,
     /// Whether the server is *operational*, which means that it has joined a group since startup.
     operational: bool,
@@ -111,7 +111,7 @@ const URL_BYTES: usize = 5;
 
 /// Event handlers.
 impl Commit {
-    /// Creates server `id` of `servers`.
+    /// Creates the server `id` in a cluster of `servers` servers.
     pub fn new(id: u16, servers: u16, flaw: Option<Flaw>) -> Self {
         let state = State { group: (0..servers).collect(), ..State::default() };
         Self {
@@ -176,8 +176,8 @@ impl Commit {
             // The sender's term is stale, so tell it the current one.
             Body::StateRequest if term < self.term => self.send([from], &Body::Hello),
             _ if term < self.term => {}
-            // This server has not joined a group since it restarted, so these messages were sent before the
-            // restart. Ignore them.
+            // This server has not joined a group since it restarted, so these messages were meant for it
+            // before the restart. Ignore them.
             Body::VoteRequest(_) | Body::PreCommit | Body::Decide(_) if !self.operational => {}
             Body::VoteRequest(change) => {
                 let yes = self.votes_yes(&change);
@@ -211,8 +211,8 @@ impl Commit {
                 awaited.remove(&from);
             }
             (Role::Elected(states), Body::State(state, operational)) => {
-                // If this server is operational, ignore the state of a restarted server: the operational
-                // servers may have made decisions while it was down.
+                // If this server is operational, ignore the state of a restarted sender, because the
+                // operational servers may have made decisions while the sender was down.
                 let counts = operational || !self.operational;
                 states.insert(from, if counts { *state } else { State::default() });
             }
@@ -243,7 +243,7 @@ impl Commit {
     }
 }
 
-/// The coordinator.
+/// The coordinator's logic.
 impl Commit {
     /// Advances the protocol until it has to wait for a response.
     fn advance(&mut self) {
@@ -365,15 +365,15 @@ impl Commit {
         }
     }
 
-    /// Aborts the queued requests, because only the coordinator accepts changes.
+    /// Aborts the queued requests. Called on a participant, because only the coordinator accepts changes.
     fn abort_requests(&mut self) {
         for (request, _) in self.requests.drain(..) {
             self.driver.reply(request, "ack abort".to_owned());
         }
     }
 
-    /// Sends a message. If the master has ordered a crash at this kind of message, the server then crashes,
-    /// possibly after reaching only some recipients.
+    /// Sends a message. If the master has ordered a crash during this kind of message, the message may reach
+    /// only some recipients, and the server then crashes.
     fn send(&mut self, to: impl IntoIterator<Item = u16>, body: &Body) {
         let crash = self.crash.take_if(|crash| crash.during == body.name());
         let reaches = crash.as_ref().and_then(|crash| crash.reaches.as_ref());

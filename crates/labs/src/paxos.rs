@@ -2,8 +2,8 @@
 //! agent `paxos`). It follows van Renesse and Altinbuken, "Paxos Made Moderately Complex" (ACM Computing
 //! Surveys 2015), and uses that paper's message names.
 //!
-//! The servers use Paxos to agree on the value of each **slot** of a replicated log. Clients see the log up
-//! to the first slot whose decision their server does not know. In this lab, the client is the master, the
+//! The servers use Paxos to agree on the value of each **slot** of a replicated log. A client sees the log up
+//! to the first slot whose decision its server does not know. In this lab, the client is the master, the
 //! test driver that also starts and crashes the servers.
 //!
 //! Each server plays all three roles that the paper defines:
@@ -56,7 +56,7 @@ pub struct Ballot {
     leader: u32,
 }
 
-/// A chat message from a client. The master (the test driver) assigns the id.
+/// A chat message from a client. The master assigns the id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Chat {
     pub(crate) id: String,
@@ -110,7 +110,8 @@ pub struct Paxos {
     id: u32,
     servers: u32,
     flaw: Option<Flaw>,
-    /// False during log replay and after a crash command from the master. Nothing is sent while it is false.
+    /// Whether the server may send messages. `false` during log replay and once it has crashed on the
+    /// master's command.
     pub(crate) is_running: bool,
     crash: Option<Crash>,
     now: Time,
@@ -129,7 +130,7 @@ pub struct Paxos {
     pub(crate) waiting: BTreeMap<String, Chat>,
     /// The highest round that this server has seen.
     round: u64,
-    /// How often this server has been preempted since its client's last message was chosen.
+    /// The number of times this server has been preempted since a message of its client was last chosen.
     preemptions: u32,
     /// The end of the backoff: the server does not start a ballot before this time.
     lead_after: Time,
@@ -145,8 +146,8 @@ pub struct Paxos {
 
 /// How often a server retransmits unanswered requests and polls a peer for missed decisions.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Protocol messages for slots at least this far beyond `next_slot` are ignored, so a lagging server must
-/// catch up first.
+/// A server ignores protocol messages for slots at least this far beyond its `next_slot`. A lagging server
+/// must therefore catch up before it can take part again.
 const WINDOW: Slot = 1_000;
 
 impl Configure for Paxos {

@@ -1,28 +1,28 @@
-//! The front of a service that runs on several boxes (server processes): a proxy that routes each request to
-//! the shard that owns its key, and returns the response to the client.
+//! The *front* of a service that runs on several boxes (server processes). A front is a proxy that routes
+//! each request to the shard that owns the request's key, and returns the response to the client.
 //!
 //! **Problem.** Clients know a service by one name and send it requests with keys. The service consists of
 //! shards, and each shard is a group of members that share a replicated log. Any member accepts requests for
 //! its shard.
 //!
-//! **State.** The front tracks each shard's leader and key migration progress, and the client of each pending
-//! request. All of this is soft state: clients retry unanswered requests, and services deduplicate them. So
-//! there can be any number of fronts, and any of them may crash.
+//! **State.** The front tracks each shard's leader, the progress of key migration, and the client of each
+//! pending request. All of this is soft state: clients retry unanswered requests, and services deduplicate
+//! them. So there can be any number of fronts, and any of them may crash.
 //!
 //! **Invariants.**
 //! - A request goes either to the shard that owns its key, or to a previous owner, which redirects it
-//!   ([`super::shard`]). A new front sends every request to the first shard at first, because that shard
-//!   originally owned all keys.
-//! - If the routes name shards that own no keys yet, the front starts a migration and relays the batches of
+//!   ([`super::shard`]). A new front initially sends every request to the first shard, which originally owned
+//!   all keys.
+//! - If the front has routes to shards that own no keys yet, it starts a migration and relays the batches of
 //!   keys between the shards.
-//! - A client gets at most one response from a front each time it sends a request.
-//! - If a member refuses a request, the front holds the refusal back, so that the client's retry goes to
-//!   another member. The client sees a refusal only after three of them, or after one per member in a smaller
-//!   shard. If any member said that the request's outcome is unknown, the client gets that refusal rather
-//!   than a definite one.
+//! - Each time a client sends a request, it gets at most one response from the front.
+//! - If a member refuses a request, the front withholds the refusal. The client then retries, and the front
+//!   sends the retry to another member. The client gets a response only after three refusals, or after one
+//!   per member if the shard has fewer members. If any member said that the request's outcome is unknown, the
+//!   client gets that response rather than a definite refusal.
 //!
 //! **Routes.** The route `<port>/<shard>.<member>` leads to a client port of one member of a shard. Shards
-//! and members are numbered from 1. While a shard's leader is unknown, the front tries its members in
+//! and members are numbered from 1. While a shard's leader is unknown, the front tries the shard's members in
 //! numerical order.
 
 mod calls;
@@ -107,7 +107,8 @@ impl Front {
         }
         let len = members.last_key_value().map_or(0, |(shard, _)| shard + 1);
         if len < self.shards.len() {
-            // Pending calls refer to shards by index, and some of those indexes are no longer valid.
+            // Drop the pending calls, because they refer to shards by index and some of those indexes are no
+            // longer valid.
             self.calls = Calls::default();
         }
         self.shards.resize(len, ShardView::default());
@@ -169,7 +170,8 @@ impl Front {
 
     fn forward(&mut self, mut call: Call, number: u64, out: &mut Outbox<AgentBytes>) {
         let Some(view) = self.shards.get(call.shard) else {
-            // The configuration has fewer shards than the service.
+            // The key's shard is missing from this front's configuration, which has fewer shards than the
+            // running service.
             self.counts.dropped += 1;
             return;
         };
@@ -252,7 +254,7 @@ impl Agent for Front {
     fn handle(&mut self, now: Time, input: Input<'_, AgentBytes>, out: &mut Outbox<AgentBytes>) {
         match input {
             // Do not probe the shards yet, because a box's links come up only after its agents have started.
-            // Each link is probed on `LinkUp`.
+            // A probe is sent on each `LinkUp` instead.
             Input::Start => self.probe_at = Some(now + shards::PROBE_INTERVAL),
             Input::Timeout => {
                 if self.probe_at.is_some_and(|at| at <= now) {

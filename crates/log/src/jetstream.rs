@@ -5,23 +5,24 @@
 //! among its clients.
 //!
 //! **State.** Each member reads the whole stream and derives the same [`state`] from it: which records are
-//! committed, and which member is the leader. It also copies the messages to its own [`disk`], indexed by
-//! sequence number, next to the service's rows (the key-value pairs of its incremental snapshot). Responses
-//! never wait for that copy.
+//! committed, and which member is the leader. Each member also copies the messages to its own [`disk`],
+//! indexed by sequence number, and stores the service's rows (the key-value pairs of an incremental snapshot)
+//! there. The service's responses never wait for these disk writes.
 //!
-//! **Messages.** Members publish their [`proposals`] and [`leadership`] claims to the stream. They depend on
-//! each other only to bootstrap a log and to fetch messages that the stream has dropped ([`peers`]).
+//! **Messages.** Members publish their [`proposals`] and [`leadership`] claims to the stream. A member needs
+//! the other members only to bootstrap a log and to fetch messages that the stream has dropped ([`peers`]).
 //!
 //! **Invariants.**
 //! - A record is applied only after it has been read back from the stream. A publish acknowledgement is not
 //!   enough.
 //! - Messages are applied in sequence order, without gaps.
-//! - A member publishes only to a stream whose history matches the messages it has applied ([`consumer`]).
-//! - A read barrier completes once the member applies bytes that it first published after the barrier was
-//!   requested. This does not depend on clocks.
+//! - A member publishes only to a stream whose history matches the messages that the member has applied
+//!   ([`consumer`]).
+//! - To complete a read barrier, a member must read back and apply something that it first published after
+//!   the barrier was requested. This does not depend on clocks.
 //!
-//! **Time.** Timeouts are measured in ticks, and the ticks that a frozen process misses are not counted. So a
-//! member that resumes reads from its connection before the connection can time out.
+//! **Time.** Timeouts are measured in ticks, and the ticks that a frozen process misses are not counted. So
+//! when a frozen member resumes, it gets to read from its connection before the connection can time out.
 
 mod consumer;
 mod disk;
@@ -62,7 +63,7 @@ pub struct JetStream {
     /// The session ID, which is different each time the member starts. Never 0.
     session: u64,
     rng: Rng,
-    /// The time of the current input. `tick_at` is the time of the next tick.
+    /// The time of the current input.
     now: Time,
     tick_at: Time,
     /// A logical clock that advances by one `TICK` per tick. All timeouts use it.
@@ -72,7 +73,7 @@ pub struct JetStream {
     phase: Phase,
     /// The latest problem, and the time at which the current unbroken series of problems began.
     problem: Option<(Problem, Time)>,
-    /// The time since which every reported problem has been `Problem::Permanent`.
+    /// The time at which the current unbroken series of `Problem::Permanent` reports began.
     permanent_since: Time,
     /// The earliest time for the next warning about a problem.
     warn_at: Time,
@@ -265,8 +266,8 @@ impl JetStream {
         self.problem = Some((problem, self.problem.take().map_or(self.clock, |(_, since)| since)));
     }
 
-    /// Returns the current problem, but only if it has outlasted the grace period, because NATS servers that
-    /// have just started may briefly report wrong information about a stream.
+    /// Returns the current problem, but only after the grace period. NATS servers that have just started may
+    /// briefly report wrong information about a stream.
     fn lasting_problem(&self) -> Option<&Problem> {
         let (problem, since) = self.problem.as_ref()?;
         let since = if matches!(problem, Problem::Permanent(_)) { &self.permanent_since } else { since };
@@ -325,7 +326,8 @@ impl ReplicatedLog for JetStream {
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::New | Phase::Failed(_) => None,
-            // An immediate timeout batches all proposals of one event loop iteration into one message.
+            // Request an immediate timeout. It publishes all proposals of this event loop iteration as one
+            // message.
             _ if self.is_ready() && self.proposals.can_publish() => Some(self.now),
             _ => Some(self.tick_at),
         }

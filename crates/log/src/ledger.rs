@@ -1,5 +1,5 @@
-//! A ledger: an append-only list of lines. It adds almost no overhead, so it is used to benchmark the log
-//! itself.
+//! A ledger: an append-only list of lines. It adds almost no overhead to the replicated log, which makes it
+//! suitable for benchmarking the log itself.
 //!
 //! **State.** The line count, a digest of all lines, and the most recent lines. All are derived from the
 //! log's records.
@@ -7,9 +7,9 @@
 //! **Invariants.** A line is acknowledged with its index once its record is committed. Reads and counts wait
 //! for a read barrier, so they reflect everything that was committed before the request.
 //!
-//! A record consists of a proposal ID followed by the line. The ID is the proposing ledger's incarnation (a
-//! number that is unique to each run) and a counter. It lets each ledger recognise its own records and reply
-//! to the waiting client.
+//! A record consists of a proposal ID followed by the line. The ID has two parts: the proposing ledger's
+//! incarnation (a number that is unique to each run) and a counter. The ID lets each ledger recognise its own
+//! records and reply to the waiting client.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -40,11 +40,10 @@ pub struct Ledger {
     newest_bytes: usize,
     /// The memory limit for the recent lines that are kept for reads.
     readable_bytes_max: usize,
-    /// The changed snapshot rows (key-value pairs) that the log has not collected yet, or `None` if snapshots
-    /// are disabled.
+    /// The changed rows that the log has not collected yet, or `None` if snapshots are disabled.
     rows: Option<Vec<Row>>,
-    /// Rows are sliced from a shared buffer, because freeing many small allocations on the disk thread is
-    /// slow.
+    /// The buffer from which rows are sliced. Separate allocations would be slow, because the disk thread
+    /// would have to free each one.
     row_chunk: BytesMut,
     /// The log's error, if it has failed.
     failed: Option<String>,
@@ -72,9 +71,9 @@ impl Configure for Ledger {
 }
 
 impl Ledger {
-    /// Creates an empty ledger. `incarnation` must be unique. Only the most recent `readable_bytes_max` bytes
-    /// of lines can be read. If `rows` is set, all lines are stored as snapshot rows, so that the log can be
-    /// compacted.
+    /// Creates an empty ledger. `incarnation` must be unique. Only the most recent lines can be read, up to a
+    /// total of `readable_bytes_max` bytes. If `rows` is set, all lines are stored as snapshot rows, so that
+    /// the log can be compacted.
     pub fn new(incarnation: u64, readable_bytes_max: usize, rows: bool) -> Self {
         Self {
             incarnation,
@@ -211,7 +210,7 @@ impl Ledger {
         }
     }
 
-    /// Adds the line at `index`, which may leave a gap after the previous line.
+    /// Adds a line at `index`. The index need not directly follow that of the previous line.
     fn add(&mut self, index: Index, line: &[u8]) {
         if index <= self.count {
             return;
@@ -234,9 +233,9 @@ impl Ledger {
         }
     }
 
-    /// Restores the lines from a snapshot. Pending appends fail with "unknown", because the snapshot may
-    /// already include them, in which case they are never delivered here as committed records. Pending
-    /// barriers are not affected, and complete after the last row.
+    /// Restores the lines from a snapshot. Pending appends fail with "unknown": the snapshot may already
+    /// include them, and then this ledger would never be told that they were committed. Pending barriers are
+    /// not affected, and complete after the last row is restored.
     fn restore(&mut self, rows: &[Row], first: bool, out: &mut Outbox<NoMessage>) {
         if first {
             for (_, (request, _)) in std::mem::take(&mut self.appending) {

@@ -13,15 +13,16 @@
 //! - Services may propose at any member, and followers forward proposals to the leader. Client sessions
 //!   ensure that each record is applied once (thesis, section 6.3). A session's ID is the index of the entry
 //!   that opened it, so IDs are unique.
-//! - Heartbeats are separate messages, which followers answer without waiting for the disk. They carry the
-//!   round numbers with which a leader confirms its leadership before it answers a read.
+//! - Heartbeats are separate messages, which followers answer without waiting for the disk. Heartbeats carry
+//!   the round numbers with which a leader confirms its leadership before it answers a read.
 //! - A member with a damaged disk asks the leader to repair its log. The leader appends a no-op and commits
 //!   it without counting members under repair. The damaged member votes again only when it has the log up to
 //!   that no-op. By then it has every entry that it may have acknowledged, and no candidate that it may have
 //!   voted for can still win (based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based
 //!   Storage", FAST 2018).
-//! - A follower whose link to the leader breaks does not wait for the full election timeout.
-//! - The election timeout backs off after each failed election, so a leader is elected even if persisting a
+//! - A follower whose link to the leader breaks starts an election without waiting for the full election
+//!   timeout.
+//! - The election timeout grows after each failed election, so a leader is elected even if persisting a
 //!   vote takes longer than the initial timeout.
 //! - The membership is stored with the term and vote, so that a restart does not have to read the whole log.
 //!
@@ -32,9 +33,9 @@
 //! member and one batch of writes.
 //!
 //! A service's snapshot is incremental and consists of key-value pairs, called rows. The log requests the
-//! changed rows with [`WantsRows`](LogOutput::WantsRows). The host first executes all outputs of that input,
-//! then responds with [`StoreRows`](LogInput::StoreRows) before any other input. If there is a snapshot on
-//! disk, a `Restore` follows [`Start`](LogInput::Start) and precedes the first `Committed`.
+//! changed rows with [`WantsRows`](LogOutput::WantsRows). The host first executes all other outputs that came
+//! with the request, then passes in [`StoreRows`](LogInput::StoreRows) before any other input. If there is a
+//! snapshot on disk, a `Restore` follows [`Start`](LogInput::Start) and precedes the first `Committed`.
 
 mod apply;
 mod batching;
@@ -133,12 +134,12 @@ pub struct Raft {
     batch: Batch,
 
     heartbeat_at: Option<Time>,
-    /// When to retransmit the requests that the leader has not answered.
+    /// The time at which to retransmit the requests that the leader has not answered.
     retry_at: Option<Time>,
     counters: Counters,
 }
 
-/// The state of applying committed entries to the service.
+/// The progress of applying committed entries to the service.
 #[derive(Debug, Default)]
 struct ApplyState {
     applied: Index,
@@ -166,7 +167,7 @@ struct Election {
 #[derive(Debug, Default)]
 struct FollowerState {
     leader: Option<MemberId>,
-    /// When the last message from this term's leader arrived.
+    /// The time at which the last message from this term's leader arrived.
     last_contact: Option<Time>,
     /// The last entry that is known to match the leader's log.
     agreed: Index,
@@ -196,7 +197,7 @@ enum Phase {
 /// The consumers of a disk read that is in flight.
 #[derive(Clone, Debug, Default)]
 struct Readers {
-    /// Whether this member applies the entries.
+    /// Whether this member needs the entries in order to apply them.
     apply: bool,
     /// The followers to which the entries are sent.
     members: BTreeSet<MemberId>,
@@ -261,7 +262,7 @@ impl Raft {
         self.id
     }
 
-    /// Returns the first index of each known term. Used by checkers.
+    /// Returns each known term with the index of its first entry. Used by checkers.
     pub fn terms(&self) -> &[(Index, Term)] {
         self.log.runs()
     }

@@ -1,7 +1,8 @@
 //! State machine replication: runs any service on a replicated log.
 //!
 //! **Problem.** A service proposes records and receives the committed records in a total order. To replicate
-//! it, each server runs the same service next to a member of the log. The service itself needs no changes.
+//! the service, each server runs a copy of it next to a member of the log. The service itself needs no
+//! changes.
 //!
 //! **State.** [`Replicated`] owns a log and a service. It turns the outputs of each into inputs for the
 //! other, or into outputs for the host (the server that runs it). The log implements [`ReplicatedLog`], and
@@ -13,11 +14,11 @@
 //! transports, they repeat it periodically until all members are known.
 //!
 //! **Invariants.**
-//! - All outputs of an input are executed in order before the same state machine (log or service) gets its
-//!   next input.
+//! - When the log or the service handles an input, all resulting outputs are executed in order before it gets
+//!   its next input.
 //! - The log sees a member as up only while that member's agent is running and its messages arrive. A restart
 //!   is always reported as the member going down and then coming up.
-//! - The service starts after its snapshot rows (key-value pairs) are restored. If a snapshot from another
+//! - The service starts after its rows have been restored from the snapshot. If a snapshot from another
 //!   server later replaces its state, the service gets no input that depends on that state until the restore
 //!   is complete.
 //! - The rows that the service gives to the log reflect exactly the records applied so far.
@@ -53,8 +54,8 @@ use self::preference::Preference;
 /// The route from each member of a log to the others.
 pub const LOG_ROUTE: &str = "log";
 
-/// The marker that a JetStream log stores in place of Raft's term and vote. It tells Raft that the folder
-/// belongs to another engine.
+/// The marker that a JetStream log stores in place of Raft's term and vote. It tells Raft that the data
+/// folder belongs to another engine.
 pub(crate) const JETSTREAM_STATE: &[u8] = b"jetstream 1";
 
 /// The identity of a member.
@@ -69,15 +70,15 @@ pub struct Identity {
     pub greets: Option<(Duration, usize)>,
 }
 
-/// An agent that runs a service on its member of a replicated log.
+/// An agent that runs a service together with one member of a replicated log.
 #[derive(Debug)]
 pub struct Replicated<L: ReplicatedLog, A: Agent> {
     log: L,
     service: A,
     members: Members,
     phase: Phase,
-    /// The current links, which are reported to the service when it starts. If the routes change before then,
-    /// `routes` holds the new ones, which are reported at the start too.
+    /// The current links, which are reported to the service when it starts. `routes` holds any new routes
+    /// that arrive before then, and is reported at the same time.
     links: BTreeMap<Peer, Epoch>,
     routes: Option<Vec<String>>,
     /// The service's requests that have not been passed to the log yet.
@@ -128,11 +129,11 @@ enum LogRequest {
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// Messages and commands that arrived before the service was restored.
+    /// The number of messages and commands that arrived before the service was restored.
     early: u64,
-    /// Snapshots from other servers that replaced the state.
+    /// The number of snapshots from other servers that replaced the state.
     replaced: u64,
-    /// Outputs that were dropped because a replicated service may not use them.
+    /// The number of outputs that were dropped because a replicated service may not use them.
     refused: u64,
 }
 
@@ -162,7 +163,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Makes the log's voters and leader follow `goal`.
+    /// Sets the voters and the preferred leader that the log should converge to.
     #[must_use]
     pub fn with_goal(mut self, goal: Goal) -> Self {
         self.set_goal(goal);
@@ -292,8 +293,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             Input::Computed { token, done } => {
                 self.pass_to_service(now, Input::Computed { token, done }, out);
             }
-            // A host sends these inputs only to agents that use the host's log, but this agent implements its
-            // own.
+            // A host sends these inputs only to agents whose log it manages. This agent manages its log
+            // itself.
             Input::Leads { .. }
             | Input::Looked { .. }
             | Input::Committed { .. }

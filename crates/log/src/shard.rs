@@ -52,10 +52,12 @@ use self::transfer::Transfer;
 /// A service that a configuration can partition across `shards`. Its [`Configure::division`] must return
 /// [`division`].
 ///
-/// The service must propose every request that has a key, even a read, as a record that contains the
-/// unchanged message. It must respond when that record is committed. It must ignore empty records, which are
-/// placeholders for records that are not meant for it. If a request's key has moved away, every member gets
-/// [`Refusal::Busy`] for that record.
+/// The service must:
+/// - propose every request that has a key, even a read, as a record that contains the unchanged message;
+/// - respond when that record is committed;
+/// - ignore empty records, which stand in for records that are not meant for the service.
+///
+/// If a request's key has moved away, the service gets [`Refusal::Busy`] for that record on every member.
 pub trait Divisible: Agent {
     /// Classifies a message as a request or a response, and returns its key. The result must depend only on
     /// the message.
@@ -72,7 +74,7 @@ pub trait Divisible: Agent {
 
     /// Serializes the data of `keys`, together with the state that another shard needs to deduplicate
     /// requests. The deduplication state may take at most 400 KiB. It is needed even if `keys` is empty,
-    /// because a request may have deleted its key.
+    /// because a retried request may concern a key that it has already deleted.
     fn export(&self, keys: &[&str]) -> Vec<u8>;
 
     /// Imports data that another shard has exported.
@@ -81,8 +83,8 @@ pub trait Divisible: Agent {
     /// Removes a key that another shard has imported.
     fn remove(&mut self, key: &str);
 
-    /// Returns the client that executes the text commands which users send to a front. It may send its
-    /// requests to any route, and receives the responses on [`Port::ANSWERS`].
+    /// Returns the client that executes users' text commands at a front. The client may send its requests to
+    /// any route, and receives the responses on [`Port::ANSWERS`].
     fn console(_rng: Rng) -> Option<Box<dyn ErasedAgent>> {
         None
     }
@@ -135,11 +137,11 @@ pub struct Shard<A: Divisible> {
     leads: bool,
     /// The fronts that have probed this member.
     fronts: BTreeSet<Peer>,
-    /// The frozen keys that requests have asked for, by request ID. These requests are redirected
-    /// when the batch has moved.
+    /// The requests for frozen keys, as a map from request ID to key. They are redirected when the batch has
+    /// moved.
     held: BTreeMap<u64, Key>,
     transfer: Option<Transfer>,
-    /// The round-robin index into `fronts` of the front that relays parcels.
+    /// The index in `fronts` of the front that relays parcels. It advances round-robin.
     relay: usize,
     /// The parcels that this member has proposed, keyed by source shard and batch. The value is the front
     /// that awaits the receipt.
@@ -187,8 +189,8 @@ impl<A: Divisible> Shard<A> {
     }
 
     /// Returns whether the service may handle this message. If not, the fronts are told to redirect it to the
-    /// key's owner, either now or when the current batch has moved. `from` is the sender if the message has
-    /// just arrived, or `None` for a committed record.
+    /// key's owner, either now or when the current batch has moved. `from` is the sender of a message that
+    /// has just arrived, and is `None` for a message in a committed record.
     fn admits(&mut self, routed: Routed<&str>, from: Option<Peer>, out: &mut Out<A>) -> bool {
         let Routed::Request { key: Some(text), call } = routed else { return true };
         match self.ownership.find(text, self.number, self.progress()) {

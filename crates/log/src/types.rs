@@ -1,4 +1,4 @@
-//! Looks up agent types by name. Besides the registered types, these include the types that a sharded service
+//! Looks up agent types by name. It finds the registered types, and also the types that a sharded service
 //! expands into: its [fronts](crate::front) (proxies) and the members of its shards.
 
 use ovid_agent::{Division, ErasedAgent, FRONT, Mistake, Registry, Setup};

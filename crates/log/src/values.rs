@@ -10,7 +10,7 @@ use ovid_agent::codec::{Encoded, Reader, encoded};
 /// A log record that changes some values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// Chosen by the agent. It tells the agent which of its pending actions to complete when the record is
+    /// A number that the agent chooses, to identify the pending action to complete when the record is
     /// committed.
     pub token: u64,
     /// The new values by name. `None` deletes a value.

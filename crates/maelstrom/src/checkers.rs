@@ -1,9 +1,9 @@
-//! The checkers: one function per Maelstrom workload, which takes a history and returns a verdict.
+//! The checkers. Each Maelstrom workload has one: a function that takes a history and returns a verdict.
 //!
-//! A history is the list of client requests and their replies, and a checker sees nothing else. It has no
-//! access to the network, a clock or files. It returns `Invalid` only if no correct service could have
-//! produced the history, and `Unknown` if the history is inconclusive. Each violation is reported as a
-//! *finding*, which names the incorrect reply and the operations that prove it incorrect.
+//! A history is the list of client requests and their replies. A checker sees nothing else: it has no access
+//! to the network, a clock or files. It returns `Invalid` only if no correct service could have produced the
+//! history, and `Unknown` if the history is inconclusive. Each violation is reported as a *finding*, which
+//! names the incorrect reply and the operations that prove it incorrect.
 //!
 //! These checkers are independent of those in Maelstrom, Jepsen's workbench for toy distributed systems. If
 //! Maelstrom's own checker would wrongly accept or reject the same history, the finding says so.
@@ -30,7 +30,7 @@ pub use self::transactions::transactions;
 pub use self::unique_ids::unique_ids;
 use super::history::{Finding, Operation, Outcome, Validity, Verdict};
 
-/// The maximum number of violations of one kind that are described. All violations are counted.
+/// At most this many violations of each kind get a finding. The rest are only counted.
 const DESCRIBED_MAX: u64 = 5;
 /// The number of values printed at each end of a long list.
 const VALUES_MAX: usize = 4;
@@ -49,7 +49,7 @@ struct Report {
 }
 
 impl Report {
-    /// Counts a violation, and describes the first few of each kind.
+    /// Counts a violation, and adds a finding if it is among the first few of its kind.
     fn violation(&mut self, kind: &'static str, describe: impl FnOnce() -> Finding) {
         let count = self.violations.entry(kind).or_default();
         *count += 1;
@@ -136,7 +136,7 @@ impl From<&Value> for OrderedValue {
     }
 }
 
-/// Computes the quantiles that Maelstrom reports, under the same names. `show` formats each value.
+/// Computes the quantiles that Maelstrom reports, under Maelstrom's names. `show` formats each value.
 pub fn quantiles<T: Copy + Ord>(mut times: Vec<T>, show: impl Fn(T) -> Value) -> Value {
     times.sort_unstable();
     let Some(last) = times.len().checked_sub(1) else { return Value::Null };

@@ -31,7 +31,7 @@ pub struct Operation<C, R> {
     pub call: C,
     /// The start time, measured from the start of the run.
     pub begun_ns: u64,
-    /// `None` if the request was still pending when the run ended.
+    /// The end time, or `None` if the request was still pending when the run ended.
     pub ended_ns: Option<u64>,
     pub outcome: Outcome<R>,
 }
@@ -73,19 +73,20 @@ pub struct Verdict {
     pub figures: Map<String, Value>,
 }
 
-/// A request of broadcast or g-set. The values are the integers 0, 1, 2, ..., and each is added once.
+/// A request of the `broadcast` or `g-set` workload. The values are the integers 0, 1, 2, ..., and each is
+/// added once.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SetCall {
     Add(Value),
     /// `last` marks a final read, which is sent after the faults have ended and the recovery time has passed.
-    /// It is retried until each node has answered once.
+    /// Final reads are retried until each node has answered one.
     Read {
         last: bool,
     },
 }
 
-/// A request of g-counter or pn-counter. The reply to `Add` is recorded as 0.
+/// A request of the `g-counter` or `pn-counter` workload. The reply to `Add` is recorded as 0.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum CounterCall {
@@ -96,7 +97,7 @@ pub enum CounterCall {
     },
 }
 
-/// A request of kafka. The maps hold one offset per key.
+/// A request of the `kafka` workload. The maps hold one offset per key.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum KafkaCall {
@@ -126,7 +127,7 @@ pub enum KafkaAnswer {
 #[serde(rename_all = "kebab-case")]
 pub enum Step {
     /// `found` is an integer for a register and an array of integers for a list. The checker reports any
-    /// other type.
+    /// other type as a violation.
     Read { key: u64, found: Value },
     /// For registers only. Each value is written once per key.
     Write { key: u64, value: u64 },
@@ -137,9 +138,9 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum TransactionKind {
-    /// txn-rw-register
+    /// The `txn-rw-register` workload.
     Register,
-    /// txn-list-append
+    /// The `txn-list-append` workload.
     ListAppend,
 }
 
@@ -156,7 +157,7 @@ pub enum Model {
     StrictSerializable,
 }
 
-/// A request of lin-kv.
+/// A request of the `lin-kv` workload.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RegisterCall {

@@ -116,9 +116,9 @@ impl Message {
 
     /// The raw text of the body, truncated for display in a trace.
     pub fn text(&self) -> String {
-        // Search the line for the key `"body":`, since parsing would cost more than forwarding the message.
-        // The search cannot match too early, because that text cannot occur in the name of a sender or
-        // recipient.
+        // Search the line for the key `"body":`, since parsing the line would cost more than forwarding it.
+        // The fields before the body cannot cause a false match, because no sender or recipient has that text
+        // in its name.
         let start = memchr::memmem::find(&self.line, BODY).map_or(0, |start| start + BODY.len());
         let body = self.line[start..].strip_suffix(b"}").unwrap_or(&self.line[start..]);
         if body.len() <= TEXT_BYTES_MAX {

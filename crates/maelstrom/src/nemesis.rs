@@ -36,9 +36,9 @@ pub enum Step {
 
 pub struct Nemesis {
     rng: Rng,
-    /// The mean time from the start of a fault to its end, and from its end to its next start.
+    /// The mean duration of a fault, which is also the mean time until the same fault starts again.
     interval: Duration,
-    /// For each fault, the time of its next step and whether it is active.
+    /// For each fault, the time of its next step, and whether the fault is active.
     next: BTreeMap<Fault, (Time, bool)>,
 }
 

@@ -135,8 +135,8 @@ impl Network {
         self.in_flight.peek().map(|Reverse((due, _))| *due)
     }
 
-    /// Removes the next message that is due, and returns it with a flag that says whether it is delivered. A
-    /// message is dropped if a partition is active at its delivery time.
+    /// Removes and returns the next message that is due. The flag is `false` if the message is dropped,
+    /// because a partition separates its sender from its recipient at the delivery time.
     pub fn arrive(&mut self, now: Time) -> Option<(Message, bool)> {
         if self.next_due()? > now {
             return None;

@@ -1,6 +1,6 @@
 //! One run of a workload against a set of nodes, as a sans-io state machine.
 //!
-//! A run has no processes, sockets or clock. Its *host*, the code that drives it, passes in the time and the
+//! A run has no processes, sockets or clock. The code that drives it, its *host*, passes in the time and the
 //! nodes' output lines, and carries out the [`Output`]s. The nodes can therefore be real processes or agents
 //! in simulated time.
 
@@ -26,7 +26,7 @@ use super::workload::{Asking, Load};
 
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The numbers in the nodes' names.
+    /// The node numbers: 3 stands for `n3`.
     pub nodes: Vec<u32>,
     /// The number of concurrent clients.
     pub concurrency: u32,
@@ -166,8 +166,8 @@ impl Run {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Ends the phase in which clients send their regular requests, and then acts like [`Run::handle`] with a
-    /// timeout. A host that injects its own faults calls this after it has healed them.
+    /// Ends the `Loading` phase early, and then acts like [`Run::handle`] with `Input::Timeout`. A host that
+    /// injects its own faults calls this after it has healed them.
     pub fn end_load(&mut self, now: Time) -> Vec<Output> {
         if let Phase::Loading { until } = &mut self.phase {
             *until = now.min(*until);

@@ -32,12 +32,12 @@ use super::message::Body;
 /// A client of one node. It has at most one request in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Client {
-    /// The number in the client's name. After a request whose outcome is unknown, this client is replaced by
-    /// a new one with a new name.
+    /// The number in the client's name: 3 stands for `c3`. After a request whose outcome is unknown, this
+    /// client is replaced by one with a new name.
     pub name: u32,
     /// The client's slot among the concurrent clients, starting at 0.
     pub place: u32,
-    /// The number in the name of the client's node.
+    /// The number of the node that the client talks to: 3 stands for `n3`.
     pub node: u32,
 }
 
@@ -54,7 +54,8 @@ pub trait Workload {
     /// Generates the next request of an idle client, or `None` if the client should wait.
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<Self::Call>;
 
-    /// Returns a follow-up request, which is sent immediately after a reply as part of the same operation.
+    /// Returns a follow-up request, if any, to send immediately after the reply to `call`. The tallies count
+    /// both requests as one operation.
     fn follow(
         &mut self,
         client: Client,
@@ -82,7 +83,7 @@ pub trait Workload {
     /// Parses a successful reply. The error explains why the reply is invalid.
     fn answer(&self, call: &Self::Call, reply: &Answered<'_>) -> Result<Self::Answer, String>;
 
-    /// Converts an error code into a successful result, if the code represents one.
+    /// Returns the answer that an error code stands for, if the workload treats that code as a success.
     fn answer_of_code(&self, call: &Self::Call, code: u64) -> Option<Self::Answer> {
         let _ = (call, code);
         None
@@ -135,7 +136,8 @@ pub trait Load {
     fn has_last_calls(&self) -> bool;
     /// Starts the next request of an idle client.
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request>;
-    /// Completes a request, and may return a follow-up request. The error explains why the reply is invalid.
+    /// Completes a request, and may return a follow-up request. Fails with an explanation if the reply is
+    /// invalid.
     fn end(&mut self, now: Time, client: Client, operation: usize, reply: &Reply<'_>) -> Result<End, String>;
     fn check(&self, present: &[u32]) -> Verdict;
     /// Operation counts, by the `type` of the request.
@@ -163,7 +165,7 @@ pub struct End {
     pub next: Option<Request>,
 }
 
-/// Counts of the operations of one type. As in Maelstrom, a follow-up request is part of the preceding
+/// Counts of the operations of one type. As in Maelstrom, a follow-up request counts as part of the preceding
 /// operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
@@ -325,8 +327,8 @@ fn shorten(text: &str) -> String {
 
 const TEXT_CHARS_MAX: usize = 160;
 
-/// Extracts the field `name` from a reply with `read`. `wanted` describes the expected type, for error
-/// messages.
+/// Extracts the field `name` from a reply, and converts it with the function `read`. `wanted` describes the
+/// expected type, for error messages.
 fn field<'a, T>(
     answered: &'a Answered<'_>,
     name: &str,

@@ -5,13 +5,14 @@
 //! order. It loses messages if a link breaks during a transfer, or if a node is partitioned and misses the
 //! messages' announcements.
 //!
-//! **State.** For each source (sending node) and *incarnation* (one run of the source between restarts): the
-//! next sequence number to deliver, a buffer of out-of-order messages, and the progress of repairing the gap
-//! before them. The Plumtree layer caches recent messages for nodes that miss them.
+//! **State.** A *source* is a sending node, and an *incarnation* is one run of a source between restarts. For
+//! each incarnation, a node keeps the next sequence number to deliver, a buffer of out-of-order messages, and
+//! the progress of repairing the gap before those messages. The Plumtree layer caches recent messages for
+//! nodes that miss them.
 //!
 //! **Messages.** Plumtree's messages, plus:
-//! - `Highest` carries *watermarks*: the latest message that the sender has received from each source. It is
-//!   sent when a link comes up and after a repair.
+//! - `Highest` carries *watermarks*, each of which identifies the latest message that the sender has received
+//!   from one source. It is sent when a link comes up and after a repair.
 //! - `Ask` and `Answer` fetch missing messages from a neighbour's cache.
 //! - `Direct` is a unicast message to one neighbour.
 //!
@@ -21,17 +22,17 @@
 //! - Plumtree gets [`BroadcastOptions::repair_delay`] to fill a gap. After that, the node queries its
 //!   neighbours in turn, starting with a neighbour that is known to be ahead. Messages still missing after
 //!   [`BroadcastOptions::gap_timeout`] are skipped and counted.
-//! - After a partition heals, each node therefore receives the other side's messages provided that these are
-//!   still cached. A node that has caught up tells its neighbours, so that they can catch up too.
-//! - A new node does not receive messages sent before its first link came up. Watermarks and cached messages
-//!   carry an age, which lets the node skip older messages. The node receives all later messages, even from
-//!   sources that it discovers only afterwards.
+//! - After a partition heals, the same repair fetches the other side's messages, provided that they are still
+//!   cached. A node that has caught up tells its neighbours, so that they can catch up too.
+//! - A new node does not receive messages sent before its first link came up. It recognizes them by the age
+//!   that watermarks and cached messages carry. It receives all later messages, even from sources that it
+//!   discovers only afterwards.
 //! - A message is never delivered to its own source.
 //!
-//! All queues are bounded. Nodes are trusted not to impersonate each other: forged messages can stop delivery
-//! from the source that they name.
+//! All queues are bounded. Nodes are trusted not to impersonate each other: a forged message can stop
+//! delivery from the source that it claims to come from.
 //!
-//! Source: the FIFO broadcast of Hadzilacos and Toueg, "Fault-tolerant broadcasts and related problems",
+//! This is the FIFO broadcast of Hadzilacos and Toueg, "Fault-tolerant broadcasts and related problems",
 //! 1993, run over a lossy tree. The gap repair is our own design.
 
 mod message;
@@ -65,10 +66,10 @@ pub struct Broadcast<I> {
     /// The id and send time of this node's latest broadcast.
     own: MessageId<I>,
     own_sent_at: Time,
-    /// When the first link came up.
+    /// The time at which the first link came up.
     linked_at: Option<Time>,
-    /// The sources whose messages this node has received without forwarding them, so its neighbours may not
-    /// know that these messages exist. The watermarks of these sources are sent at `progress_at`.
+    /// The sources from which this node has received messages that it did not forward. Its neighbours may not
+    /// know that those messages exist, so the sources' watermarks are sent at `progress_at`.
     progressed: BTreeSet<I>,
     progress_at: Option<Time>,
     events: VecDeque<OverlayEvent<I>>,
@@ -95,8 +96,8 @@ pub struct Delivered<I> {
     pub source: I,
     /// The source's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// The sequence number, starting at 1 in each incarnation. A `Service` uses some numbers for its own
-    /// messages, so the application may see gaps.
+    /// The sequence number, starting at 1 in each incarnation. If the node runs a `Service`, some numbers go
+    /// to that service's internal messages, so the application may see gaps.
     pub seq: u64,
     pub payload: Bytes,
 }
@@ -187,8 +188,8 @@ impl<I: Id> Broadcast<I> {
         self.linked_at.get_or_insert(now);
         self.tree.link_up(peer);
         self.push_event(OverlayEvent::LinkUp(peer));
-        // Watermarks are sent first on a new link, so that a new node learns where to start in each source's
-        // sequence before it receives a broadcast.
+        // Send the watermarks before anything else, so that a new node knows where to start in each source's
+        // sequence by the time it receives a broadcast.
         let own =
             Some(Watermark { id: self.own, age: now.since(self.own_sent_at) }).filter(|own| own.id.seq > 0);
         let watermarks: Vec<Watermark<I>> = own.into_iter().chain(self.streams.watermarks(now)).collect();
@@ -248,8 +249,8 @@ impl<I: Id> Broadcast<I> {
         }
         let context = self.context(now, from);
         let new = self.streams.offer(context, &id, (now, payload), &self.options);
-        // Plumtree has forwarded the message only if it is `fresh`. Otherwise the neighbours have to request
-        // it, so send them a watermark.
+        // Plumtree forwards only `fresh` messages. The neighbours have to request any other message, so send
+        // them a watermark.
         if new && !fresh {
             self.note_progress(now, id.source);
         }
@@ -291,15 +292,15 @@ fn push<I>(queue: &mut VecDeque<OverlayEvent<I>>, event: OverlayEvent<I>, counts
     queue.push_back(event);
 }
 
-/// An offset added to every timestamp, so that times before this process started can be represented. This is
-/// needed because other nodes' messages and server table entries may be older than this process. The offset
-/// exceeds any age that can be encoded.
+/// An offset added to every timestamp, so that times before this process started can be represented. Such
+/// times occur because messages and server table entries from other nodes may be older than this process. The
+/// offset exceeds any age that can be encoded.
 pub(super) const TIME_OFFSET: Duration = Duration::from_secs(50 * 24 * 60 * 60);
 
 /// The maximum number of queued events.
 const EVENTS_MAX: usize = 65_536;
 
-/// Command: `broadcast <text>`.
+/// The layer accepts the command `broadcast <text>`.
 impl<I: Id> Layer<I> for Broadcast<I> {
     type Msg = BroadcastMessage<I>;
 

@@ -129,7 +129,7 @@ pub(super) fn broadcast_command<P: Payload>(line: &str) -> Option<P> {
     P::decode(Port::ANSWERS, text.as_bytes()).ok()
 }
 
-/// Command: `broadcast <text>`.
+/// The layer accepts the command `broadcast <text>`.
 impl<I: Id, P: Payload> Layer<I> for Flood<I, P> {
     type Msg = FloodMessage<I, P>;
 

@@ -20,7 +20,7 @@ use ovid_sim::{Carrier, Checker, Outcome, Plan, Scenario, Service, Settings, Wor
 use ovid_trace::Event;
 use serde::{Deserialize, Serialize};
 
-/// The counts known to an agent, keyed by owner.
+/// The counts known to an agent, keyed by the agent that owns each count.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Counts(BTreeMap<u32, u64>);
 
@@ -236,7 +236,7 @@ impl Service for Counters {
 }
 
 /// Safety: an agent's own count never exceeds the increments that it received, and its copy of another
-/// agent's count never exceeds the highest value that the owner has had.
+/// agent's count never exceeds the highest value that this count has had at its owner.
 #[derive(Default)]
 struct Overcount {
     added: BTreeMap<Peer, u64>,

@@ -8,7 +8,7 @@
 //! *passive view* holds candidates to replace failed neighbours. As an extension to the paper, the *memory*
 //! holds ids evicted from the passive view, as a fallback for a node that becomes isolated.
 //!
-//! **Messages.** See [`Control`]. A new node sends `JOIN`. `FORWARDJOIN` announces it along random walks,
+//! **Messages.** See [`Control`]. A new node sends `JOIN`. `FORWARDJOIN` announces the node on random walks,
 //! each of which ends with a `JOINREPLY`. `NEIGHBOUR` asks a node to replace a lost neighbour, `DISCONNECT`
 //! removes a neighbour, and `SHUFFLE` refreshes the passive views.
 //!
@@ -113,15 +113,15 @@ impl fmt::Display for Reason {
 /// One node's membership state.
 ///
 /// The field order is tuned for simulations with many thousands of nodes, where every access is a cache miss.
-/// The fields read on each hop of a random walk come first, followed by the fields read at the end of a walk.
-/// Most of the cache lines with these fields also hold a field that [`HyParView::deadline`] reads, so one
-/// call to `deadline` loads them into the cache together.
+/// The fields that each hop of a random walk reads come first, followed by those that only the last hop
+/// reads. Most cache lines that hold these fields also hold a field that [`HyParView::deadline`] reads, so
+/// one call to `deadline` loads those lines together.
 #[derive(Debug)]
 #[repr(C)]
 pub struct HyParView<I> {
     rng: Rng,
     effects: Effects<I>,
-    /// When the current backoff between neighbour requests ends.
+    /// The time at which the current backoff between neighbour requests ends.
     requests_at: Time,
     /// The time of the next shuffle.
     shuffle_at: Time,
@@ -132,10 +132,11 @@ pub struct HyParView<I> {
     passive: PeerSet<I>,
     /// Set if X-BOT, which replaces slow links with faster ones, is enabled.
     optimising: Option<Box<Optimising<I>>>,
-    /// When to next send keep-alives and check for silent neighbours.
+    /// The time at which to send the next keep-alives and check for silent neighbours.
     keep_alive_at: Time,
-    /// Ids evicted from the passive view, and some unreachable nodes. A new id replaces a random entry, so
-    /// some old ids survive for a long time. After a partition, these may include nodes on the other side.
+    /// The ids evicted from the passive view, and the ids of some unreachable nodes. A new id replaces a
+    /// random entry, so some old ids survive for a long time. After a partition, the survivors may include
+    /// nodes on the other side.
     memory: Memory<I>,
     me: I,
     /// True between `start` and `leave`. While it is false, the node ignores its peers.
@@ -300,8 +301,8 @@ impl<I: Id> HyParView<I> {
         } else if let Some(index) = self.links.find(peer) {
             let link = self.links[index];
             let is_current = match link.stage {
-                // A link that is still connecting has no epoch (link generation) to compare. It cannot have
-                // been closed yet, so `Closed` must refer to an older link.
+                // A link that is still connecting has no epoch to compare yet. It also cannot have been
+                // closed, so `Closed` must refer to an older link.
                 Stage::Connecting(_) => why != Why::Closed,
                 _ => link.epoch == epoch,
             };
@@ -327,7 +328,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles a one-shot message, which is one that was sent without a link.
+    /// Handles a one-shot message: a message that was sent without a link.
     pub fn received_one_shot(&mut self, now: Time, control: Control<I>) {
         match control {
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
@@ -337,8 +338,8 @@ impl<I: Id> HyParView<I> {
     }
 
     /// Called when a message for the upper layer arrives. Notes that the sender is alive, and returns whether
-    /// to deliver the message. The sender must be a neighbour, or a former neighbour whose link is still
-    /// draining.
+    /// to deliver the message. It is delivered only if the sender is a neighbour, or a former neighbour whose
+    /// link is still draining.
     #[must_use]
     pub fn accept_payload(&mut self, now: Time, from: I) -> bool {
         if let Some(index) = self.neighbour(from) {
@@ -358,8 +359,8 @@ impl<I: Id> HyParView<I> {
         false
     }
 
-    /// Called when the upper layer wants to send a message. Returns whether it may, which requires the
-    /// receiver to be a neighbour. If so, notes the send time.
+    /// Called when the upper layer wants to send a message. Returns whether the receiver is a neighbour,
+    /// because only then may the message be sent. If so, notes the send time.
     #[must_use]
     pub fn may_send(&mut self, now: Time, to: I) -> bool {
         let Some(index) = self.neighbour(to) else { return false };
@@ -389,7 +390,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// When to call [`HyParView::timeout`] next.
+    /// The time at which to call [`HyParView::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         let due = self.links.deadline().min(self.requests_at).min(self.shuffle_at);
         let due = due.min(self.keep_alive_at).min(self.optimising_due());
@@ -405,7 +406,8 @@ impl<I: Id> HyParView<I> {
             }
             Control::ShuffleReply { number, ids } => self.on_shuffle_reply(now, number, &ids),
             Control::Disconnect | Control::NeighbourReply { accept: false } => self.on_disconnect(now, index),
-            // The two nodes sent each other requests at the same time. This reply only confirms the outcome.
+            // The two nodes sent each other requests at the same time and are already neighbours. This reply
+            // only confirms that.
             Control::NeighbourReply { accept: true } => {}
             Control::KeepAlive(island) => self.on_keep_alive(now, index, island),
             Control::Join | Control::JoinReply => self.acknowledge(from),

@@ -14,8 +14,8 @@ pub trait Layer<I: Id> {
     /// Handles one input and puts the resulting messages into `out`.
     fn handle(&mut self, now: Time, input: LayerInput<I, Self::Msg>, out: &mut Sends<I, Self::Msg>);
 
-    /// When the layer next needs a [`LayerInput::Timeout`], if at all. The node calls this after every input,
-    /// so it must be cheap.
+    /// The time at which the layer next needs a [`LayerInput::Timeout`], if any. The node calls this after
+    /// every input, so it must be cheap.
     fn deadline(&self) -> Option<Time> {
         None
     }

@@ -10,11 +10,11 @@
 //!
 //! A [`Node`] combines the membership protocol with one layer. It is generic over the node id, which is a
 //! number in the simulator and an address on real sockets. Simulated and real nodes therefore run the same
-//! code, and the simulator does not have to handle addresses. Real nodes could not simply map addresses to
-//! numbers, because messages keep introducing new nodes and that mapping would grow without bound.
+//! code, and the simulator does not have to handle addresses. Real nodes cannot use numbers too: messages
+//! keep introducing new nodes, so a map from addresses to numbers would grow without bound.
 //!
-//! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. The
-//! chat room lab's servers contain one, and so does each [`Member`], the API through which any program can
+//! A [`LinkedNode`] is a node that uses addresses as ids and an agent's network connections as links. Each
+//! server of the chat room lab contains one. So does each [`Member`], the API through which any program can
 //! join an overlay.
 
 mod broadcast;

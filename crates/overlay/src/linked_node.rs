@@ -27,13 +27,12 @@ pub struct LinkedNode<L: Layer<BoxAddress>> {
     events: VecDeque<NodeEvent>,
 }
 
-/// The index of a node among those that one agent contains. It determines the node's port id and its dial
-/// tokens (the ids of its connection attempts). Nodes in the same agent need different places.
+/// The index of a node within its agent, which may contain several nodes, each with a different place. The
+/// place determines the node's port id and its dial tokens (the ids of its connection attempts).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub u32);
 
-/// The configuration of a [`LinkedNode`], apart from its layer (the protocol that runs on top of the
-/// membership protocol).
+/// The configuration of a [`LinkedNode`]. The node's `Layer` is passed separately.
 #[derive(Clone, Debug)]
 pub struct NodeSetup {
     /// The address that identifies the node to its peers.
@@ -46,7 +45,7 @@ pub struct NodeSetup {
     pub tls: bool,
     /// The maximum size of a message between neighbours, in bytes.
     pub message_bytes_max: usize,
-    /// The maximum size of a one-shot message, which a node that is not a neighbour sends over a temporary
+    /// The maximum size of a one-shot message: a message that a non-neighbour sends over a temporary
     /// connection.
     pub one_shot_bytes_max: usize,
     /// The random seed. It must be different each time the node starts.
@@ -63,7 +62,8 @@ pub enum NodeEvent {
 }
 
 impl Place {
-    /// The node's port id. These count down from `u32::MAX`, leaving the low ids to the enclosing agent.
+    /// The node's port id. The nodes' port ids count down from `u32::MAX`, leaving the low ids to the
+    /// enclosing agent.
     pub fn port(self) -> PortId {
         PortId(u32::MAX - self.0)
     }
@@ -93,7 +93,7 @@ impl<L: Layer<BoxAddress>> LinkedNode<L>
 where
     L::Msg: Plain + 'static,
 {
-    /// Creates a node without starting it. The caller must already have opened its port.
+    /// Creates a node without starting it. The caller must already have opened the node's port.
     pub fn new(place: Place, setup: NodeSetup, layer: L) -> Self {
         let NodeSetup { address, overlay, options, tls, message_bytes_max, one_shot_bytes_max, seed } = setup;
         let mut rng = Rng::new(seed);
@@ -132,7 +132,7 @@ where
         self.mesh.format().stuck_after()
     }
 
-    /// The connections of the links that are up.
+    /// The connections that carry the links that are currently up.
     pub fn links_up(&self) -> impl Iterator<Item = Conn> {
         self.mesh.links_up()
     }
@@ -241,7 +241,7 @@ where
         self.settle(now);
     }
 
-    /// When to call [`LinkedNode::timeout`] next.
+    /// The time at which to call [`LinkedNode::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         [self.mesh.deadline(), self.node.deadline()].into_iter().flatten().min()
     }
@@ -295,7 +295,7 @@ where
     L::Msg: Plain + 'static,
 {
     /// The next network request to execute: connect, send or close. The node never asks to listen, because
-    /// the caller is responsible for that.
+    /// the caller opens the port.
     pub fn next_request(&mut self) -> Option<NetworkRequest> {
         self.mesh.next_request()
     }

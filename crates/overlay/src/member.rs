@@ -2,8 +2,7 @@
 //! messages.
 //!
 //! **Problem.** A program needs to reach all its peers while connecting to only a few of them. A member uses
-//! only an ordinary agent's network API, so it runs on a box (a server that hosts agents), in a standalone
-//! program, and in the simulator.
+//! only an ordinary agent's network API, so it runs on a box, in a standalone program, and in the simulator.
 //!
 //! **State.** A [`LinkedNode`], which provides the links, the membership protocol and reliable broadcast.
 //!
@@ -110,7 +109,7 @@ impl MemberSettings {
 /// An event that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberEvent {
-    /// The member is listening. This is the address that identifies it to its peers.
+    /// The member is listening. The address is the one that identifies it to its peers.
     Started(SocketAddr),
     /// The port could not be opened, for the given reason. The member keeps retrying.
     NotStarted(String),
@@ -164,7 +163,7 @@ pub struct Member {
     calendar: Calendar,
     /// The overlay node. It exists only once the port is open.
     node: Option<MemberNode>,
-    /// When to retry opening the port or resolving contacts by host name.
+    /// The time of the next attempt to open the port or to resolve the contacts' host names.
     retry_at: Option<Time>,
     left: bool,
     requests: VecDeque<NetworkRequest>,
@@ -173,7 +172,7 @@ pub struct Member {
 
 type MemberNode = LinkedNode<Broadcast<BoxAddress>>;
 
-/// The interval between attempts to open the port or to resolve contacts by host name.
+/// The interval between attempts to open the port or to resolve the contacts' host names.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Sending fails while any neighbour's send queue is larger than this many bytes. At twice this size, the
 /// network layer closes the connection.
@@ -192,8 +191,8 @@ impl fmt::Debug for Member {
 
 impl Member {
     /// Creates a member without starting it. `seed` seeds its random number generator. `calendar` provides
-    /// the wall-clock time, which the member uses to distinguish its messages from those that it sent before
-    /// a restart.
+    /// the wall-clock time, with which the member distinguishes its current messages from those that it sent
+    /// before a restart.
     pub fn new(settings: MemberSettings, seed: u64, calendar: Calendar) -> Self {
         Self::at_place(Place(0), settings, seed, calendar)
     }
@@ -251,8 +250,8 @@ impl Member {
         if fits { Ok(()) } else { Err(SendError::Busy) }
     }
 
-    /// Broadcasts a message to all other members. Each member receives it once, and receives any one sender's
-    /// messages in order.
+    /// Broadcasts a message to all other members. Each member receives it once. Messages from the same sender
+    /// arrive in order.
     pub fn broadcast(&mut self, now: Time, message: impl Into<Bytes>) -> Result<(), SendError> {
         let message = message.into();
         let node = self.ready(message.len())?;
@@ -327,7 +326,7 @@ impl Member {
         self.settle();
     }
 
-    /// When to call [`Member::timeout`] next.
+    /// The time at which to call [`Member::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         let node = self.node.as_ref().and_then(LinkedNode::deadline);
         [node, self.retry_at].into_iter().flatten().min()

@@ -39,8 +39,8 @@ pub(super) struct Mesh<M> {
     /// The first dial token (the id of a connection attempt) that this mesh may use.
     dials_from: u64,
     connections: BTreeMap<Conn, Connection<M>>,
-    /// The connections that this node has closed, until the host (the runtime that owns the sockets) confirms
-    /// it.
+    /// The connections that this node has asked to close, and whose closing the host has not yet confirmed.
+    /// The host is the runtime that owns the sockets.
     closing: BTreeSet<Conn>,
     links: BTreeMap<BoxAddress, Link>,
     dials: BTreeMap<u64, Dial>,
@@ -55,12 +55,13 @@ pub(super) struct Mesh<M> {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MeshCounts {
-    /// Rejected connections, for example from another overlay or from a program that is not a node.
+    /// The number of rejected connections, for example from another overlay or from a program that is not a
+    /// node.
     pub(super) refused: u64,
-    /// Messages that could not be decoded.
+    /// The number of messages that could not be decoded.
     pub(super) misunderstood: u64,
-    /// One-shot messages (those sent without a link) that were dropped because too many were waiting for a
-    /// connection.
+    /// The number of one-shot messages that were dropped because too many were waiting for a connection. A
+    /// one-shot message is sent without a link.
     pub(super) one_shots_dropped: u64,
 }
 
@@ -94,13 +95,13 @@ struct Connection<M> {
 enum Role {
     /// An incoming connection that has not sent its handshake yet.
     Unknown,
-    /// An outgoing connection for a link to this peer, which has not answered yet.
+    /// An outgoing connection for a link to this peer. The peer has not answered the handshake yet.
     Greeting(BoxAddress, Attempt),
     Up(BoxAddress),
     /// An incoming connection that will carry a single message.
     OneShot(Option<BoxAddress>),
-    /// An outgoing connection opened only to learn a node's advertised address, which is the one that
-    /// identifies it in the overlay.
+    /// An outgoing connection opened only to learn a node's advertised address: the address that identifies
+    /// the node in the overlay.
     Finding,
 }
 
@@ -141,13 +142,13 @@ pub(super) enum Received<M> {
 /// The handshake timeout for outgoing connections. A successful connect does not show that the peer is
 /// running, because the kernel accepts connections even for a frozen process.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an incoming connection has to identify its purpose.
+/// The time that an incoming connection has to state its purpose.
 const INCOMING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Limits on incoming connections that are not links: their number, and the total size of their partial
 /// messages. When a limit is exceeded, the oldest connection is closed.
 const UNLINKED_MAX: usize = 1024;
 const UNLINKED_BYTES_MAX: usize = 32 << 20;
-/// A connection with at most this many buffered bytes is never closed because of the byte limit.
+/// A connection with at most this many buffered bytes is never closed because of `UNLINKED_BYTES_MAX`.
 const UNLINKED_BYTES_EXEMPT: usize = 16 << 10;
 /// The maximum number of one-shot messages that may be waiting for a connection.
 const ONE_SHOTS_MAX: usize = 64;
@@ -213,7 +214,7 @@ impl<M: Wire> Mesh<M> {
         self.connections.is_empty() && self.closing.is_empty() && self.dials.is_empty()
     }
 
-    /// The connections of the links that are up.
+    /// The connections that carry the links that are currently up.
     pub(super) fn links_up(&self) -> impl Iterator<Item = Conn> {
         self.links
             .values()
@@ -476,8 +477,8 @@ impl<M: Wire> Net<BoxAddress, M> for Mesh<M> {
 
     fn post(&mut self, peer: BoxAddress, message: Message<BoxAddress, M>) {
         if let Message::Control(control) = message {
-            // One-shot messages are best-effort, so it is acceptable that this one is dropped if too many are
-            // waiting.
+            // Ignore a failure, because one-shot messages are best-effort. This one is dropped if too many
+            // are waiting.
             let _ = self.send_one_shot(peer, &OneShot::Control(&control));
         }
     }

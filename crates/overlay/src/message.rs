@@ -15,8 +15,8 @@ pub enum Message<I, M> {
     Control(Control<I>),
 }
 
-/// The membership messages, named as in the `HyParView` paper (DSN 2007, Sections 4.3 to 4.5, Algorithm 1).
-/// Messages on a link do not name their sender, because it is the node at the other end.
+/// The membership messages, named as in the `HyParView` paper (DSN 2007, Sections 4.3 to 4.5, Algorithm 1). A
+/// message on a link does not name its sender, because the sender is always the node at the other end.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control<I> {
     /// A joining node's first message to its contact. Always accepted.
@@ -32,7 +32,7 @@ pub enum Control<I> {
     JoinReply,
     /// Asks to become a neighbour. A high-priority request is always accepted.
     Neighbour {
-        /// High priority, used when the sender has no neighbours.
+        /// Whether the request has high priority, which it does if the sender has no neighbours.
         high: bool,
     },
     /// The reply to `Neighbour`. In ovid's own wire protocol, it also acknowledges `Join` and `JoinReply`.
@@ -44,16 +44,16 @@ pub enum Control<I> {
     Shuffle {
         /// The node that started the shuffle.
         origin: I,
-        /// A sequence number with which the origin matches the reply. Zero if the wire protocol has no field
-        /// for it.
+        /// A sequence number with which the origin matches the reply to this shuffle. Zero if the wire
+        /// protocol has no field for it.
         number: u32,
         /// The number of hops left.
         ttl: u8,
         /// The sample, excluding the origin.
         ids: Box<[I]>,
     },
-    /// The reply to `Shuffle`: a sample of the passive view of the node at which the walk ended. It is sent
-    /// to the origin as a one-shot message, which needs no link.
+    /// The reply to `Shuffle`. The node at which the walk ended sends a sample of its passive view to the
+    /// origin, as a one-shot message, which needs no link.
     ShuffleReply {
         /// The sequence number from the `Shuffle`.
         number: u32,
@@ -70,7 +70,7 @@ pub enum Control<I> {
         /// The sender's island.
         island: Island<I>,
     },
-    /// Measures the round-trip time. The receiver replies immediately. This message and the following ones
+    /// Measures the round-trip time. The receiver replies immediately. This variant and all those below
     /// belong to X-BOT (SRDS 2009), which replaces slow links with faster ones.
     Ping {
         /// Echoed in the `Pong`.
@@ -81,16 +81,16 @@ pub enum Control<I> {
         /// The number from the `Ping`.
         number: u32,
     },
-    /// Asks the receiver to take the place of `old`, a more distant neighbour of the sender. Answered by
-    /// `NeighbourReply`.
+    /// Asks the receiver to replace `old` as the sender's neighbour, because the receiver is closer. Answered
+    /// by `NeighbourReply`.
     Optimise {
         /// The neighbour to be replaced.
         old: I,
         /// The reduction in round-trip time, in microseconds.
         gain_us: u32,
     },
-    /// Asks a neighbour whether the sender may replace it with `initiator`. The receiver would get `old` as a
-    /// neighbour instead.
+    /// Asks the receiver, a neighbour, whether the sender may drop it in favour of `initiator`. The receiver
+    /// would get `old` as a neighbour instead.
     Replace {
         /// The node that would take the receiver's place.
         initiator: I,
@@ -115,13 +115,13 @@ pub enum Control<I> {
     },
 }
 
-/// The name of an *island*, which is a connected component of the overlay. The name consists of the id of the
-/// *root* (the island's node with the smallest id) and a heartbeat counter that the root increments
-/// periodically.
+/// The name of an *island*, which is a connected component of the overlay. The name has two parts: the id of
+/// the *root*, which is the island's node with the smallest id, and a heartbeat counter that the root
+/// increments periodically.
 ///
-/// All nodes in an island hold nearly the same counter. Two islands can name the same root, for example if it
-/// has restarted. They then have different counters, because a root starts from a random value after each
-/// restart.
+/// All nodes in an island hold nearly the same counter. Two islands can name the same root, for example if
+/// that node has restarted. They then have different counters, because a root starts from a random value
+/// after each restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Island<I> {
     /// The smallest node id in the island.

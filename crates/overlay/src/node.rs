@@ -65,8 +65,8 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 
     /// Removes `peer`, which is known to have stopped, from the passive view (the candidates for new
-    /// neighbours). It returns there if another node mentions it again. If `contact` is true, also removes it
-    /// from the contacts.
+    /// neighbours). If `contact` is true, also removes it from the contacts. The peer returns to the passive
+    /// view if another node mentions it again.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.membership.forget(peer, contact);
     }
@@ -129,7 +129,7 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
         }
     }
 
-    /// When to call [`Node::timeout`] next.
+    /// The time at which to call [`Node::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         match (self.membership.deadline(), self.layer.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
@@ -193,8 +193,8 @@ impl<I: Id, L: Layer<I>> Node<I, L> {
     }
 }
 
-/// In the simulator, a node's id is its peer number. Commands: `join <number>`, `leave`, and the layer's
-/// commands.
+/// In the simulator, a node's id is its peer number. The agent accepts the commands `join <number>` and
+/// `leave`, and the layer's commands.
 impl<L: Layer<Peer>> Agent for Node<Peer, L> {
     type Msg = Message<Peer, L::Msg>;
 

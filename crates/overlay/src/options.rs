@@ -23,10 +23,9 @@ pub struct Options {
     pub k_passive: usize,
     /// The interval between a node's shuffles. The first shuffle happens at a random offset.
     pub shuffle_period: Duration,
-    /// The number of extra shuffles soon after a node starts. Their interval doubles each time until it
+    /// The number of extra shuffles soon after a node starts. The interval between them doubles until it
     /// reaches `shuffle_period`. Without them, a new node would know few peers, and would be isolated
-    /// permanently if its neighbours and the contact that it joined through failed together. Not in the
-    /// paper.
+    /// permanently if its neighbours and its contact all failed together. Not in the paper.
     pub early_shuffles: u8,
     /// The keep-alive period: a link that has been idle for this long carries a `KEEPALIVE`. A peer that is
     /// silent for three periods is considered dead. Zero disables keep-alives, so that only a broken link

@@ -1,9 +1,10 @@
 //! Runs any agent on an overlay, where it can reach thousands of peers while connecting to only a few.
 //!
 //! **From the agent's point of view:**
-//! - A message sent to one of the broadcast routes (named destinations) reaches every other agent on the
-//!   overlay, once and in order.
-//! - Each sender appears as a `Peer` with a locally assigned number. The agent can reply to that `Peer`.
+//! - A message sent to one of the broadcast routes reaches every other agent on the overlay, once and in
+//!   order.
+//! - The sender of each incoming message appears as a `Peer` with a locally assigned number. The agent can
+//!   reply to that `Peer`.
 //! - A peer's link is up while that peer is a neighbour.
 //! - Messages to a peer that is not a neighbour are sent over a temporary connection and may be lost.
 
@@ -47,8 +48,8 @@ struct Peers {
 
 /// The first `Peer` number for overlay members. Agents named in a configuration have lower numbers.
 const PEERS_FROM: u32 = 1 << 31;
-/// The maximum number of members with a `Peer` number. Beyond this, the earliest numbered member that is not
-/// a neighbour loses its number. It gets a new one if it reappears.
+/// The maximum number of members with a `Peer` number. At the limit, the non-neighbour that was numbered
+/// first loses its number. It gets a new one if it reappears.
 const PEERS_MAX: usize = 65_536;
 /// The size of the port number that precedes each message.
 const PORT_BYTES: usize = 2;

@@ -3,8 +3,8 @@
 //! **Problem.** Flooding sends every message over every link, so each node receives redundant copies. A
 //! spanning tree sends one copy per node, but loses a whole subtree when a node fails. Plumtree combines the
 //! two. A node sends payloads over its tree links (*eager push*) and only announcements over its other links
-//! (*lazy push*). If an announced message does not arrive, the node adds the link on which it was announced
-//! to the tree.
+//! (*lazy push*). If an announced message does not arrive, the link that carried the announcement joins the
+//! tree.
 //!
 //! **State.** Whether each neighbour is eager or lazy. The ids of the messages seen so far, and a cache of
 //! recent messages that neighbours can request. For each message that has been announced but not received:
@@ -14,22 +14,24 @@
 //! payloads and makes a link eager at both ends. `PRUNE` makes a link lazy at both ends.
 //!
 //! **Invariants.** Each message is delivered once. A node forwards each message to its eager neighbours and
-//! announces it to its lazy neighbours, skipping the neighbour that it came from. Once all messages on a link
-//! have arrived, both ends agree on whether the link is eager.
+//! announces it to its lazy neighbours, skipping the neighbour that the message came from. Once all messages
+//! on a link have arrived, both ends agree on whether the link is eager.
 //!
 //! Source: Leitão, Pereira and Rodrigues, "Epidemic Broadcast Trees", SRDS 2007, Algorithms 1 to 3.
 //!
 //! **Differences from the paper.**
 //! - A *backoff* keeps links from flapping and keeps their two ends in agreement. During the backoff after a
 //!   `GRAFT`, no `PRUNE` is sent on the link, and an incoming `PRUNE` is ignored because it must have crossed
-//!   the `GRAFT`. During the backoff after a `PRUNE`, missing messages are fetched without a `GRAFT`.
-//! - With many concurrent senders, only the messages of one source, the *shaper*, change the tree. A
+//!   the `GRAFT` in flight. During the backoff after a `PRUNE`, missing messages are fetched without a
+//!   `GRAFT`.
+//! - When many sources send concurrently, only the messages of one of them, the *shaper*, change the tree. A
 //!   [`PlumtreeOptions::shaper_hold`] of zero lets all sources change it, as in the paper.
 //! - If a link is pruned because another link delivered a message first, that other link is protected from
-//!   pruning for a while. Messages that go missing together cause only one new eager link.
-//! - A link is replaced with a shorter path only if its path was too long for several consecutive messages
-//!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces it immediately, with the result that
-//!   each sender keeps optimising the tree for itself. With 3,000 nodes, that raised the mean hop count of
+//!   pruning for a while.
+//! - Several messages that go missing at the same time make only one link eager.
+//! - A link is replaced with one on a shorter path only if several consecutive messages took too long a path
+//!   ([`PlumtreeOptions::optimisation_patience`]). The paper replaces the link immediately, so each source
+//!   keeps optimising the tree for itself. With 3,000 nodes, the paper's rule raised the mean hop count of
 //!   the last delivery from 12.4 to 17.6 within 100 broadcasts, and the count kept rising. Requiring two
 //!   consecutive messages holds it at 13.3.
 //! - This path optimisation also runs when an announcement arrives after its message, because batching delays
@@ -70,17 +72,17 @@ pub struct Plumtree<I, P> {
     seen: Seen<I>,
     cache: Cache<I, P>,
     missing: Missing<I>,
-    /// The announcements queued for the lazy neighbours. Each is paired with the neighbour that its messages
-    /// came from, which does not need it.
+    /// The announcements queued for the lazy neighbours. Each is paired with the neighbour that delivered the
+    /// announced messages, because that neighbour does not need the announcement.
     queue: Vec<(Option<I>, Run<I>)>,
-    /// When the queued announcements will be sent.
+    /// The time at which the queued announcements will be sent.
     announce_at: Option<Time>,
     /// How long to wait for an announced message before requesting it.
     first_timeout: Duration,
     /// Until this time, newly missing messages do not cause another graft.
     grafted_until: Time,
-    /// The *shaper*: the source whose messages may change the tree, and when that role expires. Each message
-    /// from that source extends the role.
+    /// The *shaper* (the source whose messages may change the tree) and the time at which that role expires.
+    /// Each message from that source extends the role.
     shaper: Option<(I, Time)>,
     last: Option<(MessageId<I>, u16)>,
     /// The latest announcement that was dropped because `missing` was full.
@@ -121,7 +123,7 @@ pub struct PlumtreeCounts {
     pub prunes_sent: u64,
     /// Links replaced with a shorter path to the source.
     pub optimised: u64,
-    /// Oversized messages, and announcements dropped because the missing set was full.
+    /// Oversized messages, plus announcements dropped because too many messages were already missing.
     pub refused: u64,
 }
 
@@ -130,9 +132,9 @@ pub struct PlumtreeCounts {
 pub struct Arrival<I, P> {
     pub id: MessageId<I>,
     pub payload: P,
-    /// Whether the message is certainly new. If false, the message is at least 128 sequence numbers behind
-    /// the latest one from its source, which is outside the duplicate detection window. It is then not
-    /// forwarded, and only a caller that tracks every sequence number can tell whether it is a duplicate.
+    /// Whether the message is certainly new. If false, the message is outside the duplicate detection window:
+    /// at least 128 sequence numbers behind the latest one from its source. It is then not forwarded, and
+    /// only a caller that tracks every sequence number can tell whether it is a duplicate.
     pub fresh: bool,
 }
 
@@ -238,7 +240,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.request_missing(now, out);
     }
 
-    /// When to call [`Plumtree::timeout`] next.
+    /// The time at which to call [`Plumtree::timeout`] next.
     pub fn next_timeout(&self) -> Option<Time> {
         match (self.announce_at, self.missing.deadline()) {
             (Some(one), Some(other)) => Some(one.min(other)),
@@ -272,7 +274,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.cache.from(now, first).map(|(id, cached)| (id.seq, cached.at, &cached.payload))
     }
 
-    /// Takes the latest announcement that was dropped because the missing set was full, with its sender.
+    /// Takes the latest announcement that was dropped because `missing` was full, together with the neighbour
+    /// that sent it.
     pub(super) fn take_overflow(&mut self) -> Option<(I, MessageId<I>)> {
         self.overflow.take()
     }
@@ -334,8 +337,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         self.cache.insert(now, id, cached);
         self.push(now, id, hops, &payload, Some(from), out);
         // The link that delivers a new message normally becomes eager, but not during the backoff after a
-        // `PRUNE`. The payload was then either fetched or already in flight, so the other end would not know
-        // that the link had become eager.
+        // `PRUNE`. A payload that arrives then was either fetched or already in flight, so the other end
+        // would not know that the link had become eager.
         if self.find(from).is_some_and(|neighbour| neighbour.no_graft_before <= now) {
             self.make_eager(now, from, out);
         }
@@ -396,7 +399,7 @@ fn sixteenths_of<I: Id>(me: I) -> u32 {
     mixed % 16
 }
 
-/// Command: `broadcast <text>`.
+/// The layer accepts the command `broadcast <text>`.
 impl<I: Id, P: Payload> Layer<I> for Plumtree<I, P> {
     type Msg = PlumtreeMessage<I, P>;
 

@@ -37,7 +37,7 @@ impl<I: Id> Seen<I> {
         self.windows.get(&id.source).is_some_and(|window| window.contains(id.incarnation, id.seq))
     }
 
-    /// Whether a broadcast from its source's current incarnation is older than the window.
+    /// Whether a broadcast is from its source's current incarnation and older than the window.
     pub(super) fn is_too_old(&self, id: &MessageId<I>) -> bool {
         let window = self.windows.get(&id.source);
         window.is_some_and(|window| {

@@ -111,8 +111,8 @@ impl<I: Id> ServerTable<I> {
         own.or_else(|| self.servers.get(&number).map(|server| server.entry(number, now)))
     }
 
-    /// Adds a neighbour. Returns the entries to send to it. The caller must put this server's own entry
-    /// before them.
+    /// Adds a neighbour. Returns the entries to send to it. The caller must send this server's own entry
+    /// first.
     pub(super) fn link_up(&mut self, now: Time, peer: I) -> Vec<ServerEntry> {
         self.neighbours.insert(peer, None);
         let own = self.own(now);
@@ -124,8 +124,8 @@ impl<I: Id> ServerTable<I> {
         // Stagger the refreshes of servers that start at the same time.
         let refresh_at = now + self.refresh * self.spread() / SPREAD;
         self.timers.get_or_insert(Timers { refresh_at, sweep_at: now + sweep });
-        // Omit servers that have timed out. The neighbour detects such a timeout itself and, if it has newer
-        // information, sends that in its own table.
+        // Omit servers that have timed out. The neighbour detects their silence itself, and if it has heard
+        // from them more recently, it sends that news in its own table.
         let others = self.servers.iter().filter(|(number, server)| **number != self.number && !server.silent);
         others.map(|(number, server)| server.entry(*number, now)).collect()
     }
@@ -170,8 +170,9 @@ impl<I: Id> ServerTable<I> {
         (changed, refuted)
     }
 
-    /// Handles a refresh from a server, whose next refresh is due after `refresh`. If the table lists that
-    /// server as dead, returns the entry to send to the neighbours, so that the server can refute it.
+    /// Handles a refresh from server `number`, whose next refresh is due after the interval `refresh`. If the
+    /// table lists that server as dead, returns its `Dead` entry to be sent to the neighbours, so that the
+    /// server can refute it.
     pub(super) fn refreshed(
         &mut self,
         now: Time,
@@ -211,8 +212,8 @@ impl<I: Id> ServerTable<I> {
             return None;
         }
         let (before, refresh) = (self.own(now).refresh, self.refresh());
-        // When the interval at least doubles, stagger the next refresh. Many servers see their tables grow at
-        // the same time, and would otherwise refresh in lockstep.
+        // When the interval at least doubles, stagger the next refresh. The tables of many servers grow at
+        // the same time, so those servers would otherwise refresh in lockstep.
         let next = if refresh < before * 2 { refresh } else { refresh * self.spread() / SPREAD };
         self.timers.as_mut()?.refresh_at = now + next;
         self.servers.get_mut(&self.number)?.refresh = refresh;
@@ -250,7 +251,7 @@ impl<I: Id> ServerTable<I> {
         let later = entry.incarnation > known.incarnation;
         let worse = entry.incarnation == known.incarnation && entry.state > known.state;
         if later || worse {
-            // A death is forwarded regardless of its age, so that the affected server can refute it.
+            // A `Dead` entry is forwarded regardless of its age, so that the affected server can refute it.
             let silent = entry.state == ServerState::Alive && too_old;
             let death_repeated_at = known.death_repeated_at;
             *known = Server {
@@ -322,8 +323,8 @@ const REFRESH_PER_SERVER: Duration = Duration::from_millis(20);
 /// The number of distinct offsets within the refresh interval.
 const SPREAD: u32 = 16;
 
-/// An incarnation more than this far ahead of the known one is ignored. Otherwise a forged maximum
-/// incarnation could never be overridden.
+/// An incarnation more than this far ahead of the known one is ignored. Otherwise a forged entry could carry
+/// the highest possible incarnation, which nothing could override.
 const INCARNATION_STEP_MAX: u64 = 1 << 40;
 
 impl Server {

@@ -120,7 +120,7 @@ impl<I: Id> Service<I> {
         }
     }
 
-    /// Sends entries to all neighbours, except the one named by the argument `but`.
+    /// Sends entries to all neighbours except `but`.
     fn send_entries_to_all(&self, now: Time, but: Option<I>, entries: &[ServerEntry], out: &mut Out<I>) {
         for peer in self.broadcast.neighbours().filter(|peer| Some(*peer) != but) {
             self.send_entries(now, peer, entries, out);
@@ -219,7 +219,7 @@ const EVENTS_MAX: usize = 65_536;
 /// The maximum number of entries per message.
 const ENTRIES_MAX: usize = 4_096;
 
-/// Command: `broadcast <text>`.
+/// Accepts the command `broadcast <text>`.
 impl<I: Id> Layer<I> for Service<I> {
     type Msg = ServiceMessage<I>;
 
@@ -262,7 +262,7 @@ impl<I: Id> Layer<I> for Service<I> {
     }
 }
 
-/// The tag in the first byte of a message. It is followed by either a broadcast message or a list of entries.
+/// The first byte of a message, which says whether a broadcast message or a list of entries follows.
 mod tag {
     pub(super) const BROADCAST: u8 = 1;
     pub(super) const ENTRIES: u8 = 2;

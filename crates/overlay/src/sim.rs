@@ -12,7 +12,7 @@
 //! - The active views are symmetric, and there are no links other than those between neighbours.
 //! - The overlay is connected.
 //! - Any two servers that both have a free slot in their active view are neighbours.
-//! - The periodic broadcasts that some servers send reach all other servers.
+//! - Some servers broadcast periodically, and these broadcasts reach all other servers.
 
 mod checkers;
 pub mod experiments;
@@ -34,8 +34,8 @@ use self::service::Overlay;
 /// The `overlay` scenario.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OverlayScenario {
-    /// The interval between attempts to replace a slow link with a faster one (X-BOT), or zero to disable
-    /// them. If it is nonzero, link latencies vary between servers.
+    /// The interval between attempts to replace a slow link with a faster one (X-BOT), or zero to disable the
+    /// attempts. If the interval is nonzero, the scenario also gives the links different latencies.
     pub optimise_period: Duration,
 }
 

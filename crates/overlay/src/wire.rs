@@ -1,8 +1,8 @@
 //! The wire formats for nodes on real sockets: the connection handshake and the message encoding.
 //!
 //! A [`Mesh`](super::mesh::Mesh) manages links but does no encoding. Its [`WireFormat`] provides a
-//! [`Channel`] for each connection. The module `own` has ovid's format, and `gen_hypar` has the format of an
-//! Erlang implementation with that name.
+//! [`Channel`] for each connection. The module `own` implements ovid's format, and `gen_hypar` that of the
+//! Erlang library of the same name.
 
 pub(crate) mod gen_hypar;
 mod hello;
@@ -36,8 +36,8 @@ pub(super) trait WireFormat<M>: fmt::Debug + Send {
     /// bytes to send. Returns `None` if the format has no such request.
     fn find(&self) -> Option<(Box<dyn Channel<M>>, Bytes)>;
 
-    /// Encodes all bytes of a temporary connection that carries only this message. Returns `None` if the
-    /// format cannot express the message.
+    /// Encodes everything that is sent on a temporary connection that carries only this message. Returns
+    /// `None` if the format cannot express the message.
     fn one_shot_connection(&self, message: &OneShot<'_>) -> Option<Bytes>;
 
     /// Whether the format can encode this IP address as a node id.
@@ -124,8 +124,8 @@ pub(super) enum Greeting {
     /// The connection becomes the link to `from`.
     Link {
         from: BoxAddress,
-        /// A random id that changes when the node restarts. It is a constant if the format has no field for
-        /// it.
+        /// A random id that changes when that node restarts. In a format that has no field for the id, it is
+        /// a constant.
         life: u64,
     },
     /// The connection carries a single message.
@@ -149,7 +149,7 @@ pub(super) struct Identity {
 }
 
 impl Dialect {
-    /// The listener configuration for a node on the named overlay.
+    /// The listener configuration for a node of the overlay whose name is `overlay`.
     pub fn port(self, overlay: &str, tls: bool) -> Carries {
         let stream = Stream { framing: Framing::Raw, tls };
         match self {

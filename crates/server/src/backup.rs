@@ -1,12 +1,12 @@
 //! Backups of logs in S3-compatible object storage or in a folder. The leader of a log uploads its committed
-//! entries, each with its commit time, and periodically a snapshot of the rows (the service's key-value
-//! pairs). A snapshot and the entries after it allow point-in-time recovery.
+//! entries, each with its commit time, and periodically uploads a snapshot of the rows (the service's
+//! key-value pairs). A snapshot and the entries after it allow point-in-time recovery.
 //!
 //! This module deals only with objects and log storage. The caller passes in the time. All calls block, so
 //! `reactor` runs them on separate threads.
 //!
 //! **Histories.** A history is a gapless sequence of entries in which an index always refers to the same
-//! entry. A leader continues the newest history of its log if the last entries of that history match its own.
+//! entry. A leader continues the newest history if that history's last entries match the leader's log.
 //! Otherwise it starts a new history. That happens after a restore, after a start with empty or outdated
 //! disks, or if entries are missing from the log or from the backup.
 //!
@@ -26,7 +26,7 @@
 //! - Each object has a checksum that also covers its name. A restore never skips damaged or missing data.
 //! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
 //!   restorable until it expires.
-//! - A log deletes objects only from histories whose folder name carries that log's `<identity>`.
+//! - A leader deletes objects only from histories whose folder name carries its own log's `<identity>`.
 
 mod bucket;
 mod commit_times;

@@ -124,8 +124,8 @@ impl Chatroom {
             commands.take();
         };
         if !lines.is_empty() {
-            // Release unused capacity if only a few commands were broadcasts: the buffer may stay queued for
-            // a slow server.
+            // The buffer may stay queued for a slow server, so release its unused capacity if only a few
+            // commands were broadcasts.
             if lines.len() < lines.capacity() / 2 {
                 lines.shrink_to_fit();
             }
@@ -159,8 +159,8 @@ impl Chatroom {
         }
     }
 
-    /// The reply to `get`, `messages <m1>,<m2>,...`, in consecutive parts and without the newline. Nearly all
-    /// of its bytes are shared with the log rather than copied.
+    /// The reply to `get`, which is `messages <m1>,<m2>,...` without the newline, as a sequence of buffers.
+    /// Nearly all of its bytes are shared with the log rather than copied.
     fn get(&self) -> impl Iterator<Item = Bytes> {
         std::iter::once(Bytes::from_static(b"messages ")).chain(self.log.joined())
     }

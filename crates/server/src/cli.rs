@@ -69,8 +69,8 @@ pub fn write_trace(reactor: &mut Reactor, path: &Path, server: &str) -> anyhow::
     Ok(())
 }
 
-/// The wall-clock time. Used to align the traces of several processes and to tell apart a server's successive
-/// runs (incarnations).
+/// The wall-clock time. It is used to align the traces of several processes, and to distinguish a server's
+/// successive runs (incarnations).
 #[expect(clippy::disallowed_methods, reason = "no timeout depends on it")]
 pub fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()

@@ -12,15 +12,15 @@
 //! physical agent listed under that name. An entry of the reserved type `box` is not an agent: its attributes
 //! are the settings of the box that its `box` field names. TOML with the same structure is equivalent.
 //!
-//! **Logs.** The box itself interprets an agent's `log` attribute. It is `"local"`, `"memory"`, or
+//! **Logs.** An agent's `log` attribute, which the box itself interprets, is `"local"`, `"memory"`, or
 //! `{"members": ["<agent>", ..]}` for a log that is replicated among those agents. Each member gets an
 //! implicit route `log` to all the others, so links, reloads and diagrams need no special case for logs.
 //!
 //! **Services.** An entry with `replicas`, `shards` or `boxes` is expanded into several agents before
 //! validation.
 //!
-//! **Parsing.** Both formats are parsed into one tree that records the position of each value. The whole tree
-//! is validated, so one run reports all errors, each with its line and field.
+//! **Parsing.** JSON and TOML are parsed into the same kind of tree, which records each value's position. The
+//! whole tree is validated, so one run reports all errors, each with its line and field.
 
 mod backup;
 mod control;

@@ -1,6 +1,7 @@
 //! Embeds one agent in another program. The agent runs on its own thread, with real sockets and a real clock.
 //!
-//! The program passes closures to the agent ([`Embedded::call`]), so it needs no protocol to talk to it.
+//! The program interacts with the agent by passing it closures ([`Embedded::call`]), so no protocol is
+//! needed.
 
 use std::fmt;
 use std::thread::{self, JoinHandle};

@@ -76,8 +76,8 @@ impl RunningMember {
         Ok(self.member.with(move |member, _| member.send(to, &message))??)
     }
 
-    /// Sends a message to all other members. Each receives it once, and messages from one sender arrive in
-    /// order.
+    /// Sends a message to all other members. Each member receives it once, and messages from one sender
+    /// arrive in order.
     pub fn broadcast(&self, message: impl Into<Bytes>) -> Result<(), MemberError> {
         let message = message.into();
         Ok(self.member.with(move |member, now| member.broadcast(now, message))??)
@@ -106,7 +106,7 @@ impl<A: Application + Send + 'static> RunningApplication<A> {
         Ok(self.embedded.call(move |participant, now| participant.on_line(now, &line))?)
     }
 
-    /// Runs `act` on the member between two of its events, and returns the result.
+    /// Runs `act` on the member, between the handling of two events, and returns the result.
     pub fn with<T: Send + 'static>(
         &self,
         act: impl FnOnce(&mut Member, Time) -> T + Send + 'static,
@@ -135,10 +135,10 @@ struct Events {
 
 /// The capacity of the event channel.
 const EVENTS_MAX: usize = 1024;
-/// The size limit of the overflow queue. Each event counts as its payload plus `EVENT_BYTES`.
+/// The size limit of `Events::waiting`. Each event counts as its payload plus `EVENT_BYTES`.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const EVENT_BYTES: usize = 64;
-/// The delay before retrying a full channel.
+/// The delay before trying again to send to a full channel.
 const RETRY: Duration = Duration::from_millis(10);
 
 impl Events {

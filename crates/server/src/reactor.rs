@@ -12,8 +12,8 @@
 //!    its actions, and flush the connections that it queued data for.
 //! 3. Let the server handle its timeouts.
 //!
-//! A connection that has used up its budget stays in a list for the next turn. So does the connection of a
-//! master (a client that sends commands) while back-pressure pauses it.
+//! A connection that has used up its budget is read again in the next turn. A master's connection that is
+//! paused by back-pressure is also carried over to the next turn.
 
 #[cfg(not(feature = "full"))]
 mod absent;
@@ -331,11 +331,11 @@ impl Reactor {
     }
 }
 
-/// Executing the server's actions.
+/// Execution of the server's actions.
 impl Reactor {
     /// Executes the server's actions and flushes the connections with new data, until neither is left.
     fn settle(&mut self, server: &mut Server) {
-        // Write the trace before sending anything. It then contains every message that another server may
+        // Write the trace before sending anything, so that it contains every message that another server may
         // have received, even if this process is killed right afterwards.
         self.write_trace_events(server);
         loop {

@@ -3,10 +3,10 @@
 //! sockets, clocks or threads: its *host*, the event loop or the simulator, provides those.
 //!
 //! **How a host drives it.** The host reports one event: a connection opened, bytes arrived, a connection
-//! closed, or time passed. It then executes [`Server::next_action`] until no action is left, and flushes the
+//! closed, or time passed. It then executes every action from [`Server::next_action`], and flushes the
 //! connections that [`Server::next_touched`] returns. (A connection is *touched* when it has new data to
-//! send.) It calls `timeout` when [`Server::deadline`] is reached. The connections from
-//! [`Server::next_touched_outside`] need not be flushed until the host is about to sleep, which batches the
+//! send.) It calls `timeout` when [`Server::deadline`] is reached. The agents' own connections, from
+//! [`Server::next_touched_outside`], need not be flushed until the host is about to sleep. That batches the
 //! output of several events into one write.
 //!
 //! **Roles.** A server has one of three roles, and `core` contains the logic that they share.
@@ -80,7 +80,7 @@ pub enum PortKind {
 #[doc(hidden)]
 pub use self::PortKind as Door;
 
-/// One server of a grid, which is the set of all servers of a running system.
+/// One server of a grid.
 #[derive(Debug)]
 pub struct Server {
     masters: Masters,
@@ -121,8 +121,8 @@ impl Server {
         Self { masters, core: AnyCore::Box(Core::of_box(settings, setup.with_plain_registry(), now)) }
     }
 
-    /// Creates a server for a lab other than the chat room: a box whose masters are all attached to `agent`.
-    /// The `crash` command kills the process.
+    /// Creates a server for a lab other than the chat room: a box that passes all masters' commands to
+    /// `agent`. The `crash` command kills the process.
     pub fn of_lab_agent(
         settings: Settings,
         setup: BoxSetup<impl Into<Registry>>,
@@ -188,8 +188,8 @@ impl Server {
         self.settle(now);
     }
 
-    /// Sets the name of a connection between servers in traces. The name must be unique, and the same at both
-    /// ends.
+    /// Sets the name under which a connection between servers appears in traces. The name must be unique, and
+    /// the same at both ends.
     pub fn label(&mut self, conn: ConnId, label: impl Into<String>) {
         with_core!(&mut self.core, core => match core.connections.get_mut(conn) {
             Some(connection) => connection.label = label.into(),
@@ -197,8 +197,8 @@ impl Server {
         });
     }
 
-    /// Attaches a master's connection to an agent of a box, before its first line. Returns `false` if the box
-    /// has no such agent.
+    /// Attaches a master's connection to an agent of a box. Call this before the connection's first line
+    /// arrives. Returns `false` if the box has no such agent.
     pub fn attach(&mut self, conn: ConnId, agent: &AgentId) -> bool {
         self.core.as_box().is_some_and(|core| core.attach(conn, agent.as_str()))
     }
@@ -377,8 +377,9 @@ impl Server {
         self.on_box(now, |core| core.http_request(listener, request, now)).flatten()
     }
 
-    /// Whether the host may pass on HTTP requests now. Check again after each event. Back-pressure applies
-    /// only if agents have HTTP ports, because the status page is needed most when a box is overloaded.
+    /// Whether the host may pass on HTTP requests now. Check again after each event. If no agent has an HTTP
+    /// port, there is no back-pressure: all requests are then for the status page, which is needed most when
+    /// a box is overloaded.
     pub fn may_take_requests(&self, now: Time) -> bool {
         matches!(&self.core, AnyCore::Box(core) if core.keeps_up(now) || !core.connections.has_http_ports())
     }

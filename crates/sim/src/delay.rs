@@ -17,8 +17,8 @@ pub enum Delay {
         longest: Duration,
     },
     /// Usually short, occasionally very long. The excess over `shortest` follows a truncated Pareto
-    /// distribution with exponent 1: each doubling of the excess is about half as likely as the one before,
-    /// up to 1,024 times `usual_excess`.
+    /// distribution with exponent 1: an excess twice as large is about half as likely. The maximum excess is
+    /// 1,024 times `usual_excess`.
     LongTailed {
         /// The lower bound.
         shortest: Duration,

@@ -24,7 +24,7 @@ pub trait Checker<A: Agent> {
     }
 
     /// Checks liveness. Called repeatedly after all faults have healed, until it succeeds or the timeout
-    /// [`Service::patience`] expires. An error describes the condition that is not yet met.
+    /// given by [`Service::patience`] expires. An error describes the condition that is not yet met.
     fn settled(&mut self, _world: &World<A>) -> Result<(), String> {
         Ok(())
     }
@@ -72,8 +72,8 @@ pub trait Service {
         Severity::of(plan)
     }
 
-    /// Whether this agent's disk must be exempt from disk faults for now, because too few other disks are
-    /// intact.
+    /// Whether the given agent's disk must be exempt from disk faults for now, because too few other disks
+    /// are intact.
     fn spares(&self, _world: &World<Self::Agent>, _peer: Peer) -> bool {
         false
     }
@@ -161,8 +161,8 @@ impl<S: Service> Driver<'_, S> {
         }
     }
 
-    /// Runs the checkers, then lets the workload react to HTTP replies. Repeats until those reactions have
-    /// been checked too.
+    /// Runs the checkers, then lets the workload react to HTTP replies. Repeats until no new replies appear,
+    /// so that the effects of the reactions are checked too.
     fn check(&mut self, step: u64) -> Result<(), Violation> {
         loop {
             self.check_once(step)?;
@@ -206,8 +206,8 @@ impl<S: Service> Driver<'_, S> {
         let (healed_at, timeout) = (self.world.now(), self.service.patience());
         let mut wait = FIRST_SETTLED_CHECK;
         loop {
-            // A user who steps through the run can drop or delay messages. These edits count as faults, so
-            // the timeout starts only after the last one.
+            // A user who steps through the run can edit it by dropping or delaying messages. Edits count as
+            // faults, so the timeout starts only after the last one.
             let edited_until = self.world.edited_until();
             let give_up = healed_at.max(edited_until) + timeout;
             let unsettled = self.unsettled();

@@ -9,7 +9,7 @@
 //! invariants must also hold while a message is in flight.
 //!
 //! **Assumptions.** Clocks are not synchronised, so a timeout may fire at any point. A crash loses everything
-//! that is not yet on disk. With ordered links (the kind of network, or *carrier*, called `stream`), all
+//! that is not yet on disk. If the plan's carrier (its kind of network) is `stream`, links are ordered, all
 //! other agents detect a crash before the crashed agent restarts, and any of its messages still in flight at
 //! that point are lost.
 //!
@@ -66,13 +66,13 @@ pub trait Model {
     }
 
     /// Whether other events can occur between proposing a record and persisting it. This can be disabled for
-    /// agents that neither change state nor send anything until the record is stored. Losing the record in a
-    /// crash is then equivalent to losing the request.
+    /// agents that neither change state nor send anything until the record is stored. For them, losing the
+    /// record in a crash is equivalent to losing the request that caused it.
     fn has_slow_disks(&self) -> bool {
         true
     }
 
-    /// Checks the invariants in one state. The agents are indexed by number, and `None` means that an agent
+    /// Checks the invariants in one state. `agents` is indexed by peer number, and `None` means that an agent
     /// is down.
     fn check(&self, agents: &[Option<&Self::Agent>]) -> Result<(), String>;
 }
@@ -84,7 +84,7 @@ pub struct Exploration {
     pub states: u64,
     /// The number of transitions explored.
     pub events: u64,
-    /// All interleavings of up to this many events were explored.
+    /// The depth reached: all interleavings of up to this many events were explored.
     pub depth: u32,
     /// Whether the whole state space was explored.
     pub complete: bool,

@@ -13,8 +13,8 @@ use crate::{ConnectionId, Fault, PartitionId, Plan, World};
 /// The frequency and duration of faults.
 #[derive(Clone, Debug)]
 pub struct Severity {
-    /// The probability that a step injects a fault if the plan enables every kind. With fewer kinds, it is
-    /// proportionally lower.
+    /// The probability that a step injects a fault, assuming that the plan enables every kind of fault. With
+    /// fewer kinds, it is proportionally lower.
     pub per_step: Probability,
     /// The maximum duration of a pause, stall, partition or crash.
     pub longest: Duration,
@@ -25,8 +25,9 @@ pub struct Severity {
 }
 
 impl Severity {
-    /// Derives a severity from the plan's seed. A fault starts in 2%, 5% or 20% of the steps and lasts at
-    /// most 0.1 s or 1 s. Up to a third of the agents, but at least one, may be down at a time.
+    /// Derives a severity from the plan's seed. The seed determines whether a fault starts in 2%, 5% or 20%
+    /// of the steps, and whether faults last at most 0.1 s or 1 s. Up to a third of the agents may be down at
+    /// a time, and one always may.
     ///
     /// Some runs therefore have almost no faults, while others are rarely free of them. Each type of run
     /// finds bugs that the other type misses.
@@ -114,8 +115,8 @@ impl Faults {
         }
     }
 
-    /// Injects a fault with probability [`Severity::per_step`]. Agents for which `spared` returns true are
-    /// exempt from disk faults.
+    /// Runs one step, which may inject a fault (see [`Severity::per_step`]). Agents for which `spared`
+    /// returns true are exempt from disk faults.
     pub fn step<A: Agent>(&mut self, world: &mut World<A>, spared: impl Fn(&World<A>, Peer) -> bool) {
         // Each step has its own random stream, and the kind is drawn from all kinds, enabled or not.
         // Disabling one kind therefore leaves the other faults at the same steps.
@@ -211,7 +212,8 @@ fn channels<A: Agent>(world: &World<A>, peer: Peer) -> Vec<Channel> {
 }
 
 impl Channel {
-    /// Stalls this channel of `peer` for the duration `stalled`, or breaks it if that is `None`.
+    /// Stalls this channel of `peer` for the duration `stalled`. If `stalled` is `None`, breaks the channel
+    /// instead.
     fn disturb<A: Agent>(self, world: &mut World<A>, peer: Peer, stalled: Option<Duration>) {
         match (self, stalled) {
             (Self::Link(other), None) => drop(world.break_link(peer, other)),
@@ -223,7 +225,7 @@ impl Channel {
 }
 
 /// The faults that a step can inject, with disk faults last. Loss, duplication, reordering and clock drift
-/// are not in this list, because they are settings of the world. Nor are torn writes, which result from
+/// are missing because they are settings of the world. Torn writes are missing because they result from
 /// crashes.
 const STEP_FAULTS: [Fault; 8] = [
     Fault::Break,

@@ -1,5 +1,5 @@
 //! The `flood` scenario: each agent forwards new rumours to its neighbours. This is the smallest service that
-//! exercises a whole simulated world, so it is used to test and benchmark the simulator.
+//! exercises the simulator end to end, so it is used for the simulator's own tests and benchmarks.
 
 use std::collections::BTreeSet;
 
@@ -169,8 +169,9 @@ impl Service for Rumours {
     }
 }
 
-/// Builds a random circulant graph: the agents form a ring, and each links to the agents at a shared set of
-/// random offsets. All agents therefore have the same degree, and paths are short.
+/// Builds a random circulant graph: the agents form a ring, and each links to the agents at certain offsets
+/// from it. The offsets are random but the same for all agents. All agents therefore have the same degree,
+/// and paths are short.
 fn connect<A: Agent>(world: &mut World<A>, seed: u64) {
     let peers: Vec<Peer> = world.peers().collect();
     let len = peers.len();

@@ -86,8 +86,8 @@ impl Key {
     }
 }
 
-/// The work limit for one key's history, thousands of times what a typical check needs. It scales up for
-/// longer histories.
+/// The work limit for a history of typical length. It is thousands of times what such a check usually needs,
+/// and is scaled up for longer histories.
 const WORK_MAX: u64 = 200_000;
 /// The typical length of one key's history.
 const LEN_USUAL: u64 = 400;

@@ -1,5 +1,5 @@
-//! Stubs for the external work that agents ask their host (the server that runs them) to do: running commands
-//! and sending HTTP requests. No process runs and nothing is sent. The test supplies each result.
+//! Stubs for the external work that agents ask their server to do: running commands and sending HTTP
+//! requests. No process runs and nothing is sent. The test supplies each result.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 

@@ -43,8 +43,8 @@ pub trait Model {
         false
     }
 
-    /// Whether a call with this input and an unknown response is either a no-op or a blind write, whose
-    /// resulting state does not depend on the previous state. Returning `false` is always correct, but makes
+    /// Whether a call with this input and an unknown response is either a no-op or a blind write (one whose
+    /// resulting state does not depend on the previous state). Returning `false` is always correct, but makes
     /// the search slower.
     fn forgets_the_past(_input: &Self::Input) -> bool {
         false
@@ -77,7 +77,8 @@ enum Event {
 pub enum Verdict {
     /// A linearization exists.
     Linearizable,
-    /// No linearization exists. This call's response ends the shortest prefix that has none.
+    /// No linearization exists. The response to the given call ends the shortest prefix that is not
+    /// linearizable.
     NotLinearizable(CallId),
     /// The search exceeded its work limit.
     Undecided,
@@ -133,8 +134,8 @@ impl<M: Model> History<M> {
         self.events.is_empty()
     }
 
-    /// Searches for a linearization. Each search makes at most `work_max` attempts to linearize a call. If
-    /// there is no linearization, further searches locate the first offending response.
+    /// Searches for a linearization. If there is none, further searches locate the first offending response.
+    /// Each search makes at most `work_max` attempts to linearize a call.
     pub fn check(&self, work_max: u64) -> Verdict {
         match self.is_linearizable(self.events.len(), work_max) {
             None => return Verdict::Undecided,
@@ -165,7 +166,7 @@ struct Search<'a, M: Model> {
     history: &'a History<M>,
     /// The invocations and responses of the calls that complete within the prefix.
     events: Vec<Event>,
-    /// The pending calls, each with the number of `events` before its invocation.
+    /// The pending calls, each with the number of entries in `events` that precede its invocation.
     pending: Vec<(usize, CallId)>,
     /// Whether [`Model::forgets_the_past`] holds for all pending calls.
     all_forget: bool,
@@ -177,7 +178,7 @@ struct Search<'a, M: Model> {
     linearized: Vec<bool>,
     /// The pending calls that are linearized, in ascending order.
     linearized_pending: Vec<CallId>,
-    /// The index of the first of `events` whose call is not linearized yet.
+    /// The index of the first entry in `events` whose call is not linearized yet.
     first: usize,
     state: M::State,
     /// The state before the most recently linearized call, if that call is a pending one.
@@ -300,9 +301,10 @@ impl<'a, M: Model> Search<'a, M> {
         pending.filter(|call| !self.linearized[call.0] && self.may_help(*call, &next)).collect()
     }
 
-    /// Whether a pending call makes one of the calls in `next` legal, or changes that call's resulting state.
-    /// If not, the pending call can be linearized later or never. That reasoning fails if pending calls can
-    /// affect each other, so in that case this returns true for every pending call that changes the state.
+    /// Whether linearizing `pending` now makes one of the calls in `next` legal, or changes that call's
+    /// resulting state. If not, `pending` can be linearized later or never. That reasoning fails if pending
+    /// calls can affect each other (`all_forget` is false). In that case this returns true for every pending
+    /// call that changes the state.
     fn may_help(&self, pending: CallId, next: &[CallId]) -> bool {
         let Some(state) = self.step(&self.state, pending).filter(|state| *state != self.state) else {
             return false;
@@ -318,9 +320,9 @@ impl<'a, M: Model> Search<'a, M> {
     fn linearize(&mut self, call: CallId) -> Option<Undo<M::State>> {
         let state = self.step(&self.state, call)?;
         let is_completed = self.completed[call.0];
-        // Prune two cases: this call is pending and changes nothing, or the previous call was pending and
-        // this call leads to the same state without it. This bounds the number of positions to try for a
-        // pending call, which could have taken effect at any time.
+        // Prune two cases. (1) This call is pending and changes nothing. (2) The previous call was pending,
+        // and this call would lead to the same state if that one were left out. A pending call could have
+        // taken effect at any time, and pruning bounds the number of positions to try for it.
         if !is_completed && state == self.state {
             return None;
         }

@@ -24,7 +24,7 @@ pub struct Network<N, P> {
     delay: Delay,
     deadline: fn(&N) -> Option<Time>,
     hosts: Vec<Host<N>>,
-    /// The packets with their senders and receivers, by arrival time and sequence number.
+    /// The packets in flight with their senders and receivers, keyed by arrival time and sequence number.
     packets: BTreeMap<(Time, u64), (usize, usize, P)>,
     sequence: u64,
     timers: BTreeSet<(Time, usize)>,
@@ -90,7 +90,8 @@ impl<N, P> Network<N, P> {
         self.hosts[number].paused_until > self.now
     }
 
-    /// Drops all packets between the nodes that `side` selects and the others, until [`Network::heal`].
+    /// Drops all packets between the nodes for which `side` returns true and the remaining nodes, until
+    /// [`Network::heal`] is called.
     pub fn partition(&mut self, side: impl Fn(usize) -> bool) {
         self.hosts.iter_mut().enumerate().for_each(|(number, host)| host.side = side(number));
     }
@@ -115,7 +116,7 @@ impl<N, P> Network<N, P> {
         self.get(number).expect("the node is running")
     }
 
-    /// A running node. Its deadline is read again before the next event.
+    /// A running node. The network re-reads the node's deadline before the next event.
     pub fn node_mut(&mut self, number: usize) -> &mut N {
         self.touch(number).node.as_mut().expect("the node is running")
     }
@@ -166,7 +167,7 @@ impl<N, P> Network<N, P> {
         }
     }
 
-    /// The packets in flight, by arrival time.
+    /// The packets in flight, in order of arrival.
     pub fn in_flight(&self) -> impl Iterator<Item = &P> {
         self.packets.values().map(|(_, _, packet)| packet)
     }

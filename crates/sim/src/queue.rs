@@ -1,10 +1,10 @@
 //! The event queue. Events are ordered by time, and events with equal times are ordered FIFO.
 //!
-//! Simulated time never runs backwards, so the queue is a radix heap (Ahuja, Mehlhorn, Orlin and Tarjan,
+//! Simulated time never runs backwards, so the queue can be a radix heap (Ahuja, Mehlhorn, Orlin and Tarjan,
 //! "Faster Algorithms for the Shortest Path Problem", 1990). An entry's bucket is the highest bit in which
 //! its time differs from the time of the last entry popped. An entry only ever moves to a lower bucket. It
 //! moves at most 64 times, and usually just a few times. Each move reads memory sequentially. Unlike a binary
-//! heap, this keeps entries with equal times in order.
+//! heap, a radix heap keeps entries with equal times in order.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 

@@ -78,9 +78,9 @@ pub enum Fault {
     /// Torn writes: a crash keeps part of the unsynced data.
     Torn,
     /// A disk is corrupted, or replaced with an empty one, while its server is down. Only for services that
-    /// implement their own log.
+    /// run a log protocol such as Raft themselves, instead of using a log that the world provides.
     Damage,
-    /// A disk fails until its server restarts. Only for services that implement their own log.
+    /// A disk fails until its server restarts. Applies to the same services as `Damage`.
     DiskError,
     /// Each server's clock runs at its own rate.
     Drift,
@@ -105,7 +105,7 @@ pub struct Plan {
     pub carrier: Carrier,
     /// How a peer's failure is detected.
     pub failure_model: FailureModel,
-    /// Whether each message is round-tripped through its wire encoding.
+    /// Whether each message is encoded to its wire format and decoded again before delivery.
     pub wire: bool,
 }
 

@@ -16,7 +16,8 @@ pub struct Shrunk {
     pub runs: u32,
 }
 
-/// The maximum number of runs per search. The last runs are short, but the first can be long.
+/// The maximum number of runs per search. Runs get shorter as the plan shrinks, but the first ones can be
+/// long.
 const RUNS_MAX: u32 = 300;
 
 /// Shrinks `plan`, which ended in `violation`. Each smaller plan that passes `valid` is executed with `run`,

@@ -7,7 +7,7 @@
 //!
 //! Scenarios create their own worlds and are unaware of stepping. Thread-local variables therefore pass the
 //! edits to the world and return its recording. Only `World`, which runs bare agents, reads these variables,
-//! so simulations of whole servers (`sim::servers`) cannot be edited.
+//! so simulations that include the server code (`sim::servers`) cannot be edited.
 
 #![expect(missing_docs, reason = "not in the supported interface")]
 
@@ -19,14 +19,15 @@ use ovid_trace::Event;
 
 use crate::{Outcome, Plan, Scenario, run_safely};
 
-/// After this many events, only the ordinary trace is recorded. The viewer does not show more.
+/// After this many events, no more stepping data is recorded, only the ordinary trace. The viewer shows no
+/// more events than this.
 pub const EVENTS_MAX: usize = 20_000;
 
 /// A user's change to the delivery of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
-    /// The message is lost. Links are reliable while they are up, so on a link this breaks the link when the
-    /// message would have arrived, which also loses everything else in flight on it.
+    /// The message is lost. A link is reliable while it is up, so dropping a message on a link breaks the
+    /// link at the time when the message would have arrived. Everything else in flight on it is lost too.
     Drop,
     /// The message is delayed by this much. On a link, later messages queue behind it.
     Delay(Duration),
@@ -43,9 +44,10 @@ pub(crate) type VisibleState = Vec<(&'static str, String)>;
 #[derive(Debug)]
 pub struct SteppedRun {
     pub outcome: Outcome,
-    /// The trace. Inputs that ordinary traces omit, such as timeouts, appear as notes if they had any effect.
+    /// The trace. It also includes, as notes, the inputs that ordinary traces omit, such as timeouts,
+    /// provided that they had an effect.
     pub events: Vec<Event>,
-    /// The data for stepping, or `None` if the scenario simulates whole servers instead of a `World`.
+    /// The data for stepping, or `None` if the scenario simulates the server code instead of using a `World`.
     pub steps: Option<Steps>,
 }
 

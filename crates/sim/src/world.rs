@@ -136,8 +136,8 @@ pub struct BrokenRule {
     pub what: String,
 }
 
-/// The virtual server of one agent. With many agents, each access is a cache miss, so the fields that every
-/// event reads come first and share a cache line.
+/// The virtual server of one agent. With many agents, each access to a node is a cache miss, so the fields
+/// that every event reads come first and share a cache line.
 #[derive(Debug)]
 #[repr(C, align(64))]
 struct Node<A> {
@@ -304,10 +304,11 @@ impl<A: Agent> World<A> {
         std::mem::take(&mut self.happened)
     }
 
-    /// The first violation of the host contract by any agent. Examples:
+    /// The first violation, by any agent, of its contract with the host. Examples:
     /// - A message does not survive encoding and decoding.
     /// - A deadline never advances.
-    /// - An agent sends lines of a lab's text protocol, which only simulations of whole servers support.
+    /// - An agent sends lines of a lab's text protocol, which needs the server code that a `World` leaves
+    ///   out.
     pub fn wrong(&self) -> Option<&BrokenRule> {
         self.wrong.as_ref()
     }

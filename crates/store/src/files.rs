@@ -53,8 +53,9 @@ pub struct Folder {
     _lock: Option<Arc<LockedFile>>,
 }
 
-/// A file whose `flock` is released when it is dropped. Closing it is not enough: a child process that
-/// another thread is spawning has a copy of the descriptor, and with it the lock, until it calls `exec`.
+/// A file whose `flock` is explicitly released on drop. Closing the file would not be enough: if another
+/// thread is spawning a child process, the child holds a copy of the descriptor, and so the lock, until it
+/// calls `exec`.
 #[derive(Debug)]
 pub(super) struct LockedFile(pub(super) File);
 

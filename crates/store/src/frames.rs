@@ -1,5 +1,5 @@
 //! Reads a file's items sequentially, keeping only part of the file in memory. Items are separated by zero
-//! bytes, the delimiters, and are encoded so that they contain no zeros themselves (byte stuffing).
+//! bytes, called delimiters. Byte stuffing ensures that the items themselves contain no zeros.
 
 use std::io;
 
@@ -45,7 +45,7 @@ impl Frames {
         }
     }
 
-    /// Skips delimiters in large blocks, because they make up most of a preallocated file.
+    /// Skips delimiters in large blocks, because most of a preallocated file consists of them.
     fn skip_delimiters(&mut self) {
         const DELIMITERS: [u8; 1024] = [DELIMITER; 1024];
         while self.bytes[self.done..].starts_with(&DELIMITERS) {

@@ -14,11 +14,11 @@ use super::record::{Scan, scan};
 
 impl LogStore {
     /// Opens the store like [`LogStore::open`], first importing the legacy log at `former` if there is one.
-    /// The legacy log's records become the store's first entries, and `.taken` is appended to its file name.
-    /// The import is crash-safe: if it is interrupted, the next call resumes it.
+    /// The legacy log's records become the store's first entries, and `.taken` is appended to the legacy
+    /// file's name. The import is crash-safe: if it is interrupted, the next call resumes it.
     ///
-    /// Fails if the file is damaged, or if the store already holds different records, because there is no way
-    /// to tell which of the two is right.
+    /// Fails if the legacy file is damaged. Also fails if the store already holds different records, because
+    /// there is no way to tell which version is right.
     pub fn open_importing_old_log(path: &Path, former: &Path) -> Result<Opened, StoreError> {
         let Some(former) = OldLog::open(former)? else { return Self::open(path) };
         let Opened { mut store, recovered, .. } = Self::open(path)?;

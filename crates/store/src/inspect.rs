@@ -18,9 +18,9 @@ pub struct Inspection {
     /// Whether a server is using the store. If so, the log may end in the middle of a write, and the snapshot
     /// is not read.
     pub in_use: bool,
-    /// The first entry of the log.
+    /// The index of the first entry in the log.
     pub first: u64,
-    /// The last entry, or `first - 1` if the log is empty.
+    /// The index of the last entry, or `first - 1` if the log is empty.
     pub last: u64,
     /// The terms of the entries.
     pub terms: Vec<TermRun>,
@@ -30,13 +30,13 @@ pub struct Inspection {
     pub installs: u64,
     /// The hard state: Raft's term and vote.
     pub state: StateView,
-    /// The rows (key-value pairs) of the snapshot, or `None` if they are absent, damaged or in use.
+    /// The rows of the snapshot, or `None` if they are absent, damaged or in use.
     pub rows: Option<RowsView>,
     /// The size of a torn write at the end of the log. This is not damage, and the next start truncates it.
     pub torn_bytes: u64,
     /// The inclusive index ranges of lost entries.
     pub damaged: Vec<(u64, u64)>,
-    /// Whether further entries may have been lost, whose indexes are unknown.
+    /// Whether further entries, with unknown indexes, may have been lost.
     pub suspect: bool,
     /// A description of each fault, with its location.
     pub faults: Vec<String>,
@@ -45,7 +45,7 @@ pub struct Inspection {
 /// Consecutive entries of one term.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct TermRun {
-    /// The first entry.
+    /// The index of the first entry.
     pub from: u64,
     /// The term.
     pub term: u64,
@@ -56,9 +56,9 @@ pub struct TermRun {
 pub struct SegmentView {
     /// The name of its file.
     pub file: String,
-    /// The segment's first live entry, or `None` if it has none.
+    /// The index of the segment's first entry that is still part of the log, or `None` if it has none.
     pub first: Option<u64>,
-    /// The segment's last live entry.
+    /// The index of the last such entry.
     pub last: Option<u64>,
     /// The number of bytes written.
     pub used_bytes: u64,
@@ -94,7 +94,7 @@ pub enum SlotView {
 /// A summary of a store's snapshot rows.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct RowsView {
-    /// The last entry that the rows cover.
+    /// The index of the last entry that has been applied to the rows.
     pub applied: u64,
     /// The term of that entry.
     pub term: u64,

@@ -131,8 +131,8 @@ pub(super) fn decode<'a>(stuffed: &[u8], plain: &'a mut Vec<u8>) -> Decoded<'a> 
     if body.is_none() {
         let is_truncated =
             head.length <= RECORD_BYTES_MAX + HEADER_FIELDS_BYTES && payload.len() < head.length;
-        // If the payload ends with a maximum-length COBS group (see `stuffing`), it is complete even before
-        // the final code byte is written.
+        // If the payload ends with a maximum-length COBS group (see `stuffing`), the payload is complete even
+        // before the final code byte is written.
         let at_trailer = payload.len() == head.length && (whole || head.matches(plain));
         // If only the trailer's first byte was written, it looks like a code byte with no data after it. A
         // corrupted code byte would be followed by data.

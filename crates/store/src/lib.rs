@@ -20,12 +20,12 @@
 //!   acknowledged as durable.
 //! - A corrupted record is never returned. It is reported with its location and left in the file for
 //!   inspection. The records before and after it remain readable.
-//! - Truncated entries never reappear. A truncation is written to the log as a marker, and everything in the
-//!   log has sequence numbers, so a lost marker is detected.
+//! - Truncated entries never reappear. A truncation is written to the log as a marker, and every item in the
+//!   log has a sequence number, so a lost marker is detected.
 //! - Reading arbitrary bytes never panics.
 //!
 //! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,
-//! no later item reveals the gap.
+//! no later sequence number reveals the gap.
 
 mod copy_on_write;
 mod deprecated;

@@ -4,8 +4,8 @@
 //! **Crash consistency.** Entries are made durable before the rows that result from them are written. When a
 //! snapshot from another server is installed, it is made durable first, and then the log is reset to continue
 //! after it. The rows and the log each count the installed snapshots, so recovery detects a crash between
-//! those two steps and completes the reset. The hard state is durable in the log before it is copied to the
-//! slots, two backup copies in a separate file.
+//! those two steps and completes the reset. The hard state is made durable in the log before it is copied to
+//! the *slots*, which are two backup copies in a separate file.
 //!
 //! **Data loss** is summarized in the last element of `Opened::faults`, together with the remedy: recovery
 //! from other servers or from a backup. If the rows are unreadable, no data is lost as long as the log still
@@ -39,7 +39,8 @@ pub struct LogStore<F: Files = Folder> {
     slots_due: bool,
     /// The first error. After an error, the contents of the disk are unknown.
     failed: Option<String>,
-    /// The first entry that a backup still needs, and the maximum number of bytes to retain for it.
+    /// The first entry that a backup still needs, and the maximum number of log bytes to retain for that
+    /// backup.
     held: Option<(Index, u64)>,
 }
 
@@ -56,8 +57,8 @@ pub struct Opened<F: Files = Folder> {
 }
 
 impl LogStore {
-    /// Opens the store in this folder, creating it and its parents if needed. Only one process at a time can
-    /// have it open. Damage is reported and left as it is.
+    /// Opens the store in the folder `path`, creating the folder and its parents if needed. Only one process
+    /// at a time can have the store open. Damage is reported but not repaired.
     pub fn open(path: &Path) -> Result<Opened, StoreError> {
         Self::open_in(Folder::open(path)?, path, SIZES)
     }
@@ -104,16 +105,16 @@ impl<F: Files> LogStore<F> {
         let (version, state) = (version, state.to_vec());
         let log_is_behind = newest.as_ref().is_some_and(|(slot, _)| *slot > version);
         let missed = self.log.is_unsure();
-        // Each state is written to the log before the slots. So if the slots hold a newer state, although no
-        // gap was found in the log, the log has lost its tail.
+        // Each state is written to the log before the slots. So if the slots hold a newer state than the log,
+        // and the log has no gap (`missed`), the log has lost its tail.
         let end_lost = log_is_behind && !missed || new && newest.is_some();
         if end_lost {
             faults.push("the end of the log is missing: the state file is newer than the log".to_owned());
         }
         let unsure = missed || torn || end_lost;
         let lost = unsure && !all_intact;
-        // If the log has a gap but the slots hold nothing newer, the slots cannot account for the lost item.
-        // It was either a state that had not reached the slots yet, or another kind of item.
+        // If the log has a gap but the slots hold nothing newer, the lost item is unknown. It was either a
+        // state that had not reached the slots yet, or another kind of item.
         if end_lost || missed && !log_is_behind {
             self.log.mark_suspect()?;
         }
@@ -168,7 +169,7 @@ impl<F: Files> LogStore<F> {
         let rows_end = progress.applied.index;
         if progress.installs > self.log.installs() {
             // The process crashed between installing a snapshot and restarting the log, or the log has lost
-            // even more.
+            // the record of that restart.
             let suspect = log_damaged || self.log.is_suspect();
             self.log.restart(Index(rows_end.0 + 1), progress.installs, suspect)?;
         } else if self.log.map().next() <= rows_end {
@@ -178,7 +179,7 @@ impl<F: Files> LogStore<F> {
         }
         let covered = self.log.map().damaged().iter().take_while(|(first, _)| *first <= rows_end).last();
         if let Some(&(_, last)) = covered {
-            // The damaged entries are not needed, because the rows cover them.
+            // The damaged entries are not needed, because they have already been applied to the rows.
             self.log.forget_before(Index(last.0.min(rows_end.0) + 1));
         }
         let first = self.log.map().first();
@@ -219,8 +220,8 @@ impl<F: Files> LogStore<F> {
             lost.push(format!("the rows produced by {}", range(applied.index.0 + 1, first.0 - 1)));
         }
         lost.extend(damaged.iter().map(|(first, last)| range(first.0, last.0)));
-        // Nothing can restore the lost entries of an unreplicated log, so it stays marked as suspect
-        // (possibly missing entries) forever. The mark alone is therefore reported only for a replicated log.
+        // A suspect log is one that may be missing entries. An unreplicated log cannot get them back, so it
+        // stays suspect forever. For such a log, report the suspicion only if this recovery found damage.
         if lost.is_empty() && (*state_lost || *suspect && (is_replicated || log_damaged)) {
             lost.push("possibly data that cannot be identified".to_owned());
         }
@@ -258,8 +259,8 @@ impl<F: Files> LogStore<F> {
         Ok(self.last)
     }
 
-    /// Executes a read, which sees all earlier writes. Returns `None` for a request that has no response
-    /// (`Read::EndRows`), or that asks for a snapshot chunk out of order.
+    /// Executes a read, which sees all earlier writes. Returns `None` for `Read::EndRows`, which has no
+    /// response, and for a request that asks for a snapshot chunk out of order.
     pub fn read(&mut self, read: &Read) -> Result<Option<Found>, StoreError> {
         self.check_not_failed()?;
         let found = read_from(&mut self.log, &mut self.rows, read).map_err(|error| error.at(&self.path));

@@ -122,7 +122,8 @@ pub fn scan(bytes: &[u8]) -> Scan {
 /// The state of a scan in progress.
 struct Scanner {
     scan: Scan,
-    /// The unreadable bytes since the last intact record, and the apparent number of records in them.
+    /// The unreadable bytes since the last intact record, and the number of records that they appear to
+    /// contain.
     run: Option<(Damage, u64)>,
 }
 
@@ -158,7 +159,8 @@ impl Scanner {
         }
     }
 
-    /// Ends the current run of unreadable bytes, and returns the apparent number of records in it.
+    /// Ends the current run of unreadable bytes, and returns the number of records that it appears to
+    /// contain.
     fn end_run(&mut self) -> u64 {
         let Some((damage, frames)) = self.run.take() else { return 0 };
         self.scan.damaged.push(damage);

@@ -6,13 +6,13 @@
 //! items, and that the next index has grown by `grown` between them:
 //! - If `lost` equals `grown`, each lost item was an entry, and its index is known.
 //! - If one item is lost and the index is unchanged, that item was a hard state (Raft's term and vote). If
-//!   the index has decreased, it was a truncation.
+//!   one item is lost and the index has decreased, it was a truncation.
 //! - Otherwise, the lost items may have been a truncation followed by up to `lost - 1` new entries. The last
 //!   `lost - 1` entries before the next index may therefore have been replaced, so they count as lost too.
 //!   Earlier entries cannot have changed.
 //!
-//! Only damage at the end of the log, with no intact item after it, cannot be resolved. The log is then
-//! marked as suspect, which means that entries with unknown indexes may have been lost.
+//! This computation fails only for damage at the end of the log, which has no intact item after it. The log
+//! is then marked as suspect, which means that entries with unknown indexes may have been lost.
 
 use std::fmt;
 
@@ -41,10 +41,10 @@ pub(super) enum FaultKind {
     Unreadable,
     /// An intact item that does not belong at this location.
     OutOfPlace,
-    /// The number of segments that are missing before this one.
+    /// This many segments are missing before this one.
     SegmentsMissing(u64),
-    /// The number of items that are missing before this one, and the inclusive range of entries among them,
-    /// if any.
+    /// This many items are missing before this one. The second field is the inclusive index range of the
+    /// entries among them, if any.
     ItemsMissing(u64, Option<(Index, Index)>),
 }
 
@@ -107,7 +107,7 @@ pub(super) struct Replay {
     segment: u64,
     /// Whether the expected sequence number is known.
     counting: bool,
-    /// Whether the current segment has had no intact item yet.
+    /// Whether no intact item of the current segment has been read yet.
     header_due: bool,
     /// The number of segment headers lost since the last intact item.
     headers_lost: u64,
@@ -286,8 +286,8 @@ impl Replay {
                 entries = Some((doubtful, Index(next.0 - 1)));
                 self.map.damage(doubtful, Index(next.0 - 1));
             }
-            // More entries than items are missing. That is possible only if a snapshot was installed within
-            // the gap, which reset the log to an unknown index.
+            // If more entries than items are missing, a snapshot must have been installed within the gap,
+            // which reset the log to an unknown index.
             self.suspect |= next.0 > before.0 + lost;
         }
         self.map.require_point();

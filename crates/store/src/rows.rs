@@ -1,9 +1,9 @@
-//! The snapshot of a log: key-value pairs, called rows, and the index of the last entry that they cover. It
-//! is stored in a single-file `redb` database, which is created on first use.
+//! The snapshot of a log: key-value pairs, called rows, and the index of the last entry applied to them. The
+//! snapshot is stored in a single-file `redb` database, which is created on first use.
 //!
-//! The rows and their index are updated in one transaction. The chunks of a snapshot from another server are
+//! The rows and that index are updated in one transaction. The chunks of a snapshot from another server are
 //! staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its own
-//! checksum, because `redb` verifies its checksums only after a crash.
+//! checksum, because `redb` verifies its own checksums only after a crash.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -187,8 +187,8 @@ impl<F: Files> Rows<F> {
         .map_err(file_error("read"))
     }
 
-    /// Returns the next chunk of the rows as they were when chunk 0 was read. Returns `None` if `part` is not
-    /// the next chunk.
+    /// Returns chunk number `part` of the rows. All chunks show the rows as they were when chunk 0 was read.
+    /// Returns `None` if `part` is not the next chunk.
     pub(super) fn read(
         &mut self,
         token: u64,
@@ -249,7 +249,7 @@ impl<F: Files> Rows<F> {
 }
 
 impl RowReader {
-    /// Returns the next rows, limited to `bytes_max` bytes but at least one row if any are left.
+    /// Returns the next rows, up to `bytes_max` bytes. Returns at least one row if any are left.
     fn next(&mut self, bytes_max: usize) -> io::Result<Vec<Row>> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -348,8 +348,8 @@ fn create_database(backend: impl StorageBackend, progress: &Progress) -> io::Res
 
 fn open_database(backend: impl StorageBackend) -> io::Result<(Database, Progress)> {
     let bytes = backend.len()?;
-    // `redb` calls this periodically during a full repair scan. Such a scan is needed if the process crashed
-    // while it was using an older `redb` version, or before its first write with this version.
+    // `redb` calls this periodically during a full repair scan. Such a scan is needed after a crash if the
+    // last write to the database was not made by this version of `redb`.
     let report_progress = move |repair: &mut RepairSession| {
         if bytes >= LARGE_FILE_BYTES {
             let done = repair.progress() * 100.0;

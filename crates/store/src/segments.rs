@@ -60,7 +60,7 @@ struct Segment<H> {
     blocks_written: u64,
 }
 
-/// The findings from opening a log.
+/// What was found while opening a log.
 #[derive(Debug, Default)]
 pub(super) struct OpenReport {
     /// Whether the log did not exist before.
@@ -204,8 +204,8 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Durably discards the whole log after a snapshot. The log continues at index `next`, and its install
-    /// count becomes `installs`.
+    /// Durably discards the whole log after a snapshot has been installed. The log continues at index `next`,
+    /// and its count of installed snapshots becomes `installs`.
     pub(super) fn restart(&mut self, next: Index, installs: u64, suspect: bool) -> Result<(), FileError> {
         self.write_out()?;
         self.map.restart(next);
@@ -263,8 +263,8 @@ impl<F: Files> Segments<F> {
         Ok(())
     }
 
-    /// Reads consecutive entries in `from..=upto`, limited to `bytes_max` bytes but at least one entry if it
-    /// exists.
+    /// Reads consecutive entries in `from..=upto`, up to `bytes_max` bytes. Returns at least one entry if
+    /// `from` is readable.
     pub(super) fn read(
         &mut self,
         from: Index,
@@ -372,9 +372,9 @@ impl<F: Files> Segments<F> {
         let last = self.all.back_mut().expect("an open log has a segment");
         let end = last.used + self.buffer.len() as u64;
         if end > last.blocks_written {
-            // The first write to a block also updates file system metadata, which slows the sync. So write
-            // zeros far ahead, which makes the following syncs fast. A large write skips this, because the
-            // zeros would only make it larger.
+            // The first write to a block also updates file system metadata, which slows the sync. So fill the
+            // blocks far ahead with zeros now, which makes the following syncs fast. A large write skips
+            // this, because the zeros would only make it larger.
             let short = (self.buffer.len() as u64) < ZERO_AHEAD_BYTES / 8;
             let ahead = if short { ZERO_AHEAD_BYTES.min(last.len / 4) } else { 0 };
             last.blocks_written = (end + ahead).min(last.len);
@@ -485,7 +485,7 @@ fn file_error(doing: &'static str, name: &str) -> impl FnOnce(io::Error) -> File
 }
 
 const SUFFIX: &str = ".segment";
-/// The hard state's version before any state has been written.
+/// The hard state's version while no state has been written yet.
 pub(super) const NO_STATE: u64 = 1;
 /// The temporary name of a segment that is being created.
 const UNFINISHED: &str = "unfinished";

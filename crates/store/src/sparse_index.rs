@@ -1,6 +1,6 @@
 //! A sparse index from log entries to their locations in the segments. It stores the locations of only some
-//! entries, called index points, and the others are found by scanning forward. There is a point at regular
-//! byte intervals, and wherever scanning forward from the previous point would give the wrong result.
+//! entries, called index points, and the others are found by scanning forward. Points are placed at regular
+//! byte intervals, and also wherever scanning forward from the previous point would give the wrong result.
 
 use std::collections::VecDeque;
 
@@ -61,7 +61,8 @@ impl SparseIndex {
         self.next
     }
 
-    /// Returns the first index of each term, starting with the log's first entry.
+    /// Returns the index at which each term begins. The first term is listed as beginning at the log's first
+    /// entry.
     pub(super) fn terms(&self) -> Vec<(Index, Term)> {
         let before = self.terms.partition_point(|&(index, _)| index <= self.first).saturating_sub(1);
         let within = self.terms.iter().skip(before).filter(|_| self.first < self.next);
@@ -159,7 +160,8 @@ impl SparseIndex {
         });
     }
 
-    /// Returns the first entry in `segment` or a later segment, or the next index if there is none.
+    /// Returns the index of the first entry in `segment` or a later segment. If there is none, returns the
+    /// log's next index.
     pub(super) fn first_from(&self, segment: u64) -> Index {
         let point = self.points.partition_point(|point| point.location.segment < segment);
         self.points.get(point).map_or(self.next, |point| point.index)

@@ -13,7 +13,7 @@ use super::log_store::read_from;
 use super::rows::{self, Rows};
 use super::segments::{NO_STATE, Segments};
 
-/// A store that is open for reading. No server can open it in the meantime.
+/// A store that is open for reading. While it is open, no server can open the same store.
 #[derive(Debug)]
 pub struct StoppedStore {
     path: PathBuf,

@@ -5,8 +5,8 @@
 //!
 //! Source: Cheshire and Baker, "Consistent Overhead Byte Stuffing" (SIGCOMM 1997). Each run of non-zero bytes
 //! is encoded as one or more length-prefixed groups. Unlike in that paper, a run always ends with a group
-//! that is shorter than the maximum, even if that group has to be empty. This lets a reader detect a missing
-//! end.
+//! that is shorter than the maximum, even if that group has to be empty. This lets a reader detect a
+//! truncated run.
 
 use memchr::memchr;
 

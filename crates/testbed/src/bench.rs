@@ -1,11 +1,11 @@
-//! Black-box benchmarks of grids (sets of running servers): the load generator, the baselines and the result
-//! tables.
+//! Black-box benchmarks of running grids: the load generator, the baselines and the result tables.
 //!
 //! The benchmarks rely only on the interface that the chat room lab specifies, in which a test driver, the
-//! *master*, sends commands to each server's master port. They start each server in its own process group,
-//! and kill every group on every exit path. Our servers, the two baselines (the [`bare`] and the [`naive`]
-//! grid) and any other implementation are therefore measured in the same way. Their runs are interleaved,
-//! because on a shared machine only the ratio between two systems' results is meaningful.
+//! *master*, sends commands to each server's master port. Our servers, the two baselines (the [`bare`] and
+//! the [`naive`] grid) and any other implementation are therefore measured in the same way. The runs of
+//! different systems are interleaved, because on a shared machine only the ratio between two systems' results
+//! is meaningful. Each server is started in its own process group, and every group is killed on every exit
+//! path.
 //!
 //! This module never uses the server's internals: it measures what users see.
 
@@ -82,7 +82,8 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// The systems in the order for one repeat. The order rotates, so that no system always runs first.
+    /// The systems, in the order in which they run in the given repeat. The order rotates, so that no system
+    /// always runs first.
     fn turn(&self, repeat: usize) -> impl Iterator<Item = (usize, &System)> {
         let count = self.systems.len();
         (0..count).map(move |place| (place + repeat) % count).map(|index| (index, &self.systems[index]))

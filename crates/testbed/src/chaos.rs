@@ -49,7 +49,7 @@ pub struct Options {
 /// event.
 pub type Progress<'a> = dyn Fn(Duration, &str) + Sync + 'a;
 
-/// The address of the control port of the box (server process) whose own address is `on`.
+/// The address of the control port of the box whose own address is `on`.
 pub fn control_of(on: SocketAddr) -> SocketAddr {
     SocketAddr::new(on.ip(), on.port() + CONTROL_PORT_ABOVE)
 }

@@ -1,4 +1,4 @@
-//! Deterministic simulation of whole servers, and the chat room's scenarios.
+//! Deterministic simulation of entire servers, including their links, and the chat room's scenarios.
 
 pub mod chatroom;
 pub mod layout;

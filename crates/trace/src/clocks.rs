@@ -14,16 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Messages, Trace};
 
-/// A sparse vector clock: for each server, the number of its events that an event knows of. Keys are indexes
-/// into [`Trace::servers`].
+/// A sparse vector clock: for each server, how many of its events are in the causal past of a given event.
+/// Keys are indexes into [`Trace::servers`].
 pub type Vector = BTreeMap<usize, u32>;
 
 /// The logical clocks of a trace. Events are identified by their index in [`Trace::events`], and servers by
 /// their index in [`Trace::servers`].
 #[derive(Clone, Debug)]
 pub struct Clocks {
-    /// Each event's server and its position on that server, starting at 1. `None` for network events (drops,
-    /// partitions and heals), which belong to no server.
+    /// For each event, its server and its 1-based position among that server's events. `None` for network
+    /// events (drops, partitions and heals), which belong to no server.
     positions: Vec<Option<Position>>,
     /// The events of each server, in order.
     timelines: Vec<Vec<usize>>,
@@ -69,8 +69,8 @@ impl Clocks {
         self.positions[event].map(|position| position.server)
     }
 
-    /// An event's position on its server, starting at 1. This is the server's own entry in the event's vector
-    /// clock. `None` for a network event.
+    /// An event's 1-based position among its server's events. This is the server's own entry in the event's
+    /// vector clock. `None` for a network event.
     pub fn number_of(&self, event: usize) -> Option<u32> {
         self.positions[event].map(|position| position.number)
     }
@@ -132,7 +132,7 @@ impl Clocks {
         past
     }
 
-    /// The indexes of all events that `event` happened before, in ascending order.
+    /// The indexes of all events in the causal future of `event`, in ascending order.
     pub fn future(&self, event: usize) -> Vec<usize> {
         // For each server, the position of its first event in the causal future.
         let mut reached = Vector::new();

@@ -25,8 +25,8 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum What {
-    /// The first event in the trace of a real server: the wall-clock time at which its clock started. It
-    /// allows the traces of several processes to be merged.
+    /// The first event in the trace of a real server. It records the wall-clock time at which `at_ns` was 0,
+    /// so that the traces of several processes can be merged.
     Origin {
         /// Nanoseconds since the Unix epoch.
         unix_ns: u64,
@@ -45,7 +45,7 @@ pub enum What {
     Up {
         /// The server at the other end.
         peer: String,
-        /// Identifies the link, with the same name at both ends.
+        /// The link's name, which is the same at both ends.
         link: String,
     },
     /// A link went down.

@@ -28,12 +28,13 @@ pub struct Oddity {
 /// The kinds of inconsistencies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Odd {
-    /// The message was received before it was sent, which means that the two servers' clocks are skewed.
+    /// The receive has an earlier timestamp than its send, which means that the two servers' clocks are
+    /// skewed.
     ClocksApart {
         /// How much earlier the receive is than the send, in nanoseconds. This is a lower bound on the skew.
         by_ns: u64,
     },
-    /// The sender has a trace, but it does not contain the send.
+    /// The sender's trace exists but does not contain the matching send.
     NeverSent {
         /// The server that the receive names as its sender.
         from: String,

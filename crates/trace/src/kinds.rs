@@ -1,6 +1,6 @@
-//! Fills in the kinds (message types) of received messages. Only the sending agent knows the kind of a frame
-//! that travels between servers, so the kind is copied from the send event to the receive event when the
-//! trace is read.
+//! Fills in the kinds (message types) of received messages. A frame between servers does not carry its kind,
+//! which only the sending agent knows. When the trace is read, the kind is therefore copied from the send
+//! event to the receive event.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -55,8 +55,8 @@ impl Messages {
         self.send_of[receive]
     }
 
-    /// The receives that match the event `send`. There is usually one, none if the message was lost or the
-    /// event is not a send, and several if the message was duplicated.
+    /// The receives that match the event `send`. There is usually exactly one. A duplicated message has
+    /// several. There are none if the message was lost or the event is not a send.
     pub fn receives_of(&self, send: usize) -> impl Iterator<Item = usize> {
         let first = self.deliveries.partition_point(|&(other, _)| other < send);
         self.deliveries[first..]

@@ -2,8 +2,8 @@
 
 use std::cmp::Ordering;
 
-/// Compares names part by part, numbers as numbers: `2` comes before `10`, `127.0.0.1:4002` before
-/// `127.0.0.1:4010`.
+/// Compares names in natural order, in which runs of digits compare numerically: `2` comes before `10`, and
+/// `127.0.0.1:4002` before `127.0.0.1:4010`.
 pub(super) fn natural_order(a: &str, b: &str) -> Ordering {
     let (mut left, mut right) = (a, b);
     while !left.is_empty() && !right.is_empty() {

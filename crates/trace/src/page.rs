@@ -88,7 +88,8 @@ fn as_script_text(json: &str) -> String {
     json.replace('<', "\\u003c")
 }
 
-/// The trace in columnar form for the scripts: one array per field, indexed by event. -1 means none.
+/// The trace in columnar form for the scripts: one array per field, indexed by event. The value -1 stands for
+/// an absent field.
 #[derive(Debug, Serialize)]
 struct Data<'a> {
     title: &'a str,
@@ -102,16 +103,16 @@ struct Data<'a> {
     server: Vec<i64>,
     #[serde(rename = "type")]
     type_: Vec<i64>,
-    /// The other server of a message or link.
+    /// The server at the other end of the event's message or link.
     peer: Vec<i64>,
     kind: Vec<i64>,
     link: Vec<i64>,
     text: Vec<String>,
     /// Message and partition ids. They are strings because JavaScript numbers cannot hold all 64 bits.
     id: Vec<String>,
-    /// For a receive: its send.
+    /// For a receive, the index of the matching send.
     cause: Vec<i64>,
-    /// For a send: the drop event with the reason for its loss.
+    /// For a send, the index of the drop event that says why the message was lost.
     dropped: Vec<i64>,
     lamport: Vec<u32>,
     /// All events, in causal order.

@@ -59,8 +59,8 @@ pub enum ReadError {
 }
 
 impl Trace {
-    /// Builds a trace from events. Each server's events must be in the order in which they happened. If a
-    /// server's time runs backwards, the event gets the timestamp of that server's previous event.
+    /// Builds a trace from events. Each server's events must be in the order in which they happened. An event
+    /// with an earlier timestamp than its server's previous event is given that previous timestamp.
     pub fn new(mut events: Vec<Event>) -> Self {
         let mut latest = Latest::default();
         for event in &mut events {
@@ -250,9 +250,9 @@ fn merge(mut sections: Vec<Section>) -> Result<(Vec<Event>, Vec<String>), ReadEr
     Ok((sections.into_iter().flat_map(|section| section.events).collect(), remarks))
 }
 
-/// Adds the crash events that killed processes could not record. If a trace ends without a stop or crash, and
-/// the server later restarted or its peers lost their links to it, a crash is added at the earliest of those
-/// times.
+/// Adds the crash events that killed processes could not record. If a server's trace ends without a stop or
+/// crash event, a crash is added at the time when a peer first lost its link to the server or the server
+/// restarted, whichever came first. If neither happened, nothing is added.
 fn add_missed_crashes(sections: &mut [Section]) -> Vec<String> {
     let mut remarks = Vec::new();
     for number in 0..sections.len() {

@@ -67,9 +67,9 @@ impl<'a, W: Write> Log<'a, W> {
     }
 }
 
-/// Formats an event as one line, since `.` in the regular expression does not match a newline. A word
-/// followed by text in braces would be parsed as a server and its clock, so the space between them is
-/// doubled. A browser displays two spaces as one.
+/// Formats an event's text so that `ShiViz` parses it correctly. The text must be one line, since `.` in the
+/// regular expression does not match a newline. If its first word is followed by `{`, it would be parsed as a
+/// server and a clock, so the space between them is doubled. A browser displays two spaces as one.
 fn text(what: &str) -> String {
     let line = printable(what, "");
     match line.split_once(' ') {
@@ -78,7 +78,7 @@ fn text(what: &str) -> String {
     }
 }
 
-/// A unique name without whitespace for each server, since whitespace ends the name in the log.
+/// A unique name for each server. It has no whitespace, which would end the name in the log.
 fn hosts(servers: &[String]) -> Vec<String> {
     let mut taken: BTreeMap<String, usize> = BTreeMap::new();
     let host = |name: &String| {

@@ -25,7 +25,7 @@ pub struct Stats {
     pub oddities: Vec<String>,
 }
 
-/// The counts of one server, or of one kind of message.
+/// The event counts for one server or one kind of message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Events of any type.

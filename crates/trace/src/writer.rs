@@ -20,14 +20,15 @@ pub struct Writer<W: Write> {
 #[derive(Debug)]
 enum State {
     Writing,
-    /// The limit was reached, or [`Writer::end_turn`] has returned the error.
+    /// Nothing more is written: either the size limit was reached, or a write failed and [`Writer::end_turn`]
+    /// has returned the error.
     Ended,
     Failed(io::Error),
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes a trace of at most about `bytes_max` bytes to `inner`. If the trace reaches the limit, its last
-    /// line says so.
+    /// Creates a writer that writes at most about `bytes_max` bytes to `inner`. If the trace reaches this
+    /// limit, its last line says so.
     pub fn new(inner: W, bytes_max: u64) -> Self {
         Self {
             inner,
@@ -56,9 +57,9 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Writes out all events so far. Call it at the end of each turn (iteration) of the event loop, before
-    /// the messages of that turn are sent. The trace then contains the send of every message that was
-    /// received, even if this process is killed next.
+    /// Flushes all buffered events. Call it at the end of each turn (iteration) of the event loop, before
+    /// that turn's messages are sent. Every message that a peer receives then has its send in the trace, even
+    /// if this process is killed immediately afterwards.
     pub fn end_turn(&mut self) -> io::Result<()> {
         self.write_out();
         match std::mem::replace(&mut self.state, State::Ended) {
@@ -104,7 +105,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// How many bytes are buffered before they are written in the middle of a turn.
+/// The buffer is flushed at this size, even in the middle of a turn.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]
@@ -115,7 +116,7 @@ mod tests {
         Event { at_ns, server: "0".into(), what: What::Note { text: "x".into() } }
     }
 
-    /// Accepts as many writes as its first field says, and then fails.
+    /// A writer that fails after a number of successful writes, given by its first field.
     struct FailingWriter(u32, Vec<u8>);
 
     impl Write for FailingWriter {

@@ -124,8 +124,8 @@ impl LogArgs {
         let peers = self.peer.iter().map(|&peer| Ok((peer, peer.engine(self.program(peer)?))));
         let peers = peers.collect::<anyhow::Result<Vec<(Peer, Engine)>>>()?;
         let Some(names) = &self.systems else {
-            // etcd and NATS store their records, so the baseline must do so too. `Engine::Rows` does, and
-            // comes first because the first engine is the baseline.
+            // The first engine is the baseline. It is `Engine::Rows`, which stores its records as etcd and
+            // NATS do.
             return Ok([Engine::Rows, Engine::Ours]
                 .into_iter()
                 .chain(peers.into_iter().map(|(_, engine)| engine))

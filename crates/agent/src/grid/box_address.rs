@@ -10,11 +10,11 @@ use thiserror::Error;
 use super::hosts;
 
 /// The address on which a box listens for other boxes. It also identifies the box. The address is canonical:
-/// an IPv4-mapped IPv6 address becomes the IPv4 address, and an IPv6 address has a single spelling. Of each
-/// pair of boxes, the one with the higher address dials.
+/// an IPv4-mapped IPv6 address becomes the IPv4 address, and an IPv6 address has a single spelling. In each
+/// pair of boxes, the one with the higher address opens the connection.
 ///
-/// The host may be given by name ([`BoxAddress::read`]). The IP address is then a placeholder ([`hosts`]),
-/// which is displayed as the name.
+/// The address may contain a host name ([`BoxAddress::read`]). The name is stored as a placeholder IP address
+/// ([`hosts`]), but is still displayed as the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BoxAddress {
     ip: IpAddr,
@@ -41,8 +41,8 @@ impl BoxAddress {
         Self { ip: address.ip().to_canonical(), port: address.port() }
     }
 
-    /// Parses `host:port`, where the host is an address or a name. Only user input may contain names; the
-    /// network protocol uses addresses.
+    /// Parses `host:port`, where the host is an IP address or a name. Use it only for user input, because the
+    /// network protocol does not allow names.
     pub fn read(text: &str) -> Result<Self, BoxAddressError> {
         match hosts::socket_of(text) {
             Some(address) if hosts::name_of(address.ip()).is_some() && address.port() != 0 => {

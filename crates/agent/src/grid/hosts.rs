@@ -86,7 +86,7 @@ fn ip_of(number: u64) -> IpAddr {
 }
 
 /// Whether `name` consists of dot-separated labels of letters, digits, `-` and `_`. The last label must not
-/// be numeric, because the name would then look like an incomplete IP address.
+/// be numeric, or the name would look like an incomplete IP address.
 fn is_name(name: &str) -> bool {
     let parts = || name.strip_suffix('.').unwrap_or(name).split('.');
     let fits = |part: &str| {

@@ -1,11 +1,11 @@
-//! Access control for HTTP ports. Agents run on a host, which is either a real server or the simulator. Both
-//! use this module, so the rules are the same.
+//! Access control for HTTP ports. Real servers and the simulator both use this module, so they enforce the
+//! same rules.
 //!
-//! **Cross-site requests.** Any page that a user has open can send requests to this port, using the user's
+//! **Cross-site requests.** Any page that a user has open can send requests to an HTTP port, using the user's
 //! network access and stored password (CSRF). So a request is rejected if the browser reports that it comes
-//! from another site, unless the user followed a link. On a loopback address, the `Host` header must also
-//! name this machine. Without that check, another site could point its own name at this address and count as
-//! the same origin (DNS rebinding).
+//! from another site, unless the user followed a link. If the request arrives at a loopback address, its
+//! `Host` header must also name this machine. Without that check, another site could point its own DNS name
+//! at the loopback address and count as the same origin (DNS rebinding).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,10 +46,10 @@ impl HttpAccess {
 }
 
 impl HttpSettings {
-    /// Authorizes a request that arrived at the local address `at`. The body is not needed. Returns the
-    /// user's name, if there is one. The error is the response to send to the client.
+    /// Authorizes a request that arrived at the local address `at`. The check does not read the body. Returns
+    /// the user's name, if there is one, or the error response to send to the client.
     ///
-    /// Hosts call this before they pass a request to an agent.
+    /// An agent's host calls this before it passes a request to the agent.
     pub fn admit(&self, request: &HttpRequest, at: SocketAddr) -> Result<Option<String>, HttpResponse> {
         let Self { access, .. } = self;
         if at.ip().to_canonical().is_loopback()
@@ -77,10 +77,10 @@ impl HttpSettings {
     }
 }
 
-/// Behaviour that all hosts share.
+/// Behaviour that real servers and the simulator share.
 impl HttpSettings {
-    /// Validates a request and converts it to the form that the agent receives. This is for hosts that have
-    /// the whole request up front. The error is the response to send to the client.
+    /// Validates a complete request, including its body, and converts it to the form that the agent receives.
+    /// On failure, returns the response to send to the client.
     #[cfg(feature = "full")]
     #[doc(hidden)]
     pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {

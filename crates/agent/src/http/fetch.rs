@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// An HTTP request that the host sends on the agent's behalf ([`Work::Fetch`](crate::Work::Fetch)). Redirects
+/// An HTTP request that an agent asks its host to send ([`Work::Fetch`](crate::Work::Fetch)). Redirects
 /// are not followed, so the agent receives them like any other response.
 ///
 /// ```
@@ -42,7 +42,7 @@ pub enum ServerCertificate {
     /// A certificate for the URL's host, issued by an authority that the system trusts.
     #[default]
     OfHost,
-    /// A certificate for this name, issued by an authority that the system trusts.
+    /// A certificate for the given name, issued by an authority that the system trusts.
     OfName(String),
     /// Any certificate. An attacker who controls the network can then read and modify the traffic.
     Any,

@@ -19,13 +19,13 @@ pub struct DueRequest {
 }
 
 impl<M> Outbox<M> {
-    /// Routes an agent's HTTP requests through its log. Call this with every input, then execute and answer
-    /// each request that it returns.
+    /// Routes an agent's HTTP requests through its log. Call this with every input. If it returns a
+    /// request, execute and answer that request.
     ///
     /// A `GET` is read-only and is returned immediately. Any other request is proposed as a record and
     /// returned when that record is committed, so a crash cannot undo an acknowledged request. After a
     /// restart, all committed requests are returned again in the same order, which rebuilds the agent's
-    /// state. The clients that sent them are gone, so the host drops the responses. If the log refuses a
+    /// state. Their clients have disconnected by then, so the host drops the responses. If the log refuses a
     /// record, the client gets an error.
     ///
     /// The agent must execute logged requests deterministically, using only its state, the request and the
@@ -92,7 +92,7 @@ struct Head {
 
 impl HttpRequest {
     /// Encodes the request and its ID as a log record. Headers are omitted, because they may contain
-    /// passwords. [`Outbox::due_request`] calls this for agents whose log consists of requests.
+    /// passwords. [`Outbox::due_request`] uses this encoding.
     pub fn to_record(&self, exchange: Exchange) -> Vec<u8> {
         let Self { method, path, query, user, .. } = self.clone();
         let mut record = super::json_of(&Head { http: exchange.0, method, path, query, user });

@@ -22,7 +22,7 @@ impl HttpResponse {
                 let name = StatusCode::from_bytes(status.as_bytes())
                     .ok()
                     .and_then(|status| status.canonical_reason());
-                // A reference has no description of its own.
+                // A `$ref` response has no description of its own.
                 if let Some(response) =
                     response.as_object_mut().filter(|response| !response.contains_key("$ref"))
                 {

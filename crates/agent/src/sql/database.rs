@@ -5,8 +5,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// A URL such as `postgres://user:password@host:5432/name?sslmode=verify-full`. A transaction fails if the
-/// driver does not support one of its parameters.
+/// A URL such as `postgres://user:password@host:5432/name?sslmode=verify-full`. If the URL has a parameter
+/// that the driver does not support, transactions fail.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Database(Arc<str>);
 

@@ -1,5 +1,5 @@
-//! Decodes text files in the encodings and line endings that common editors, shells and operating systems
-//! produce.
+//! Decodes text files, accepting the encodings and line endings that common editors, shells and operating
+//! systems produce.
 
 use std::io::{self, Cursor, Read};
 use std::mem;

@@ -10,7 +10,7 @@ use super::output::mark_closed;
 /// Returns `text` as a single line that is safe for a terminal. Characters that would control the terminal,
 /// or reorder or hide text, are replaced with escapes such as `\u{1b}`.
 ///
-/// Characters in `keep` stay unchanged. To allow several lines after all, include a newline in `keep`.
+/// Characters in `keep` stay unchanged. To allow several lines, include a newline in `keep`.
 pub fn printable<'t>(text: &'t str, keep: &str) -> Cow<'t, str> {
     let stays = |character: char| is_harmless(character) || keep.contains(character);
     if text.chars().all(stays) {
@@ -83,8 +83,8 @@ fn is_noncharacter(character: char) -> bool {
     matches!(character, '\u{fdd0}'..='\u{fdef}') || u32::from(character) & 0xfffe == 0xfffe
 }
 
-/// Returns a standard output writer for untrusted text. It escapes only for a terminal, not for a pipe or a
-/// file.
+/// Returns a writer for printing untrusted text to standard output. It escapes the text only if the output is
+/// a terminal, not a pipe or a file.
 pub fn stdout() -> Shown<io::Stdout> {
     let stdout = io::stdout();
     let is_terminal = stdout.is_terminal();

@@ -50,7 +50,7 @@ impl Page {
     }
 }
 
-/// Escapes backslashes and newlines, and also double quotes in a label value.
+/// Escapes backslashes and newlines. In a label value, it also escapes double quotes.
 fn escaped(text: &str, in_label: bool) -> String {
     let text = text.replace('\\', "\\\\").replace('\n', "\\n");
     if in_label { text.replace('"', "\\\"") } else { text }

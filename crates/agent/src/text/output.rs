@@ -13,7 +13,7 @@ use super::printable;
 #[error("standard output was closed")]
 struct ClosedOutput;
 
-/// Adds the mark that [`is_closed_output`] looks for, if the error is a broken pipe.
+/// Wraps a broken pipe error in `ClosedOutput`, so that [`is_closed_output`] recognizes it.
 pub(super) fn mark_closed(error: io::Error) -> io::Error {
     if error.kind() == io::ErrorKind::BrokenPipe { io::Error::new(error.kind(), ClosedOutput) } else { error }
 }

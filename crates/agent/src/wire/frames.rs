@@ -1,4 +1,4 @@
-//! The frames and heartbeats between boxes, the servers that host the agents of a configuration.
+//! The frames and heartbeats that boxes exchange.
 //!
 //! A heartbeat is the line `ping <box>`. A frame is the line `frame <sender> <destination> <port> <length>`,
 //! followed by `length` bytes. The sender and destination are agent IDs. After an invalid header, the start
@@ -54,11 +54,11 @@ enum Front<'a> {
     Frame(Frame<'a>, usize),
 }
 
-/// Splits one stream into frames. Pass each read to [`FrameCutter::cut`], in order.
+/// Splits one stream into frames. Pass the bytes of each socket read to [`FrameCutter::cut`], in order.
 #[derive(Debug)]
 pub struct FrameCutter {
-    /// The buffered prefix of an incomplete frame. If `used` is not zero, the first `used` bytes are instead
-    /// the complete frame that the last call returned.
+    /// The buffer in which a frame that spans several reads is reassembled. When `cut` returns the complete
+    /// frame, it sets `used` to the frame's length, and the next call removes those bytes.
     partial: Vec<u8>,
     used: usize,
     body_bytes_max: usize,

@@ -5,7 +5,7 @@
 //! consists of the length of its body (four bytes in network order), a tag, and the fields. A node's ID is
 //! six bytes: the IPv4 address and the port on which it listens.
 //!
-//! The meaning of a frame depends on its position in the connection. The reply to `NEIGHBOUR` is a one-byte
+//! The meaning of a frame depends on the frames before it. The reply to `NEIGHBOUR` is a one-byte
 //! body, 1 or 0, but 1 is also the tag of `MESSAGE`. So a [`HyparCutter`] tracks the state of its connection.
 
 mod cutter;
@@ -19,14 +19,14 @@ pub use self::cutter::HyparCutter;
 /// The first bytes of every connection.
 pub const HYPAR_OPENER: &[u8; 5] = b"hypar";
 
-/// The maximum number of IDs accepted in one frame. By default, nodes send eight.
+/// The maximum number of IDs accepted in one frame. By default, nodes send eight IDs.
 const IDS_MAX: usize = 256;
 /// The size of the length prefix.
 const LENGTH_BYTES: usize = 4;
 /// The size of a node ID.
 const ID_BYTES: usize = 6;
 
-/// One frame, without its length prefix.
+/// One frame, without its length prefix. Each variant is documented with its tag and its `gen_hypar` name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HyparFrame<'a> {
     /// 1 `MESSAGE`: a payload for the layer above.
@@ -40,8 +40,8 @@ pub enum HyparFrame<'a> {
         /// The number of hops left.
         ttl: u8,
     },
-    /// 4 `JOINREPLY`: the `FORWARDJOIN` that announced the receiver has made its last hop, to the sender.
-    /// Never answered.
+    /// 4 `JOINREPLY`: sent to a joining node by the node at which its `FORWARDJOIN` made the last hop. Never
+    /// answered.
     JoinReply(SocketAddrV4),
     /// 5 and 6 `NEIGHBOUR`: the sender asks to become a neighbour.
     Neighbour {
@@ -93,11 +93,11 @@ pub enum HyparError {
         /// The limit.
         bytes_max: usize,
     },
-    /// The tag is unknown or not allowed at this position.
+    /// The tag is unknown or not allowed in the connection's current state.
     #[error("unexpected frame with the tag {tag} {place}")]
     Unexpected {
         tag: u8,
-        /// The position, in words.
+        /// A description of the connection's state, such as "on a link".
         place: &'static str,
     },
     /// Fields are missing, or there are too many.
@@ -176,7 +176,7 @@ fn fields<'a>(tag: u8, rest: &mut &'a [u8]) -> Option<HyparFrame<'a>> {
 }
 
 impl Expected {
-    /// Whether a frame with this tag is allowed here.
+    /// Whether a frame with this tag is allowed in this state.
     fn allows(self, tag: u8) -> bool {
         let tags: &[u8] = match self {
             Self::Opener | Self::End => &[],
@@ -189,7 +189,7 @@ impl Expected {
         tags.contains(&tag)
     }
 
-    /// Describes this position for error messages.
+    /// Describes this state for error messages.
     fn name(self) -> &'static str {
         match self {
             Self::Opener => "before the opener",

@@ -1,4 +1,4 @@
-//! Frames with a four-byte length prefix in network order, as exchanged between services and their clients.
+//! The frames that services exchange with their clients. Each has a four-byte length prefix in network order.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -69,11 +69,11 @@ impl<'a> Iterator for LengthFrames<'a> {
     }
 }
 
-/// Splits one stream into frames. Pass each read to [`LengthCutter::cut`], in order.
+/// Splits one stream into frames. Pass the bytes of each socket read to [`LengthCutter::cut`], in order.
 #[derive(Debug)]
 pub struct LengthCutter {
-    /// The buffered prefix of an incomplete frame. If `used` is set, it is the complete frame that the last
-    /// call returned.
+    /// The buffer in which a frame that spans several reads is reassembled. `used` is set once the complete
+    /// frame has been returned, and the next call then clears the buffer.
     partial: Vec<u8>,
     used: bool,
     frame_bytes_max: usize,

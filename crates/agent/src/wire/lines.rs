@@ -1,16 +1,16 @@
 //! Splits a byte stream into lines.
 //!
-//! A read usually yields many complete lines and the start of another. The complete lines are returned as one
-//! slice of the read, without copying. Only the incomplete line is buffered, and its length is limited: an
-//! oversized line is reported once and discarded as it arrives, up to its newline.
+//! A socket read usually yields many complete lines and the start of another. The complete lines are returned
+//! as one slice, without copying. Only the incomplete line is buffered, up to a limit. A line that exceeds
+//! the limit is reported once, and the rest of it is discarded as it arrives.
 
 use memchr::{memchr, memrchr};
 
-/// Splits one stream into lines. Pass each read to [`LineCutter::cut`], in order.
+/// Splits one stream into lines. Pass the bytes of each socket read to [`LineCutter::cut`], in order.
 #[derive(Debug)]
 pub struct LineCutter {
-    /// The buffered prefix of an incomplete line. If `finished` is set, it is the complete line that the last
-    /// call returned.
+    /// The buffer in which a line that spans several reads is reassembled. `finished` is set once the
+    /// complete line has been returned, and the next call then clears the buffer.
     partial: Vec<u8>,
     finished: bool,
     /// Set while discarding an oversized line, up to the next newline.

@@ -23,8 +23,8 @@ impl<'a> Messages<'a> {
     /// Iterates over the messages from `peer` in `region`, which must consist of complete lines with their
     /// newlines. The peer's messages start with `msg_prefix`. Invalid lines are counted in `bad_lines`.
     pub fn new(region: &'a [u8], peer: ServerId, msg_prefix: &'a [u8], bad_lines: &'a mut u64) -> Self {
-        // Validate UTF-8 for the whole region at once. It is nearly always valid, which saves a check per
-        // line.
+        // Validate UTF-8 for the whole region at once. It is nearly always valid, and then the lines need no
+        // separate checks.
         Self { rest: region, peer, msg_prefix, utf8: is_utf8(region), bad_lines }
     }
 
@@ -37,8 +37,8 @@ impl<'a> Messages<'a> {
         })
     }
 
-    /// Handles a line that lacks the usual prefix. Returns its contents if it is still a valid message from
-    /// the peer.
+    /// Handles a line that is not covered by the fast path in `next`. Returns its contents if it is a valid
+    /// message from the peer.
     #[cold]
     fn other_line(&mut self, line: &'a [u8]) -> Option<&'a [u8]> {
         match PeerLine::parse(line) {

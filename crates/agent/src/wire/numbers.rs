@@ -1,5 +1,5 @@
-//! Variable-length integers (LEB128). Each byte holds seven bits, the lowest first, and its high bit is set
-//! if another byte follows. So small numbers are short.
+//! Variable-length integers (LEB128), which encode small numbers in few bytes. Each byte holds seven bits of
+//! the number, starting with the least significant. A byte's high bit is set if another byte follows.
 
 use thiserror::Error;
 

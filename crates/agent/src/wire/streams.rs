@@ -21,7 +21,7 @@ pub enum Framing {
     },
 }
 
-/// The data that became complete with one read from a connection.
+/// The data that one read from a connection yields after framing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pieces<'a> {
     /// Bytes ([`Framing::Raw`]).
@@ -66,7 +66,8 @@ impl<'a> Iterator for StreamLines<'a> {
     }
 }
 
-/// Splits one stream according to its [`Framing`]. Pass each read to [`StreamCutter::cut`], in order.
+/// Splits one stream according to its [`Framing`]. Pass the bytes of each socket read to
+/// [`StreamCutter::cut`], in order.
 #[derive(Debug)]
 pub struct StreamCutter(Cutter);
 

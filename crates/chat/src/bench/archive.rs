@@ -1,5 +1,5 @@
 //! Benchmarks the chat's archive in Postgres. It measures the lag from a message's acknowledgement until the
-//! message is visible in the database, the throughput when a backlog is written, and the latency of searches.
+//! message is visible in the database, the throughput of archiving a backlog, and the latency of searches.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -32,8 +32,8 @@ pub struct Options {
     pub burst: u32,
 }
 
-/// Measures a chat of three servers that archives to the database at `url`. Afterwards, deletes the rows that
-/// the run added to the database.
+/// Measures a three-server chat cluster that archives to the database at `url`. Afterwards, deletes the rows
+/// that the run added to the database.
 pub fn run(url: &str, options: &Options, ports: Ports) -> (Report, anyhow::Result<()>) {
     let setup = Setup { systems: Vec::new(), servers: vec![SERVERS], repeats: 1, ports };
     let mut report = Report::new("archive", &setup, json!(options), &["figure", "value"]);
@@ -180,8 +180,8 @@ impl Observer {
         Ok(self.connection.run(&transaction)?.concat())
     }
 
-    /// Waits until the first `count` messages are archived. Returns samples, each with the number of messages
-    /// archived without a gap and the time at which that number was seen.
+    /// Waits until the first `count` messages are archived. Returns the progress as pairs `(n, time)`, where
+    /// `time` is when the first `n` messages were seen in the database.
     fn watch(&mut self, count: u64) -> anyhow::Result<Vec<(u64, Instant)>> {
         let mut seen = vec![(0, Instant::now())];
         while let Some(&(before, at)) = seen.last().filter(|(upto, _)| *upto < count) {

@@ -26,7 +26,7 @@ pub(super) const STAMP_BYTES: usize = 20;
 const WARM_UP: Duration = Duration::from_secs(2);
 /// How often each client sends.
 const PERIOD: Duration = Duration::from_secs(1);
-/// How long the last messages may take to arrive.
+/// How long to wait for outstanding messages after sending has stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connects all clients and runs the load.

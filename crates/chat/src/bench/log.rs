@@ -1,6 +1,6 @@
-//! Lets the replicated log's benchmark measure the chat. Each server process runs one `messenger` agent,
-//! which is a chat server. Where the benchmark would append a record to a log, it sends a message to a user
-//! who never reads it.
+//! An adapter that lets the replicated log's benchmark measure the chat. Each server process runs one
+//! `messenger` agent, which is a chat server. Instead of appending a record to a log, the benchmark sends a
+//! message to a user who never reads it.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -31,7 +31,7 @@ pub struct Chat {
 }
 
 impl Default for Chat {
-    /// A standalone cluster.
+    /// Returns a standalone cluster, which knows no other clusters.
     fn default() -> Self {
         Self { tag: "bench".to_owned(), others: BTreeMap::new() }
     }
@@ -116,7 +116,7 @@ impl MessengerWire {
 
 impl Wire for MessengerWire {
     fn open(&mut self, stream: &mut TcpStream) -> anyhow::Result<()> {
-        // All connections share the receiver; the first one registers it.
+        // All connections send to `SINK`. The first connection to open registers that user.
         let mut line = Line::over(stream.try_clone()?);
         register(&mut line, SINK)?;
         register(&mut line, &self.user)?;
@@ -189,14 +189,14 @@ pub(crate) fn put(out: &mut Vec<u8>, route: &Route) {
     put_frame(route, out);
 }
 
-/// The user who receives all records.
+/// The user who receives all of the benchmark's messages.
 const SINK: &str = "sink";
 const SECRET: &str = "the secret of a bench";
 const PASSWORD: &str = "the password of a bench";
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const FRAME_BYTES_MAX: usize = 4 * 1024 * 1024;
 const CONTROL_OFFSET: u16 = 100;
-/// The limit on unread and stored messages, set higher than the number that any benchmark sends.
+/// The limit on unread and stored messages. It is so high that no benchmark reaches it.
 const MESSAGES_MAX: u64 = 1_000_000_000;
 
 #[cfg(test)]

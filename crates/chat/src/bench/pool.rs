@@ -1,4 +1,4 @@
-//! Many clients in one thread, with non-blocking connections.
+//! Runs many clients in one thread, with non-blocking connections.
 
 use std::io::{self, Read, Write};
 use std::time::{Duration, Instant};
@@ -169,7 +169,7 @@ fn waits(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }
 
-/// The messages that the server pushed in this frame; empty if the frame is not a push.
+/// Returns the messages that the server pushed in this frame, or an empty slice if the frame is not a push.
 pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     match &route.payload {
         Some(route::Payload::MessagesResponse(response)) => &response.messages,
@@ -177,8 +177,8 @@ pub(super) fn pushed(route: &Route) -> &[proto::Message] {
     }
 }
 
-/// The request id of the message that this frame accepts, or `None` if the frame is not a response. Returns
-/// an error if the message was rejected.
+/// If this frame confirms that a message was accepted, returns the message's request ID. Returns an error if
+/// the message was rejected, and `None` if the frame is not a response.
 pub(super) fn accepted(route: &Route) -> anyhow::Result<Option<i64>> {
     match &route.payload {
         Some(route::Payload::Response(response)) if response.success == Some(true) => Ok(Some(route.id)),
@@ -193,7 +193,7 @@ pub(super) fn accepted(route: &Route) -> anyhow::Result<Option<i64>> {
     }
 }
 
-/// Acknowledges each conversation up to its last message in `messages`.
+/// Appends a frame to `out` that acknowledges each conversation up to its last message in `messages`.
 pub(super) fn acknowledge(messages: &[proto::Message], out: &mut Vec<u8>) {
     let mut acknowledged: Vec<Position> = Vec::new();
     for position in messages.iter().filter_map(|message| message.position.as_ref()) {
@@ -207,7 +207,7 @@ pub(super) fn acknowledge(messages: &[proto::Message], out: &mut Vec<u8>) {
     }
 }
 
-/// The request for all conversations.
+/// Returns the request that lists all of a user's conversations.
 pub(super) fn conversations_request() -> Route {
     Route { id: -2, conversations_request: Some(proto::ConversationsRequest {}), ..Route::default() }
 }

@@ -13,7 +13,7 @@ use prost::Message as _;
 use crate::proto::route::{Path, Payload};
 use crate::proto::{Route, User, put_frame, user};
 
-/// A connection that does not log in automatically.
+/// A connection to a chat server. It only handles framing, so the caller must log in.
 #[derive(Debug)]
 pub struct Line {
     stream: Stream,
@@ -30,8 +30,8 @@ impl Line {
         Ok(Self { stream, partial: Vec::new() })
     }
 
-    /// Wraps an existing connection. Reads stop at frame boundaries, so other code can use the stream in
-    /// between.
+    /// Wraps an existing connection. Reads stop at frame boundaries, so other code can read from the same
+    /// connection between frames.
     pub fn over(stream: TcpStream) -> Self {
         Self { stream: Stream::Plain(stream), partial: Vec::new() }
     }
@@ -100,7 +100,7 @@ fn check_length(front: [u8; LENGTH_BYTES]) -> Result<(), FrameTooLong> {
     LengthFrames::split(&front, FRAME_BYTES_MAX).map(|_| ())
 }
 
-/// A request that registers a user, logs them in, or deletes them.
+/// Returns a request that registers a user, logs them in, or deletes them.
 pub fn user_route(name: &str, password: &str, action: user::Action) -> Route {
     let user = User {
         uname: name.to_owned(),

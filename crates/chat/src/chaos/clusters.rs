@@ -83,7 +83,7 @@ impl Clusters {
         self.servers.iter().try_for_each(Servers::check)
     }
 
-    /// If a server has exited unexpectedly, adds that to `error` as a likely cause.
+    /// If a server has exited unexpectedly, adds this fact to `error` as a likely cause.
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,
@@ -183,7 +183,7 @@ impl AddressPlan {
         } else {
             arguments.extend(["chat", "serve", "--nodes"].map(OsString::from));
             arguments.extend([nodes.into(), "--id".into(), (server + 1).to_string().into()]);
-            // The namespace network contains only these servers, so plaintext is safe.
+            // Only these servers are on the network between the namespaces, so plaintext is safe.
             arguments.extend(self.has_namespaces.then(|| "--plain".into()));
         }
         arguments.extend(["--data".into(), data.into()]);

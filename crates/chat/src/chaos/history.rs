@@ -1,21 +1,22 @@
 //! Records what the chat's users sent and received, and checks that history.
 //!
-//! A *read mark* is the last message that a user has read in a conversation.
+//! A request is recorded before it is sent, and an event is recorded after it is received, so the recorded
+//! order is consistent with real time. Most properties are checked immediately. Lost messages
+//! ([`History::missing`]) can only be detected at the end, when all servers are running and all users have
+//! had time to fetch their messages.
 //!
-//! A request is recorded before it is sent and an event after it is received, so the recorded order is
-//! consistent with real time. Most properties are checked immediately. [`History::missing`] can only be
-//! checked at the end, when all servers are running and all users have had time to fetch their messages.
-//!
-//! **Properties.** A message's *place* is its conversation and its sequence number there.
+//! **Properties.** A message's *place* is its conversation and its sequence number in that conversation. A
+//! *read mark* identifies the last message that a user has read in a conversation.
 //! - An accepted message reaches all its recipients. Once a client has received a message of a conversation,
 //!   it receives all later ones.
-//! - There are two clusters. A message has one place in the cluster where it was sent, plus one for each user
-//!   who fetches it into the other cluster. A client receives each place once, in ascending order.
+//! - A message has one place in the cluster where it was sent. In the other cluster, it has one place for
+//!   each user who fetches it into that cluster. A client receives each place's message once, in ascending
+//!   order of places.
 //! - A client's messages arrive in the order in which it sent them.
 //! - A message arrives unchanged, under its sender's name, and only at its recipients.
 //! - A rejected message never arrives. A message is rejected if and only if it should be.
-//! - A user's read mark never decreases on a connection, and never passes the last message that the user has
-//!   received.
+//! - Within one connection, a user's read mark never decreases. It never passes the last message that the
+//!   user has received.
 //! - Every registered user can log in, and servers never forget a client instance.
 
 mod findings;
@@ -47,11 +48,12 @@ pub struct History {
     placed: [BTreeMap<Place, MessageId>; 2],
     /// The highest read mark reported to other users, by cluster, conversation and reader.
     read: BTreeMap<(usize, ConversationId, usize), Sequence>,
-    /// The time at which the last message was accepted, by cluster.
+    /// The time at which each cluster last accepted a message.
     accepted_at: [Option<Duration>; 2],
     counts: Counts,
-    /// Response latencies, in seconds. `absences` holds the times that clients took to reconnect.
+    /// Response latencies, in seconds.
     answers: Vec<f64>,
+    /// The times that clients took to reconnect, in seconds.
     absences: Vec<f64>,
     silence: Silence,
     violations: Vec<String>,
@@ -86,19 +88,19 @@ struct ClientInstance {
     user: usize,
     cluster: usize,
     has_ended: bool,
-    /// When the client lost its connection, if it is currently disconnected.
+    /// The time at which the client lost its connection, if it is currently disconnected.
     disconnected_at: Option<Duration>,
-    /// When the user last logged out.
+    /// The time at which the user last logged out.
     left_at: Duration,
     received: BTreeMap<ConversationId, ReceivedMessages>,
-    /// Other users' read marks received on the current connection.
+    /// The read marks of other users, as received on the current connection.
     read_marks: BTreeMap<(String, ConversationId), Sequence>,
 }
 
 /// The messages of one conversation that a client instance has received.
 #[derive(Debug, Default)]
 struct ReceivedMessages {
-    /// In ascending order.
+    /// The messages with their sequence numbers, in ascending order.
     messages: Vec<(Sequence, MessageId)>,
     /// The last message received from each sending client instance.
     last: BTreeMap<InstanceId, usize>,
@@ -144,7 +146,7 @@ impl History {
         self.instances[instance].has_ended = true;
         self.counts.crashes += 1;
         let user = self.instances[instance].user;
-        // Check the instance, because the user's messages may come from several clients.
+        // The user's messages may come from several client instances, but only this instance has crashed.
         for sent in self.sent[user].iter_mut().rev().take(OPEN_MAX) {
             if sent.instance == instance && sent.outcome == Outcome::Open {
                 sent.outcome = Outcome::Unknown;
@@ -226,16 +228,16 @@ impl History {
         self.instances[instance].disconnected_at = Some(at);
     }
 
-    /// Records that a user logged out or moved to the other cluster. The absence that follows is left out of
-    /// the reconnect times.
+    /// Records that a user logged out or moved to the other cluster. The time until their next login does not
+    /// count as a reconnect time.
     pub fn left(&mut self, at: Duration, instance: InstanceId, moves: bool) {
         let left = &mut self.instances[instance];
         (left.disconnected_at, left.left_at) = (None, at);
         *(if moves { &mut self.counts.moves } else { &mut self.counts.leaves }) += 1;
     }
 
-    /// Records that a client delivered a message to its user as new, that is, as later than every message it
-    /// had received in that conversation.
+    /// Records that a client delivered a message to its user. The client thereby claims that the message is
+    /// later than every message it has received in that conversation.
     pub fn received(&mut self, instance: InstanceId, place: Place, message: &Message) {
         let ClientInstance { user, cluster, .. } = self.instances[instance];
         let name = self.plan.users[user].name.clone();
@@ -364,8 +366,8 @@ impl History {
         }
     }
 
-    /// Checks that a message is not already marked as read when the user first receives it. Skips users
-    /// registered in both clusters, who may have read it in the other one.
+    /// Checks that a message is not already marked as read when the user first receives it. Skips users who
+    /// are registered in both clusters, because they may have read it in the other cluster.
     fn check_unread(&mut self, id: MessageId, user: usize, place: Place) {
         let plan = Arc::clone(&self.plan);
         let [cluster] = plan.users[user].clusters[..] else { return };

@@ -1,5 +1,5 @@
-//! The users and groups of a chaos run (a fault injection test) with two chat clusters. Users and groups do
-//! not change during the run, so the checker knows who must receive each message.
+//! The users and groups of a chaos run with two chat clusters. Users and groups do not change during the run,
+//! so the checker knows who must receive each message.
 
 use crate::proto::ErrorCode;
 
@@ -97,14 +97,14 @@ impl Plan {
         all & !bit(by)
     }
 
-    /// Whether `to` is a user who is not registered in `cluster`, but only in the other cluster. A message to
+    /// Whether `to` is a user who is registered only in the other cluster, not in `cluster`. A message to
     /// such a user is accepted only if the other cluster is reachable and confirms that the user exists.
     pub fn is_elsewhere(&self, cluster: usize, to: To) -> bool {
         matches!(to, To::User(user) if !self.users[user].clusters.contains(&cluster))
     }
 
-    /// The error with which `cluster` must reject a message of `bytes` bytes from user `by` to `to`, or
-    /// `None` if the message is valid.
+    /// Returns the error that `cluster` must report when user `by` sends a message of `bytes` bytes to `to`,
+    /// or `None` if the message is valid.
     pub fn refusal(&self, by: usize, cluster: usize, to: To, bytes: usize) -> Option<ErrorCode> {
         if bytes > MESSAGE_BYTES_MAX {
             return Some(ErrorCode::TooLong);

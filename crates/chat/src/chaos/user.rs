@@ -36,7 +36,7 @@ pub struct SharedState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
-    /// Users send, read, log out and return.
+    /// Users send, read, log out and log in again.
     Work,
     /// Users only fetch their messages, in all their clusters.
     Fetch,
@@ -74,12 +74,12 @@ impl SharedState {
         self.history.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The time since the start.
+    /// The time since the start of the run.
     pub fn at(&self) -> Duration {
         self.begun.elapsed()
     }
 
-    /// A new client for a user, with the servers in random order.
+    /// Creates a client for a user, giving it the cluster's servers in random order.
     pub(super) fn client(
         &self,
         user: usize,
@@ -125,7 +125,7 @@ pub struct User {
     clients: Vec<UserClient>,
     /// The index of the client that is in use.
     at: usize,
-    /// The "guests": new users that this user registered during the run, with their clusters.
+    /// The extra accounts that this user registered during the run, with their clusters.
     guests: Vec<(String, usize)>,
 }
 
@@ -139,12 +139,12 @@ struct UserClient {
     tickets: BTreeMap<u64, MessageId>,
     /// The last unacknowledged message of each conversation.
     unread: BTreeMap<ConversationId, MessageLocation>,
-    /// When the client last requested its own read marks.
+    /// The time at which the client last requested its user's read marks.
     asked_at: Option<Instant>,
 }
 
 impl User {
-    /// A user who is connected to the first of their clusters.
+    /// Creates a user who connects to the first of their clusters.
     pub fn new(number: usize, shared: &Arc<SharedState>, mut rng: Rng) -> Self {
         let clusters = shared.plan.users[number].clusters.clone();
         let clients = clusters.iter().map(|&cluster| {
@@ -195,7 +195,7 @@ impl User {
         guests.report_missing(&shared);
     }
 
-    /// Handles events for this long.
+    /// Handles events until `duration` has passed.
     fn handle_events(&mut self, duration: Duration) {
         let until = Instant::now() + duration;
         let connection = &mut self.clients[self.at];
@@ -209,8 +209,9 @@ impl User {
         }
     }
 
-    /// Ends the user's current visit. The user comes back on any server, in another cluster, or with a new
-    /// client instance. Occasionally the user stays logged in and registers a guest instead.
+    /// Ends the user's current session. The user then logs in again in the same cluster, in the other
+    /// cluster, or with a new client instance. Occasionally the user stays logged in and registers a guest
+    /// instead.
     fn leave(&mut self) {
         let shared = Arc::clone(&self.shared);
         let what = self.rng.below(10);
@@ -285,7 +286,8 @@ impl User {
         connection.tickets.insert(connection.chat.send(to, text), id);
     }
 
-    /// Picks a random recipient and length. Most of these messages are valid, and a few must be rejected.
+    /// Picks a random recipient and length for a message. Most choices are valid, but a few are invalid on
+    /// purpose, so that the server must reject them.
     fn draw(&mut self) -> (To, usize) {
         let (plan, cluster) = (&self.shared.plan, self.clients[self.at].cluster);
         let is_long = self.rng.below(100) == 0;
@@ -352,7 +354,7 @@ fn log_in_failure(name: &str, cluster: usize, why: &str) -> String {
 }
 
 impl UserClient {
-    /// A new client instance.
+    /// Starts a new client instance.
     fn begin(user: usize, cluster: usize, shared: &SharedState, rng: &mut Rng) -> Self {
         let instance = shared.history().start_client(user, cluster);
         let chat = shared.client(user, cluster, false, rng);
@@ -428,14 +430,15 @@ const PASSWORD: &str = "open sesame";
 /// The timeout for registering a user while the servers are still starting.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(15);
 const LOG_IN_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// Bounds on how long users stay logged in and how long they stay away.
+/// The minimum time that a user stays logged in. The next constants are the maximum of that time, and the
+/// maximum lengths of a normal and a long absence.
 const VISIT_MIN: Duration = Duration::from_secs(1);
 const VISIT_MAX: Duration = Duration::from_secs(10);
 const AWAY_MAX: Duration = Duration::from_secs(2);
 const AWAY_LONG_MAX: Duration = Duration::from_secs(30);
-/// The maximum number of users that one user registers.
+/// The maximum number of guests that one user registers.
 const GUESTS_MAX: usize = 8;
-/// Before each send, a user acknowledges received messages with a probability of one in this number.
+/// Before each send, a user acknowledges received messages with probability `1 / READS_ONE_IN`.
 const READS_ONE_IN: u64 = 50;
 /// The maximum number of messages in flight per user.
 const WAITING_MAX: usize = 64;

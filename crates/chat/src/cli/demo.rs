@@ -57,8 +57,8 @@ pub(super) fn run(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     ports_are_free(args.base_port)?;
     let end = demonstrate(args);
     while groups::is_ending() {
-        // Any error is just a consequence of the shutdown. The process exits with the signal's status once
-        // all servers have stopped.
+        // A signal has started the shutdown, so any error in `end` is only a consequence of it. Wait here:
+        // the process exits with the signal's status once all servers have stopped.
         thread::park();
     }
     end
@@ -104,8 +104,8 @@ fn demonstrate(args: &DemoArgs) -> anyhow::Result<ExitCode> {
     say(&format!("five servers run in two clusters, east and west; their logs are in {}", folder.display()))?;
     let mut clients = Vec::new();
     for (name, cluster) in USERS.into_iter().zip(&CLUSTERS) {
-        // A user can only message users registered in the same cluster, so register both users in both
-        // clusters.
+        // A user can only message users who are registered in the sender's cluster, so register both users in
+        // both clusters.
         for other in CLUSTERS.iter().filter(|other| other.tag != cluster.tag) {
             log_in(args.base_port, other, name, trust.as_ref(), &servers)?;
         }
@@ -305,7 +305,7 @@ fn show(lines: &Receiver<String>, servers: &[(String, Group)]) -> anyhow::Result
 }
 
 /// Replies to every message that a user receives, through any available server. Messages from the other
-/// demonstration user get no reply, or the two would loop forever.
+/// demonstration user get no reply, or the two users would reply to each other forever.
 fn auto_reply(who: &str, mut client: BlockingClient, lines: &Sender<String>) {
     // Replies that have not been accepted yet.
     let mut answers: BTreeMap<u64, (String, String)> = BTreeMap::new();
@@ -367,7 +367,7 @@ fn check(servers: &[(String, Group)]) -> anyhow::Result<()> {
 
 fn say(line: &str) -> anyhow::Result<()> {
     if groups::is_ending() {
-        // Servers are expected to exit during shutdown, so do not report it.
+        // Print nothing during shutdown, when servers are expected to exit.
         return Ok(());
     }
     let mut stdout = ovid_agent::text::stdout();
@@ -376,7 +376,8 @@ fn say(line: &str) -> anyhow::Result<()> {
         .context("cannot write to standard output")
 }
 
-/// The number of attempts and the wait per attempt: about 40 s in total, to allow for a busy machine.
+/// The maximum number of polls while waiting for an event. With `POLL_INTERVAL`, this gives about 40 s, to
+/// allow for a busy machine.
 const ATTEMPTS_MAX: usize = 200;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Generous, because checking a password is slow on a busy machine.

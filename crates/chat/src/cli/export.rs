@@ -71,7 +71,7 @@ pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// The header line. `user` is set if the export contains only that user's data.
+/// Returns the header line. `user` is set if the export contains only that user's data.
 fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
     Line::Export(Head {
         format: FORMAT.to_owned(),
@@ -82,7 +82,7 @@ fn head(cluster: Option<&[u8]>, user: Option<&str>) -> Line {
     })
 }
 
-/// Completes the output, and prints a summary and any notes about missing data to standard error.
+/// Completes the output. Then prints any notes about missing data, and a summary, to standard error.
 fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()> {
     let counts = out.finish()?;
     for note in notes {

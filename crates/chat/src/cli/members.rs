@@ -1,4 +1,4 @@
-//! `ovid chat status`, `add`, `replace` and `remove`: show and change the members of a running chat.
+//! `ovid chat status`, `add`, `replace` and `remove`: show and change which servers belong to a running chat.
 //!
 //! Every command reads the nodes file, which lists the servers, and queries them through their control ports.
 //! Control ports listen on loopback, so a command reaches only the servers on its own machine, and learns
@@ -265,7 +265,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes exactly these members voters, and waits until the change is complete.
+    /// Makes `voters` the complete set of voting members, and waits until the change is complete.
     fn change(&self, voters: &[String]) -> anyhow::Result<()> {
         let line = format!("log voters {}", voters.join(" "));
         let limit = Instant::now() + CHANGE_TIMEOUT;
@@ -372,7 +372,8 @@ fn configured(
     let mut configuration = configuration_of(file, nodes, options, registry)?;
     for on in configuration.boxes() {
         let mut settings = configuration.settings_of(on);
-        // For a remote server, this address is loopback on that server's machine.
+        // For a remote server, this is a loopback address on its own machine, so it cannot be reached from
+        // here.
         settings.control.get_or_insert_with(|| control_on_loopback(on));
         configuration.settings.insert(on, settings);
     }
@@ -414,7 +415,8 @@ fn value<'t>(about: Option<&'t str>, name: &str) -> &'t str {
     words.find_map(|word| word.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default()
 }
 
-/// How long a change is retried while the leader does not know a new server, or there is no leader.
+/// How long a membership change is retried while there is no leader, or the leader does not yet know the new
+/// server.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 

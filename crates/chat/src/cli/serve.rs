@@ -55,7 +55,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         let known: Vec<&str> = nodes.nodes.iter().map(|node| node.id.as_str()).collect();
         bail!("{} names no server {:?}; it names {}", args.nodes.display(), args.id, known.join(", "));
     };
-    // Whether encryption is required depends on this server's address, so its name has to be resolved first.
+    // Whether encryption is required depends on this server's IP address, so resolve its host name first.
     resolve_own_address(SocketAddr::new(address_of(&own.host)?, own.internal_port));
     let options = ServeOptions { quirks: args.class_client_quirks, plain: args.plain };
     check_encryption(&args.nodes, &nodes, args.plain)?;
@@ -105,7 +105,8 @@ pub(super) fn serve_also(
     }
 }
 
-/// Fails if connections leave this machine unencrypted and `--plain` does not allow it.
+/// Fails if traffic would leave this machine unencrypted without `--plain`, or if `--plain` is combined with
+/// TLS.
 fn check_encryption(file: &Path, nodes: &Nodes, plain: bool) -> anyhow::Result<()> {
     let file = file.display();
     if plain && nodes.nodes.iter().any(|node| node.tls.is_some()) {

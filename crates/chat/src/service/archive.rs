@@ -1,6 +1,6 @@
 //! The archive: a copy of the chat in Postgres, written by the leader of the replicated log. In a [sharded
-//! chat](super::shards), one of the client-facing agents (*fronts*) writes it from its *view*, the merged
-//! state of all shards.
+//! chat](super::shards), the writer is one of the client-facing agents (*fronts*), which copies its *view*,
+//! the merged state of all shards.
 //!
 //! **Problem.** The database may be down, slow, wiped or restored from a backup. Leaders change, and a
 //! deposed leader may not know it. The chat must never wait for the database.
@@ -13,12 +13,14 @@
 //! ([`copier`]). After any failure it starts over.
 //!
 //! **Invariants.**
-//! - A transaction commits only directly after the last transaction that its writer knows about, so each
+//! - A transaction commits only if no transaction unknown to its writer has committed before it, so each
 //!   message is inserted once.
-//! - The barrier follows the token read, so a writer's state is at least as new as the database. Rows are
-//!   never rolled back, and a deposed leader is fenced off by its successor's first transaction.
-//! - If the database is ahead of the state even after the barrier, the chat was restored from a backup. The
-//!   existing rows are then *retired*: they are kept, and the chat is copied again from scratch.
+//! - The barrier follows the token read, so a writer's state is at least as new as anything that earlier
+//!   writers copied. Database rows therefore never revert to older values. A deposed leader is fenced off by
+//!   its successor's first transaction.
+//! - The exception is a chat that was restored from a backup, which shows as a database that is ahead of the
+//!   state even after the barrier. The existing database rows are then *retired*: they are kept, and the chat
+//!   is copied again from scratch.
 
 mod batch;
 mod cache;
@@ -40,7 +42,7 @@ use self::copier::{Copier, Next};
 use self::sql::{Lease, Reply};
 use super::{CLUSTER_TOKENS_FROM, Effect, Messages, Outcome, ReadRequest, State};
 
-/// Precedes the archive's state, which is the last part of a leader's status line.
+/// Precedes the archive's status, which is the last part of a leader's status line.
 pub const ARCHIVE_STATUS: &str = ", archive ";
 
 /// Where a chat is archived.
@@ -57,17 +59,17 @@ pub(super) struct Archive {
     settings: ArchiveSettings,
     calendar: Calendar,
     phase: Phase,
-    /// The request token of the last transaction, barrier or range scan. Responses with other tokens are
-    /// stale.
+    /// Identifies the latest transaction, barrier or range scan (unrelated to the fencing token). Responses
+    /// with other tokens are stale.
     token: u64,
     /// The deadline of the outstanding request, if there is one.
     awaited_until: Option<Time>,
-    /// A pending read that the front has yet to forward to its shard.
+    /// A read of messages that the front has yet to forward to the shard that stores them.
     read: Option<ReadRequest>,
     next_step_at: Time,
     /// The time of the last input.
     now: Time,
-    /// The time of the first record that the copier has not seen.
+    /// The time at which the oldest record that the copier has not yet seen was applied.
     changed_at: Option<Time>,
     /// The time of the oldest change that the database may lack.
     behind_since: Option<Time>,
@@ -176,8 +178,8 @@ impl Archive {
         }
     }
 
-    /// Takes the pending request to read messages from a shard, since a view holds no messages. Also returns
-    /// the token to pass to [`Self::on_read`].
+    /// Takes the pending read, which the caller must forward to a shard because a view holds no messages.
+    /// Also returns the token that identifies the read, whose result goes to [`Self::on_read`].
     pub(super) fn take_read(&mut self) -> Option<(u64, ReadRequest)> {
         self.read.take().map(|wanted| (self.token, wanted))
     }

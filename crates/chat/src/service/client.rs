@@ -9,9 +9,9 @@
 //! **How it works.** The client first logs in with the password, and later with the token that it received.
 //! It keeps a window of messages in flight. After a reconnect, or when the server asks for it, the client
 //! retransmits from the first unanswered message. Servers deduplicate by message number. The client drops
-//! incoming messages that it has already received, even from another cluster. It pings a silent server, and
-//! fails over to the next one immediately if there is still no response. Once all servers have failed, it
-//! backs off exponentially between rounds.
+//! incoming messages that it has already received, even if it first received them from another cluster. It
+//! pings a silent server, and fails over to the next one immediately if there is still no response. Once all
+//! servers have failed, it backs off exponentially between rounds.
 //!
 //! **How to drive it.** The client performs no I/O. Its *host* (the code that owns the socket) reports each
 //! event (`opened`, `frames`, `closed`, `unreachable`, `timeout`, or a call from the application) and then
@@ -63,16 +63,17 @@ pub struct ClientOptions {
     pub servers: Vec<SocketAddr>,
     /// Whether to receive messages that the same user sends from other clients.
     pub echo: bool,
-    /// Whether every reported message counts as read. Otherwise the program calls [`Client::acknowledge`].
+    /// Whether a message is marked as read as soon as it is reported to the program. Otherwise the program
+    /// must call [`Client::acknowledge`].
     pub acknowledges: bool,
     /// The maximum number of messages in flight. Servers also enforce their own limit.
     pub window: usize,
-    /// How long a server may be silent before it is pinged. If it stays silent for twice this time, the
-    /// client fails over.
+    /// How long a server may be silent before it is pinged. If the ping goes unanswered for the same time,
+    /// the client fails over.
     pub silence: Duration,
     /// The timeout for a connection attempt.
     pub dial: Duration,
-    /// The timeout for a log-in by password. A log-in by token gets a third of it.
+    /// The timeout for a log-in by password. For a log-in by token, the timeout is a third of this.
     pub log_in: Duration,
 }
 
@@ -209,9 +210,10 @@ pub struct Client {
     send_queue: SendQueue,
     /// The messages received and read so far.
     places: Places,
-    /// When the next acknowledgements are sent.
+    /// The time at which the next acknowledgements are due.
     acknowledge_at: Option<Time>,
-    /// Maps the route id of each pending request, other than a message, to its request number.
+    /// Maps the `Route::id` of each pending request to its request number. Chat messages are tracked in
+    /// `send_queue` instead.
     pending_requests: BTreeMap<i64, u64>,
     requests: u64,
     /// Frames to send once the current input has been handled.
@@ -308,7 +310,7 @@ impl Client {
         self.outputs.drain(..)
     }
 
-    /// When [`Client::timeout`] has to be called.
+    /// The time at which [`Client::timeout`] has to be called next.
     pub fn deadline(&self) -> Option<Time> {
         let retry_at = if self.is_logged_in() { self.send_queue.retry_at() } else { None };
         let acknowledge_at = if self.is_logged_in() { self.acknowledge_at } else { None };

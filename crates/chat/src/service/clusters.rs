@@ -1,21 +1,22 @@
-//! Federation: discovers other clusters, fetches the messages that wait there for local users, and serves the
-//! same requests from other clusters.
+//! Federation: discovers other clusters, fetches the messages that wait there for users who are online here,
+//! and lets other clusters fetch messages in the same way.
 //!
 //! **Problem.** A user may be online in one cluster while others send to the same name in another. Wherever
 //! the user is online, they must receive the messages waiting in every cluster, exactly once. A cluster that
 //! is down must not delay anyone.
 //!
 //! **State.** Clusters and their addresses come from the configuration, from discovery, and from the clusters
-//! themselves (`known_clusters.rs`). While any user is online on this server, it keeps one connection to each
+//! themselves (`known_clusters.rs`). While it has any user online, a server keeps one connection to each
 //! other cluster, with one subscription per online user (`subscriber.rs`, `pull.rs`). It also serves the
 //! connections and subscriptions of other clusters (`publisher.rs`, `feed.rs`).
 //!
 //! **Messages.** Clusters connect to the client port. The connecting side sends a `NetworkDiscoveryPacket`
 //! with the secret and its tag (the name of its cluster). The other side replies with its own packet and a
 //! `Welcome` that lists its servers, or stays silent if it rejects the peer.
-//! - `MessagesRequest` subscribes to a user. For each conversation with fetched but unread messages, it gives
-//!   the last message that has `arrived` and the last that was read (`acknowledged`). Messages are returned
-//!   in `MessagesResponse`s that carry the subscription's id: first the unread ones, then new ones.
+//! - `MessagesRequest` subscribes to a user's messages. For each conversation with fetched but unread
+//!   messages, it gives the last message that has `arrived` and the last that was read (`acknowledged`).
+//!   Messages are returned in `MessagesResponse`s that carry the subscription's id: first the unread ones,
+//!   then new ones.
 //! - A `MessagesResponse` without messages is a receipt. It reports which messages have `arrived` at the
 //!   subscriber, and which the user has read there (`acknowledged`).
 //! - A `MessagesRequest` with a history limit of 0 ends the subscription.
@@ -27,13 +28,13 @@
 //! **Invariants.**
 //! - Fetched messages are reported as arrived once they are committed here, and as acknowledged once the user
 //!   has read them here. Only the acknowledgement advances the read mark in the source cluster. A user who
-//!   moves to a third cluster before reading therefore still gets the messages, and they survive the loss of
-//!   the cluster that fetched them. A client that gets a message from two clusters deduplicates it by its
-//!   origin.
-//! - Imports are idempotent: the state skips messages at or before the last one imported from the same
-//!   conversation, whichever server fetched them.
-//! - For each user and source cluster, one batch is proposed at a time and retried until it is committed. So
-//!   no batch can overtake an earlier one and make it look like a duplicate.
+//!   moves to a third cluster before reading therefore still gets the messages, and the messages survive the
+//!   loss of the cluster that fetched them. A client that gets a message from two clusters deduplicates it by
+//!   its origin.
+//! - Importing fetched messages into the state is idempotent: the state skips messages at or before the last
+//!   one imported from the same conversation, whichever server fetched them.
+//! - For each user and source cluster, one batch of messages is proposed at a time and retried until it is
+//!   committed. So no batch can overtake an earlier one, which would then be skipped as a duplicate.
 //! - A re-created cluster counts as a different cluster, even with the same tag, because import progress is
 //!   tracked by cluster identity.
 //! - Messages from another cluster are never forwarded, neither back nor to a third cluster.
@@ -89,7 +90,7 @@ pub struct Clusters {
     subscriber: Subscriber,
     publisher: Publisher,
     leads: bool,
-    /// When the leader next sends the known clusters to the other servers of this cluster.
+    /// The time at which the leader next sends the known clusters to the other servers of this cluster.
     announce_at: Time,
     forget_at: Time,
 }
@@ -177,8 +178,8 @@ impl Clusters {
     }
 
     /// Takes over a client-port connection whose peer has identified itself as another cluster in request
-    /// `id`, and responds with `welcome`. Returns `false` if the peer is rejected; nothing was sent then, and
-    /// the caller must close the connection.
+    /// `id`, and responds with `welcome`. If the peer is rejected, sends nothing and returns `false`, and the
+    /// caller must close the connection.
     #[expect(clippy::too_many_arguments, reason = "the peer, its request, and the answer")]
     pub fn adopt<M>(
         &mut self,
@@ -237,7 +238,8 @@ impl Clusters {
         self.publisher.posted(conversation, message, state, out);
     }
 
-    /// Called when a user has read imported messages. `upto` is a place in the source cluster.
+    /// Called when a user has read messages that were fetched from the cluster `from`. `upto` is the last one
+    /// read, as numbered in that cluster.
     pub fn read<M>(&mut self, user: UserId, from: &Origin, upto: Place, out: &mut Outbox<M>) {
         self.subscriber.read(user, from, upto, out);
     }
@@ -305,7 +307,7 @@ impl Clusters {
         (!servers.is_empty()).then_some(servers)
     }
 
-    /// Adds the remote servers announced by another server of this cluster.
+    /// Adds the servers of other clusters that this cluster's leader has announced.
     pub fn add_servers<M>(
         &mut self,
         now: Time,
@@ -323,14 +325,15 @@ impl Clusters {
         self.subscriber.reach_all(now, &self.known, out);
     }
 
-    /// Called when the state is being replaced and no user is online. Closes outgoing connections. Incoming
-    /// ones are only forgotten, because the client-facing part of the server closes them.
+    /// Called when a restore replaces the state, at which point no user is online. Closes outgoing
+    /// connections. Incoming ones are only forgotten, because the client-facing part of the server closes
+    /// them.
     pub fn reset<M>(&mut self, out: &mut Outbox<M>) {
         self.subscriber.reset(out);
         self.publisher.reset();
     }
 
-    /// When [`Clusters::timeout`] must be called next.
+    /// The time at which [`Clusters::timeout`] must be called next.
     pub fn deadline(&self) -> Option<Time> {
         let announcement = (self.leads && self.known.tags().next().is_some()).then_some(self.announce_at);
         [self.discovery.deadline(), self.subscriber.deadline(), announcement].into_iter().flatten().min()

@@ -5,18 +5,18 @@
 //!
 //! **Messages.** A datagram holds one `Route` with a `NetworkDiscoveryPacket`.
 //! - A client is assigned a server round-robin or, on request, the server with the fewest sessions.
-//! - A server of another cluster gets this server's client address, and the requester's address is remembered
-//!   under its cluster's tag (name).
+//! - A server of another cluster is told this server's client address. This server in turn remembers the
+//!   requester's address under the tag (name) of the requester's cluster.
 //! - The response goes to the datagram's source, and also to port 8888 of the address in the packet, where
 //!   the class's programs listen. If the two addresses are the same, the response is sent only once.
-//! - The discovery ports of other clusters are polled periodically with the same requests.
+//! - This cluster periodically sends such requests to the discovery ports of other clusters.
 //!
 //! **Invariants.**
 //! - A sender without the secret gets no response and changes nothing. The secret is compared in constant
 //!   time.
 //! - One datagram triggers at most two small responses, and each source is rate limited.
-//! - Only the leader of the replicated log has the discovery port open. A new leader retries while the old
-//!   one still holds it.
+//! - Only the leader of the replicated log has the discovery port open. If the old leader still holds the
+//!   port, the new one keeps trying to open it.
 //!
 //! **Source.** The discovery protocol of the class's own chat.
 
@@ -72,7 +72,7 @@ pub struct Discovery {
     /// The index of the server that the last client was sent to.
     next_server: usize,
     rate_limit: RateLimit,
-    /// When other clusters are polled next.
+    /// The time at which other clusters are polled next.
     poll_at: Time,
     counts: Counts,
 }
@@ -122,7 +122,7 @@ impl Discovery {
         own.clone_into(&mut self.settings.own);
     }
 
-    /// Opens the port on the leader of the log, and closes it elsewhere.
+    /// Opens the discovery port if this server is the leader of the log, and closes it otherwise.
     pub fn leads<M>(&mut self, now: Time, leads: bool, out: &mut Outbox<M>) {
         self.leads = leads;
         match (leads, self.port) {
@@ -175,7 +175,7 @@ impl Discovery {
         None
     }
 
-    /// When [`Discovery::timeout`] has to be called.
+    /// The time at which [`Discovery::timeout`] has to be called next.
     pub fn deadline(&self) -> Option<Time> {
         match self.port {
             PortState::Retry(at) => Some(at),
@@ -338,7 +338,8 @@ fn send<M>(to: SocketAddr, bytes: Bytes, out: &mut Outbox<M>) {
 pub const DISCOVERY_PORT: PortId = PortId(2);
 /// The port on which the class's programs expect responses.
 pub const CLASS_PORT: u16 = 8888;
-/// The longest datagram that is decoded, in bytes. A packet with the longest names is far shorter.
+/// The size limit for incoming datagrams, in bytes. A valid packet is far shorter, even with names of maximum
+/// length.
 const DATAGRAM_BYTES_MAX: usize = 2048;
 /// The delay before another attempt to open a port that is in use.
 const OPEN_RETRY_DELAY: Duration = Duration::from_secs(1);

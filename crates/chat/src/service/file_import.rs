@@ -42,7 +42,8 @@ pub struct Account {
     pub key: SourceKey,
     pub name: String,
     pub email: Option<String>,
-    /// The hash of the initial password. `None` merges the user into the existing account with this name.
+    /// The hash of the initial password. If it is `None`, the user is merged into the existing account with
+    /// this name.
     pub hash: Option<String>,
 }
 
@@ -51,8 +52,8 @@ pub struct Account {
 pub struct Header {
     pub key: SourceKey,
     pub form: Form,
-    /// A hash of the member list. It prevents messages of a later export from reaching members who have since
-    /// left.
+    /// A hash of the member list. A later export with a different list is rejected, so that its messages
+    /// cannot reach members who have since left.
     pub membership: [u8; 16],
     /// The number of the first message, minus one.
     pub start: u64,
@@ -93,14 +94,15 @@ pub(crate) enum Finding {
         upto: u64,
         joined: usize,
     },
-    /// The user to merge into exists and has this many `conversations`. `messages` has the message counts of
-    /// their direct and remote conversations, by name.
+    /// The step is a merge, and its target user exists. `conversations` counts all of that user's
+    /// conversations. `messages` gives the number of messages in each of the user's direct conversations and
+    /// conversations with other clusters, by name.
     Present {
         conversations: usize,
         messages: BTreeMap<String, u64>,
     },
     NameTaken,
-    /// The user to merge into does not exist.
+    /// The step is a merge, but its target user does not exist.
     NoUser,
     /// The conversation was already imported with different members.
     OtherMembers,
@@ -111,10 +113,10 @@ pub(crate) enum Finding {
 pub(crate) struct Destination {
     /// The identity of the cluster.
     pub cluster: [u8; 16],
-    /// Whether the log is local to this server.
+    /// Whether the chat has a single server with an unreplicated log.
     pub is_alone: bool,
-    /// The servers that have confirmed that they can apply parts. Servers of earlier versions would skip such
-    /// records.
+    /// The servers that have confirmed that they support imports. Servers of earlier versions would skip the
+    /// import's log records.
     pub capable: Vec<String>,
     pub users_left: usize,
     pub conversations_max: usize,

@@ -6,11 +6,11 @@
 //! servers* are the legacy programs that a university class wrote in 2017; see "The 2017 chat" in
 //! `docs/compatibility.md`.
 //!
-//! **How it works.** A client's `Route` is answered immediately, when its proposal is committed, or after
-//! other work such as hashing a password or scanning rows. For each session, a conversation is either *live*
-//! or *behind*. In a live conversation, each message is pushed as it is applied. In a conversation that is
-//! behind, messages are read from memory and disk, as fast as the client consumes them, until the session has
-//! caught up.
+//! **How it works.** Depending on the request, a client's `Route` is answered immediately, or once its
+//! proposal is committed, or after other work such as hashing a password or scanning rows. For each session,
+//! a conversation is either *live* or *behind*. In a live conversation, each message is pushed as it is
+//! applied. In a conversation that is behind, messages are read from memory and disk, as fast as the client
+//! consumes them, until the session has caught up.
 //!
 //! **Invariants.**
 //! - Each request gets exactly one response in bounded time. If the log does not respond within
@@ -115,21 +115,22 @@ pub(super) struct Front {
     /// The address that is announced to clients.
     advertise: String,
     listen_retry_at: Option<Time>,
-    /// When the leader proposes its settings again.
+    /// The time at which the leader proposes its settings again.
     settings_retry_at: Option<Time>,
     /// The clients with output to flush at the end of this turn.
     touched: Vec<Conn>,
     flush_at: Option<Time>,
-    /// Queued presence changes, as (id, name, online): a user's first session began or their last one ended.
+    /// Queued presence changes, as (id, name, online). A change is the start of a user's first session or the
+    /// end of the last one.
     presence_changes: Vec<(UserId, Arc<str>, bool)>,
-    /// Handshakes from other clusters' servers. They wait for `Clusters`, the part of the server that talks
-    /// to other clusters, to take over the connections.
+    /// Handshakes from other clusters' servers. Each waits here until its connection is taken over by
+    /// `Clusters`, the part of the server that talks to other clusters.
     cluster_handshakes: Vec<(Conn, i64, NetworkDiscoveryPacket)>,
     /// Requests for a user's messages on connections without a log-in, as sent by class servers.
     pulls: Vec<(Conn, Route)>,
     /// Queued account queries for other clusters.
     account_queries: Vec<AccountQuery>,
-    /// Queued output for internal clients (IRC and HTTP).
+    /// Queued output for internal clients, which act for IRC and HTTP users.
     internal_output: Vec<InternalOutput>,
     /// Names recently looked up in other clusters, each with the time until which it is not looked up again.
     unknown_names: BTreeMap<String, Time>,
@@ -288,7 +289,7 @@ impl Front {
     }
 
     /// Called after the state was replaced. Presence messages were dropped during the restore, so this asks
-    /// the other servers to resend theirs.
+    /// the other servers which users they have online.
     pub(super) fn finish_restore(&mut self, out: &mut Outbox<MessengerMessage>) {
         self.restoring = false;
         self.other_servers.announce(&self.announcement(false), out);
@@ -367,7 +368,7 @@ impl Front {
         turn.out.propose(record);
     }
 
-    /// Handles an applied record. Returns its waiter if `Clusters` proposed it.
+    /// Handles an applied record. Returns the proposal's waiter if the proposal came from `Clusters`.
     pub(super) fn applied(
         &mut self,
         turn: &mut Turn<'_>,
@@ -391,7 +392,7 @@ impl Front {
         waiter.filter(|waiter| matches!(waiter, Waiter::Clusters(_)))
     }
 
-    /// Handles a rejected or lost proposal. Returns its waiter if `Clusters` proposed it.
+    /// Handles a rejected or lost proposal. Returns its waiter if the proposal came from `Clusters`.
     pub(super) fn not_committed(
         &mut self,
         turn: &mut Turn<'_>,
@@ -449,7 +450,8 @@ impl Front {
         ]
     }
 
-    /// Whether this client should wait for a late response instead of getting "unknown".
+    /// Whether a timed-out proposal's client should keep waiting for the outcome instead of getting
+    /// "unknown".
     fn may_answer_late(&self, waiter: &Waiter) -> bool {
         match waiter {
             Waiter::Client(
@@ -522,7 +524,8 @@ impl Front {
                     let place = super::Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
                     // Skip this response for a class client that displays only messages. Such a client fails
-                    // if a `recv` ends in the middle of a frame, so it is sent as few frames as possible.
+                    // if a `recv` ends in the middle of a frame, so the server sends it as few frames as
+                    // possible.
                     if let Some(client) = self.answering(turn.now, conn)
                         && client.shows_messages_only.is_none()
                     {

@@ -1,7 +1,7 @@
 //! The gateway for IRC clients, the web page and the HTTP API. Users appear as nicknames, and groups as
 //! channels.
 //!
-//! Each of these clients is backed by an internal chat client ([`InternalOutput`]). Its commands are
+//! Each IRC or web client is backed by an internal chat client ([`InternalOutput`]). Commands are
 //! translated to ordinary requests, so the chat's limits, log-in and message ordering apply.
 //!
 //! - On log-in, an IRC client joins all of its user's groups, and receives the unread messages with their
@@ -73,7 +73,7 @@ struct Chat<'a, 't> {
 }
 
 impl Interfaces {
-    /// `secret` protects the web sessions.
+    /// Creates the interfaces. `secret` is the key that protects the web sessions.
     pub(super) fn new(settings: Arc<Settings>, secret: [u8; 32]) -> Self {
         let rules = rules(&settings.clusters.group_tag);
         Self {
@@ -214,8 +214,8 @@ impl Interfaces {
         }
     }
 
-    /// Tells `Front` that a client's send buffer has drained, for each client that keeps up, so that `Front`
-    /// sends it more.
+    /// For each client that can take more data, tells `Front` that the send buffer has drained, so that
+    /// `Front` continues sending.
     fn fetch_more(&mut self, turn: &mut Turn<'_>, front: &mut Front) {
         let Self { irc, sessions, filled, .. } = self;
         let is_free = |conn: &Conn| {
@@ -278,7 +278,7 @@ fn rules(group_tag: &str) -> Rules {
         ],
         any_length: true,
         confirms: true,
-        // Requests from any web page are allowed, because a page needs a user's password like any other
+        // Requests from any origin are allowed, because a web page needs a user's password like any other
         // client.
         any_page: true,
         changes_account: false,

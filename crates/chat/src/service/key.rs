@@ -6,8 +6,8 @@ use hmac::{Hmac, KeyInit, Mac};
 use ovid_agent::codec::encoded;
 use sha2::Sha256;
 
-/// A cluster's secret key. The first leader proposes it before any user exists. Servers read it from the log,
-/// and it is never displayed or shared.
+/// A cluster's secret key. The first leader proposes it before any user exists. Servers read it from the
+/// replicated log, and never display it or send it to clients or other clusters.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; 32]);
 

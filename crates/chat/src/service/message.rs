@@ -18,7 +18,7 @@ pub enum MessengerMessage {
         clients: String,
         /// The number of sessions on the sender.
         sessions: u64,
-        /// The ids of the users who have these sessions.
+        /// The ids of the users who are online at the sender.
         online: Vec<u64>,
         /// Whether this is a reply to the peer's `Here`, and so needs no reply itself. Replies are needed
         /// because a server that has just started may have missed the `Here` sent when the link came up.
@@ -28,9 +28,9 @@ pub enum MessengerMessage {
     Changed {
         /// The number of sessions on the sender now.
         sessions: u64,
-        /// The ids of users who have come online there.
+        /// The ids of users who have come online at the sender.
         came: Vec<u64>,
-        /// The ids of users who have gone offline there.
+        /// The ids of users who have gone offline at the sender.
         went: Vec<u64>,
     },
     /// The sender supports file imports.
@@ -45,8 +45,8 @@ pub enum MessengerMessage {
         /// Each cluster's tag and its servers' client addresses.
         heard: Vec<(String, Vec<SocketAddr>)>,
     },
-    /// A message of a sharded chat. These messages carry every log record, so for speed they use a binary
-    /// encoding instead of JSON.
+    /// A message between the agents of a sharded chat. Every log record travels in such a message, so for
+    /// speed they use a binary encoding instead of JSON.
     #[serde(skip)]
     Shard(ShardMessage),
 }

@@ -9,14 +9,14 @@ use super::{
     ClusterIdentity, ClusterKey, ConversationId, Home, Limits, Place, Refused, ShardCommand, UserId,
 };
 
-/// A log record: a command, and an identifier by which the server that proposed it recognises it.
+/// A log record. It holds a command, and an identifier that lets the proposing server recognise the record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// A random incarnation number that identifies the run of the proposing server.
     pub life: u64,
     /// The number of this proposal in that run.
     pub number: u64,
-    /// When the record was proposed, by the proposer's clock, in milliseconds since 1970 (UTC).
+    /// The time of the proposal by the proposer's clock, in milliseconds since 1970 (UTC).
     pub at_ms: u64,
     pub command: Command,
 }
@@ -61,8 +61,8 @@ pub enum Command {
         timestamp: String,
         payload: Bytes,
     },
-    /// Consumes the number of a message that its server has permanently rejected, so that the client
-    /// instance's later messages can be accepted.
+    /// Consumes the number of a message that the receiving server has permanently rejected, so that the
+    /// client instance's later messages can be accepted.
     Refuse { from: UserId, client: ClientInstance, number: u64, why: Refused },
     /// A command of a sharded chat.
     Shard(ShardCommand),
@@ -98,7 +98,7 @@ pub enum Command {
     /// exists.
     Vouch {
         name: String,
-        /// The user's id in the other cluster.
+        /// The user's home cluster, and the user's id there.
         home: Home,
         /// The password hash, if the user has supplied the correct password.
         hash: Option<String>,
@@ -120,8 +120,8 @@ pub struct ClientInstance(pub [u8; 16]);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     pub tag: String,
-    /// The cluster's identity, which distinguishes it from earlier clusters with the same tag. `None` if it
-    /// sends none.
+    /// The cluster's identity, which distinguishes it from earlier clusters with the same tag. `None` if the
+    /// cluster does not report one.
     pub identity: Option<ClusterIdentity>,
 }
 
@@ -135,7 +135,7 @@ pub struct Imported {
     pub sender: String,
     /// The group's name, if this is a group message.
     pub group: Option<String>,
-    /// When the source cluster accepted the message.
+    /// The time at which the source cluster accepted the message.
     pub time_ms: u64,
     /// The timestamp supplied by the client.
     pub timestamp: String,

@@ -2,9 +2,9 @@
 //!
 //! A search reads ranges of messages backwards, always choosing the range that may hold the newest message.
 //! Initially each conversation is one range. If the chat has an archive, its full-text index is queried, and
-//! the indexed part of each range is replaced by one single-message range per hit. Every result is therefore
-//! read from the chat's state with the user's permissions, and messages that are not archived yet are found
-//! too.
+//! the indexed part of each range is replaced by one single-message range per hit. The index thus only
+//! narrows the ranges. Every result is still read from the chat's state with the user's permissions, and
+//! messages that are not archived yet are found too.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,8 @@ use super::{ConversationId, Messages, Place, ReadRequest, Sequence, State, Store
 #[derive(Debug)]
 pub(super) struct Search {
     pub user: UserId,
-    /// The search words, in lower case. A message matches if each occurs in its text or its sender's name.
+    /// The search words, in lower case. A message matches if every word occurs in its text or its sender's
+    /// name.
     pub words: Vec<String>,
     limit: usize,
     /// The ranges still to read. Each key is the time and position of a range's last message, and the value

@@ -112,7 +112,7 @@ impl Settings {
     }
 }
 
-/// Fails unless the agent's log can store rows (the key-value pairs of an incremental snapshot).
+/// Fails unless the agent's log can store rows.
 pub(super) fn need_rows(setup: &Setup<'_>) -> Result<(), Mistake> {
     let what = "a chat needs a log on a disk: {\"members\": [...]}, or \"local\" for a single server";
     if setup.log_keeps_rows() { Ok(()) } else { Err(Mistake::in_attr("log", what)) }
@@ -195,10 +195,11 @@ fn is_host_and_port(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
-/// The space in a frame for everything except the payload. The largest request is a log-in, which lists the
-/// client's position in every conversation.
+/// The space in a frame for everything except the payload. It must fit the largest such request, a log-in,
+/// which lists the client's position in every conversation.
 const FRAME_OVERHEAD_BYTES: usize = 1024 * 1024;
-/// The longest payload whose record still fits into a log, both here and in a cluster that imports it.
+/// The longest payload whose record still fits into the log, both in this cluster and in any cluster that
+/// imports the message.
 pub(super) const PAYLOAD_BYTES_LIMIT: usize = 512 * 1024;
 /// Upper bounds on the cost of checking a password.
 const MEMORY_KIB_MAX: u32 = 1024 * 1024;

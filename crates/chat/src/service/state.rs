@@ -5,23 +5,25 @@
 //! exceed memory.
 //!
 //! **Storage.** The state is persisted as *rows*, the key-value pairs of an incremental snapshot. Everything
-//! except the messages is also kept in memory. Messages are stored in pages. Each message is stored only
-//! once, because group members have read marks instead of copies. Only the last page of each active
-//! conversation stays in memory. An in-memory index holds the number and time of each page's first message
-//! (16 bytes per page), so a place or a time can be located without searching the disk.
+//! except the messages is also kept in memory. Messages are stored in pages. A group message is stored only
+//! once: each member has a read mark in the group instead of a copy of the message. Only the last page of
+//! each active conversation stays in memory. An in-memory index holds the number and time of each page's
+//! first message (16 bytes per page), so a message can be located by number or by time without searching the
+//! disk.
 //!
 //! **Invariants.**
 //! - The same records produce the same outcomes and eventually the same rows, regardless of when snapshots
 //!   are taken or restored. Every order that matters is therefore stored in the rows: which page is closed
 //!   next, which client instance is forgotten next, and which row is removed next.
 //! - Ids are never reused. A user who registers a freed name inherits nothing from its previous owner.
-//! - A conversation's messages are numbered without gaps, and read marks never decrease. Times do not
-//!   decrease either, except after a message that was stamped by a clock far in the future. This keeps that
-//!   wrong time from affecting later messages.
+//! - A conversation's messages are numbered without gaps, and read marks never decrease. Message times may
+//!   decrease only after a message that was stamped by a clock far in the future, so that its wrong time does
+//!   not carry over to later messages.
 //! - A message imported from another cluster counts as read there only once it is read here.
 //! - A group member sees only the messages sent after joining. A conversation exists as long as it has a
-//!   member, so a user keeps their messages when the sender unregisters.
-//! - Large removals, such as the pages of a deleted conversation, are spread over the following records.
+//!   member, so users keep the messages that they received when the sender unregisters.
+//! - Large removals, such as the pages of a deleted conversation, are done piecemeal as later records are
+//!   applied.
 
 mod changes;
 mod clients;
@@ -111,19 +113,19 @@ pub struct Stored {
     pub sender: UserId,
     /// The sender's name when the message was written.
     pub sender_name: Arc<str>,
-    /// When the message was accepted, in milliseconds since 1970 (UTC).
+    /// The time at which the message was accepted, in milliseconds since 1970 (UTC).
     pub time_ms: u64,
     /// The timestamp supplied by the client.
     pub timestamp: String,
     pub payload: Bytes,
-    /// For an imported message, its place in the source cluster.
+    /// For a message imported from another cluster, its place in that cluster.
     pub there: Option<RemotePlace>,
 }
 
 /// A message's place in another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemotePlace {
-    /// The identity of that cluster; `None` if the cluster sends none.
+    /// The identity of that cluster; `None` if the cluster does not report one.
     pub cluster: Option<ClusterIdentity>,
     pub place: Place,
 }
@@ -225,7 +227,7 @@ impl State {
         Self::default()
     }
 
-    /// Applies a record. `at_ms` is when it was proposed, in milliseconds since 1970 (UTC).
+    /// Applies a record. `at_ms` is the time of its proposal, in milliseconds since 1970 (UTC).
     pub fn apply(&mut self, at_ms: u64, command: Command) -> Outcome {
         self.numbers.records += 1;
         self.pages.remove_some();
@@ -347,8 +349,8 @@ impl State {
         self.conversations.get(&conversation)?.name(user, name)
     }
 
-    /// The user's effective read mark: the last message that they have read or that is too old to count as
-    /// unread. `None` if the user is not a member.
+    /// The user's effective read mark: the last message that they have read or, if it is later, the last one
+    /// that is too old to count as unread. `None` if the user is not a member.
     pub fn mark(&self, user: UserId, conversation: ConversationId) -> Option<Sequence> {
         let conversation = self.conversations.get(&conversation)?;
         let member = conversation.member(user)?;
@@ -402,7 +404,8 @@ impl std::fmt::Debug for User {
 /// Whether `name` is a valid user or group name: 1 to 64 ASCII letters, digits, '.', '_' and '-'.
 ///
 /// Names are limited to ASCII because Unicode has lookalike letters and several encodings of the same letter.
-/// Its definition of a letter also changes between versions, and all servers must agree on it.
+/// Unicode's definition of a letter also changes between versions, whereas all servers must agree on which
+/// names are valid.
 pub fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))

@@ -1,5 +1,4 @@
-//! An in-memory table of rows (the key-value pairs in which the chat's state is stored), which stands in for
-//! the disk in tests.
+//! An in-memory table of rows, which stands in for the disk in tests.
 
 use std::collections::BTreeMap;
 

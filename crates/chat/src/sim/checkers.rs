@@ -30,7 +30,7 @@ pub(super) trait Rule {
     /// Checks an observation. Called with every observation in order.
     fn observe(&mut self, seen: &Observation) -> Result<(), String>;
 
-    /// Checks liveness after all faults have ended. The callback says whether a client still exists.
+    /// Checks liveness after all faults have ended. `_is_current` returns whether a client still exists.
     fn settled(&self, _is_current: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
         Ok(())
     }

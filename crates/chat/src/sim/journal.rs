@@ -1,7 +1,7 @@
 //! The ordered journal of everything that the simulated chat's users do and observe. The checkers read it.
 //!
-//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
-//! never acknowledges messages.
+//! A *native client* is ovid's own client. A *class client* is the legacy client from 2017, which never
+//! acknowledges messages.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ pub(super) struct Room {
 /// The position of a message: its conversation, and its sequence number there.
 pub(super) type Place = (Room, u64);
 
-/// Identifies a client by its device and a per-device counter. A device gets a new client when it crashes or
-/// moves to another cluster, because that cluster does not know the old client.
+/// Identifies a client by its device and a per-device counter. A device gets a new client when it crashes. It
+/// also gets one when it moves to another cluster, which does not know the old client.
 pub(super) type ClientId = (Peer, u64);
 
 /// The number of the current client of each device.
@@ -40,7 +40,7 @@ pub(super) enum Observation {
         /// The name of a user or a group.
         to: String,
     },
-    /// A server accepted a message, and reported its position if known.
+    /// A server accepted a message. `place` is the message's position, if the server reported it.
     Acknowledged { text: String, cluster: usize, place: Option<Place> },
     /// A server permanently rejected a message, or the client will never learn the outcome.
     Abandoned { text: String },
@@ -52,8 +52,8 @@ pub(super) enum Observation {
     AcknowledgementSent { user: String, upto: Place },
     /// A client was notified that a user has read up to `upto`.
     ReadMark { client: ClientId, connection: u64, user: String, upto: Place },
-    /// A native client sent a log-in request. From now on its server may consider it online, although the
-    /// client does not know that yet.
+    /// A native client sent a log-in request. From now on the server may consider the user online, even
+    /// before the client gets the reply.
     LogInSent { user: String, cluster: usize },
     /// A user's client has logged in.
     LoggedIn { client: ClientId, user: String, cluster: usize },
@@ -63,13 +63,13 @@ pub(super) enum Observation {
     LogInRefused { user: String, why: String },
     /// A client has moved to another cluster. It sends its pending messages there.
     Moved { user: String, from: ClientId, to: ClientId },
-    /// A user begins to create a group in a cluster.
+    /// A user has started to create a group in a cluster.
     GroupBegun { cluster: usize, group: String },
     /// All members have been added to a group in a cluster.
     GroupComplete {
         cluster: usize,
         group: String,
-        /// Whether no duplicate of a setup request can still take effect.
+        /// Whether it is certain that no duplicate of a setup request will take effect later.
         is_clean: bool,
     },
     /// A user requests to leave a group.
@@ -86,8 +86,8 @@ pub(super) enum Observation {
     Deleting { user: String, cluster: usize },
     /// An account was deleted. A later user of that name is a different user.
     Deleted { user: String, cluster: usize },
-    /// From now on all servers' wall clocks are correct. They currently show this time, in milliseconds since
-    /// 1970 (UTC).
+    /// From now on all servers' wall clocks are correct. `unix_ms` is the time that they currently show, in
+    /// milliseconds since 1970 (UTC).
     Calendars { unix_ms: u64 },
     /// All faults have ended, and only the final messages follow. One cluster may be permanently unreachable.
     Closing { lost: Option<usize> },
@@ -143,6 +143,6 @@ pub(super) struct Received {
     pub(super) from: Option<String>,
     pub(super) text: String,
     pub(super) place: Place,
-    /// The acceptance time that the message carries.
+    /// The message's timestamp: the time at which a server accepted it.
     pub(super) time_ms: i64,
 }

@@ -1,9 +1,9 @@
 //! The scenario `messenger-sharded`: the users and checkers of `messenger`, on a sharded chat.
 //!
-//! The first three agents are fronts (the servers that clients connect to), followed by the users and then
+//! The first three agents are fronts, the servers that clients connect to. The users come next, and then
 //! three members per shard. The chat starts with one to three shards, and grows to three during the run as
-//! its servers load the new configuration one by one. If it starts with one shard, it is at first an
-//! unsharded chat, whose servers serve the clients themselves.
+//! its servers load the new configuration one by one. A chat that starts with one shard is unsharded at
+//! first, so that shard's members serve the clients directly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -62,7 +62,7 @@ pub(super) struct ShardedChat {
     chat: Chat,
     /// The number of shards at the beginning.
     pub(super) begins_with: u32,
-    /// The fronts and first-shard members that have loaded the configuration with all shards.
+    /// The fronts, and the members of the first shard, that have loaded the configuration with all shards.
     reloaded: BTreeSet<Peer>,
     /// The step at which servers start loading that configuration.
     grows_at: u64,
@@ -110,7 +110,7 @@ impl ShardedChat {
         if self.reloaded.contains(&peer) { SHARDS } else { self.begins_with }
     }
 
-    /// The routes of a front. Each front prefers a different member.
+    /// The routes of a front. Each front prefers a different member of each shard.
     fn routes(&self, front: Peer) -> Vec<(String, Peer)> {
         let of_shard = |shard: u32| {
             self.members(shard)
@@ -155,7 +155,7 @@ impl ShardedChat {
             .map_or_else(|| format!("chat@{number}"), |shard| format!("chat-{number}.s{}", shard + 1))
     }
 
-    /// Loads the configuration with all shards on the servers that `is_due` selects.
+    /// Makes the servers that `is_due` selects load the configuration with all shards.
     fn reload(&mut self, world: &mut World<Node>, mut is_due: impl FnMut() -> bool) {
         for peer in servers_of(0).chain(self.members(0)) {
             if !is_due() || !world.is_alive(peer) || !self.reloaded.insert(peer) {

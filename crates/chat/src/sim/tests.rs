@@ -1,5 +1,5 @@
-//! Runs the simulation with correct chat servers, and also with servers that each have one injected bug, to
-//! prove that the checkers can fail.
+//! Runs the simulation with correct chat servers. To prove that the checkers can fail, it also runs servers
+//! that each have one injected bug.
 
 mod bugs;
 mod irc;
@@ -88,8 +88,8 @@ fn a_server_that_shows_messages_to_others_is_caught() {
 #[test]
 fn a_server_that_accepts_repeated_messages_as_new_is_caught() {
     let checker = caught!(FailsTo::Deduplicate, CRASHES);
-    // Such a server also fails to recognize a returning client, and positions retransmitted messages after
-    // newer ones.
+    // Such a server also fails to recognize a returning client, and orders retransmitted messages after newer
+    // ones.
     assert!(["once", "remembered", "order"].contains(&checker), "{checker}");
 }
 

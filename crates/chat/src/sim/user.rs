@@ -1,5 +1,5 @@
-//! The users of the simulated chat. Each has a client, logs in to every cluster, and sends, reads and moves
-//! between clusters on command.
+//! The users of the simulated chat. Each has a client and logs in to every cluster. On command, a user sends
+//! messages, reads a history or moves between clusters.
 //!
 //! There are two kinds of clients. A *native* client is ovid's
 //! [`client::Client`](crate::service::client::Client). A *class* client imitates the legacy client that a
@@ -157,12 +157,13 @@ impl Observer {
         Self { who, client, cluster, tour, written: 0, journal, current_clients }
     }
 
-    /// Whether the user registers in the current cluster.
+    /// Whether the user should register in the current cluster, as opposed to logging in as a guest.
     fn registers(&self) -> bool {
         self.who.home.is_none_or(|home| home == self.cluster)
     }
 
-    /// Whether other clusters can authenticate the user. Guests must register in their home cluster first.
+    /// Whether the user can log in to every cluster. A guest can only after registering in their home
+    /// cluster.
     fn is_known(&self) -> bool {
         is_known(&self.who, &self.journal)
     }
@@ -214,7 +215,7 @@ impl Observer {
         self.record(Observation::Acknowledged { text, cluster: self.cluster, place });
     }
 
-    /// Records what has arrived on a connection.
+    /// Records the read marks and messages in a frame that has arrived on a connection.
     fn on_route(&self, connection: u64, route: &Route) {
         for read in &route.read_by {
             let (client, user, upto) = (self.client, read.user.clone(), self.place(&read.position));
@@ -261,7 +262,6 @@ fn text_of(message: &Message) -> String {
     message.payload.split(' ').next().unwrap_or_default().to_owned()
 }
 
-/// The timers of a client.
 #[derive(Debug)]
 struct Timers<K> {
     at: BTreeMap<K, Time>,
@@ -272,7 +272,7 @@ impl<K: Copy + Ord> Timers<K> {
         Self { at: BTreeMap::new() }
     }
 
-    /// Sets a timer to a random time in this range of milliseconds from now.
+    /// Sets `timer` to fire after a random delay between `from_ms` and `to_ms`.
     fn set(&mut self, now: Time, rng: &mut Rng, timer: K, (from_ms, to_ms): (u64, u64)) {
         self.at.insert(timer, now + Duration::from_millis(rng.between(from_ms..=to_ms)));
     }
@@ -285,7 +285,7 @@ impl<K: Copy + Ord> Timers<K> {
         self.at.values().min().copied()
     }
 
-    /// Takes a timer that is due.
+    /// Removes and returns a timer that is due.
     fn take_due(&mut self, now: Time) -> Option<K> {
         let due = self.at.iter().find(|(_, at)| **at <= now).map(|(timer, _)| *timer)?;
         self.at.remove(&due);

@@ -41,8 +41,9 @@ pub struct Offer {
     pub health: Status,
 }
 
-/// The possible states of each service, by service id. `None` means not registered. If a request got no
-/// response, it may or may not have taken effect, so the service has several possible states.
+/// The possible states of each service, by service id. `None` means not registered. A service has several
+/// possible states after a request that got no response, because that request may or may not have taken
+/// effect.
 pub type Offers = BTreeMap<String, Vec<Option<Offer>>>;
 
 /// The actual state of a member.

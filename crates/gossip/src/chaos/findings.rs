@@ -1,7 +1,7 @@
 //! Checks the records of a chaos run and collects its statistics and violations.
 //!
 //! A *life* of a daemon lasts from one start of its process until the process exits. A member is *missing*
-//! for a daemon while that daemon does not list it as alive.
+//! from a daemon's view while that daemon does not list it as alive.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use ovid_testbed::chaos::members::{name_of, spread};
 
 use super::timeline::{Contact, Timeline};
 
-/// An event that a client program published and its daemon acknowledged.
+/// An event that a client program published and that the local daemon acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Published {
     pub event: u64,
@@ -49,22 +49,22 @@ pub struct Findings {
     pub violations: Vec<String>,
 }
 
-/// How long a daemon may fail to list a live, reachable member. Two sides that have declared each other dead
-/// reconnect within 15 s (the maximum backoff in `daemon::cluster::contacts`), and a refutation spreads
-/// within a few seconds.
+/// The longest time for which a live, reachable member may be missing from a daemon's view. It is enough for
+/// two members that have declared each other dead to reconnect (at most 15 s, the maximum backoff in
+/// `daemon::cluster::contacts`) and for their refutations to spread (a few seconds).
 pub const MISSING_MAX: Duration = Duration::from_secs(20);
 /// How long a daemon may take to detect a failure. The limit allows for the slowest case: an isolated daemon
 /// waits 30 s and then suspects the other members once more before it declares them dead.
 pub const NOTICE_MAX: Duration = Duration::from_secs(45);
 /// An event must be delivered to every member that stays reachable from the publisher for this long. This is
-/// enough even for a member that missed the gossip, because it notices the gap from the state digests in its
-/// probes, which run every second.
+/// enough even for a member that missed the gossip: probes run every second, and their state digests reveal
+/// the missed event.
 pub const DUE_AFTER: Duration = Duration::from_secs(5);
 /// A daemon treats the events that it receives in its first 10 s as history, and runs no handlers for them.
 /// This constant adds a second of margin.
 const HISTORY_WINDOW: Duration = Duration::from_secs(11);
-/// A member that has been reachable for less than this may still be declared dead because of the preceding
-/// outage.
+/// For this long after a member becomes reachable again, it may still be declared dead because of the
+/// preceding outage.
 const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
 impl Findings {
@@ -145,8 +145,8 @@ impl Findings {
         }
     }
 
-    /// Checks that each event is delivered to every member that was reachable for long enough, and never
-    /// twice.
+    /// Checks that each event is delivered to every member that was reachable for long enough, and to no
+    /// member twice.
     fn check_events(&mut self, timeline: &Timeline, members: usize, published: &[Published]) {
         let mut times = Vec::new();
         let contacts: Vec<Vec<Contact>> =
@@ -199,8 +199,8 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Checks a 200 s run with three members. They all know each other after one second, and then `records`
-    /// happen.
+    /// Checks a 200 s run in which three members discover each other after one second. `records` lists what
+    /// happens after that, with times in seconds.
     fn findings(records: &[(u64, What)], published: &[Published]) -> Findings {
         let mut all = Vec::new();
         for member in 0..3 {

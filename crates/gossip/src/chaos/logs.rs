@@ -1,7 +1,7 @@
 //! Tails the daemons' log output.
 //!
-//! A daemon logs each membership change immediately, even while the daemon cannot be queried. The logs are
-//! polled continuously, and each line is timestamped when it is read.
+//! A daemon logs each membership change immediately, so its log shows its view even while it cannot be
+//! queried. The logs are polled continuously, and each line is timestamped when it is read.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -15,7 +15,7 @@ use anyhow::{Context, anyhow};
 use ovid_testbed::chaos::members::journal::{Journal, START, What};
 use ovid_testbed::chaos::members::{member_of, name_of};
 
-/// Reads the logs of all daemons until it is closed.
+/// Reads the logs of all daemons until `close` is called.
 #[derive(Debug)]
 pub struct LogReader {
     ending: Arc<AtomicBool>,
@@ -27,12 +27,11 @@ struct Log {
     member: usize,
     path: PathBuf,
     file: Option<File>,
-    /// The start of an incomplete line.
+    /// The part of an incomplete last line that has been read so far.
     rest: Vec<u8>,
     life: u32,
 }
 
-/// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The prefix of event names.
 pub const EVENT: &str = "event-";

@@ -136,7 +136,7 @@ impl WorkloadState {
 }
 
 impl Programs {
-    /// Starts a program on each host, sending `rate` requests per second on average.
+    /// Starts a program on each host. Each sends `rate` requests per second on average.
     pub fn start(
         hosts: &Arc<Hosts>,
         journal: &Arc<Journal>,
@@ -216,7 +216,7 @@ impl Program {
         }
         let id = self.rng.pick(&ids).cloned().expect("at least one");
         let (mut check, health) = self.check();
-        // Use a new id, because a check with the old id would keep its status until its next result.
+        // Use a new check id. A check that reused the old id would keep the old status until it next ran.
         check["CheckID"] = format!("check{}", self.rng.number()).into();
         let port = u16::try_from(self.rng.between(1..=65_535)).expect("a port");
         let name = self.rng.pick(&NAMES).copied().unwrap_or_default();
@@ -237,6 +237,7 @@ impl Program {
         Ok(())
     }
 
+    /// Counts a change of the service `id`. If its outcome is unknown, stops modifying that service.
     fn note(&mut self, id: String, is_known: bool, count: fn(&mut Counts) -> &mut u64) {
         let mut counts = self.workload.count();
         if is_known {
@@ -254,9 +255,9 @@ impl Program {
             0 => (json!({ "TTL": "1h", "Status": "passing" }), Status::Passing),
             // The program never updates this TTL check, so it expires.
             1 => (json!({ "TTL": "2s", "Status": "passing" }), Status::Critical),
-            // This check eventually passes, because it connects to the first daemon, which never changes its
-            // address and is running at the end. With network namespaces, the same address reaches each
-            // host's own daemon instead, which is also running at the end.
+            // This check passes by the end of the run, when all daemons are running. It connects to the first
+            // daemon, which never changes its address. With network namespaces, that address reaches the
+            // host's own daemon instead.
             2 => (json!({ "TCP": self.hosts.http(0), "Interval": "2s" }), Status::Passing),
             _ => (json!({ "TCP": self.hosts.closed(), "Interval": "2s" }), Status::Critical),
         }

@@ -42,7 +42,7 @@ pub struct Absence {
 pub struct Timeline {
     pub end: Duration,
     working: Vec<Vec<Span>>,
-    /// The time at which each life became ready (opened its HTTP port), keyed by member and life.
+    /// The time at which each daemon became ready (opened its HTTP port), keyed by member and life.
     ready: BTreeMap<(usize, u32), Duration>,
     /// Keyed by observing daemon and absent member.
     absences: BTreeMap<(usize, usize), Vec<Absence>>,
@@ -53,8 +53,9 @@ pub struct Timeline {
 /// The state of a member while the records are replayed.
 #[derive(Clone, Copy, Debug, Default)]
 struct ReplayState {
-    /// The current life, if the daemon is up. `ended` is the last life that was terminated.
+    /// The current life, if the daemon is up.
     life: Option<u32>,
+    /// The last life that has ended.
     ended: u32,
     is_frozen: bool,
     part: usize,
@@ -152,11 +153,12 @@ impl Timeline {
         }
     }
 
-    /// The time at which the given life of a member became ready (opened its HTTP port).
+    /// The time at which a member's daemon became ready (opened its HTTP port) in the given life.
     pub fn ready(&self, member: usize, life: u32) -> Option<Duration> {
         self.ready.get(&(member, life)).copied()
     }
 
+    /// The intervals in which a member's daemon is running and not frozen.
     pub fn working(&self, member: usize) -> &[Span] {
         &self.working[member]
     }

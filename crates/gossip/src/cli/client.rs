@@ -34,7 +34,7 @@ pub(super) struct DaemonArgs {
     token: Option<String>,
 }
 
-/// A URL path with its query string.
+/// A URL path with its query string, and the separator (`?` or `&`) to put before the next parameter.
 #[derive(Debug)]
 pub(super) struct Target(String, char);
 
@@ -91,8 +91,8 @@ impl DaemonArgs {
         body: Bytes,
         on_part: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        // Looking for the daemon at the default addresses starts a separate async runtime. Runtimes cannot be
-        // nested, so do that before starting the runtime below.
+        // Resolve the address before starting the runtime below. Probing the default addresses starts an
+        // async runtime of its own, and runtimes cannot be nested.
         let daemon = self.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         runtime.block_on(self.exchange(daemon, method, target, body, on_part))

@@ -329,6 +329,6 @@ fn wait(time: Duration) {
 
 const ROTATION_POLLS_MAX: u32 = 50;
 const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The maximum payload size to read from standard input. It exceeds the daemon's own limit, so that an
-/// oversized payload is rejected by the daemon instead of being silently truncated here.
+/// The maximum number of payload bytes read from standard input. This is more than the daemon accepts, so a
+/// payload that gets truncated here is still rejected by the daemon.
 const PAYLOAD_BYTES_MAX: u64 = 1 << 20;

@@ -183,6 +183,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
 }
 
 impl ServeArgs {
+    /// Returns these arguments, with the default HTTP addresses added if `--http` was not given.
     fn with_default_http(&self) -> Self {
         let mut args = self.clone();
         if args.http.is_empty() {
@@ -217,6 +218,7 @@ fn configuration(
         .name
         .clone()
         .unwrap_or_else(|| rustix::system::uname().nodename().to_str().unwrap_or("unnamed").to_owned());
+    // Whether the advertised address follows the host's address when that changes.
     let moves = args.advertise.is_none() && args.bind.is_unspecified();
     let overlay = |(overlay, key): (&OverlayOptions, &FoundKey)| {
         let at = |ip| SocketAddr::new(ip, overlay.port);
@@ -297,9 +299,9 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
     Ok(())
 }
 
-/// Prints the command for joining from another host, and the URL of the web page.
+/// Prints the URL of the web page, and the command with which another host can join.
 ///
-/// Errors are ignored because standard output may be closed.
+/// Write errors are ignored because standard output may be closed.
 fn print_next_steps(
     args: &ServeArgs,
     (overlays, keys): (&[OverlayOptions], &[FoundKey]),
@@ -308,8 +310,8 @@ fn print_next_steps(
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
     let options = overlays.iter().zip(keys).enumerate().map(|(index, (overlay, key))| {
-        // Print an existing key only to a terminal, because other output may end up in a service manager's
-        // logs.
+        // Print a key that is not new only if standard output is a terminal. Otherwise it may end up in a
+        // service manager's logs.
         let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
         overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, index == 0)

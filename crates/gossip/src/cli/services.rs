@@ -34,7 +34,7 @@ fn files_in(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         let end = file.extension().unwrap_or_default().to_ascii_lowercase();
-        // Skip backup files left by editors and package managers.
+        // Checking the extension also skips the backup files that editors and package managers leave behind.
         if (end == "json" || end == "toml") && file.is_file() {
             files.push(file);
         }

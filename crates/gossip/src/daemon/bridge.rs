@@ -33,16 +33,17 @@ use super::refused;
 
 pub(super) struct GossiperlBridge {
     overlays: Overlays,
-    /// The ports of the overlays that use gossiperl's protocol.
+    /// The ports of the gossiperl overlays, each with its overlay's name.
     ports: BTreeMap<PortId, String>,
     ports_opened: u32,
-    /// For each of those overlays, the view that is served through DNS, the HTTP APIs and the web page.
+    /// For each gossiperl overlay, the view that is served through DNS, the HTTP APIs and the web page.
     views: BTreeMap<String, View>,
     calendar: Calendar,
     rng: Rng,
     own_ip: IpAddr,
     handlers: Vec<Handler>,
-    /// The token that will identify the commands run by the next overlay's event handlers.
+    /// The token for the next overlay that is opened. It identifies the commands that the overlay's event
+    /// handlers run.
     next_token: u64,
 }
 
@@ -66,7 +67,7 @@ pub(super) enum BridgeAction {
 /// The first token that identifies background work started by the bridge. All other components use smaller
 /// tokens.
 const FIRST_TOKEN: u64 = 1 << 63;
-/// The first port id used here.
+/// The first port id that the bridge uses.
 const FIRST_PORT: u32 = 1 << 16;
 /// The maximum combined size of an event's name and payload. The event must still fit in a datagram after
 /// base64 encoding has made it a third larger.
@@ -95,8 +96,8 @@ impl GossiperlBridge {
         self.overlays.restore(now, saved);
     }
 
-    /// Adds a configured cluster. For a native cluster, this only lets gossiperl clients use it. For a
-    /// gossiperl overlay, it also runs gossiperl's membership protocol.
+    /// Adds a cluster from the daemon's configuration. For a native cluster, the bridge only serves gossiperl
+    /// clients. For a gossiperl overlay, it also runs gossiperl's membership protocol.
     pub(super) fn add(&mut self, now: Time, name: &str, settings: Settings, protocol: Protocol) {
         match self.overlays.insert(now, name, settings, protocol) {
             Ok(_) => self.overlays.set_configured(name),
@@ -120,7 +121,7 @@ impl GossiperlBridge {
         self.overlays.datagram(now, overlay, from, bytes)
     }
 
-    /// Forwards a change in a native cluster to its gossiperl clients.
+    /// Forwards a native cluster's event or membership change to that cluster's gossiperl clients.
     pub(super) fn happened(&mut self, now: Time, overlay: &str, happened: ClientNotification) {
         let Some(overlay) = self.overlays.get_mut(overlay) else { return };
         match happened {
@@ -180,7 +181,8 @@ impl GossiperlBridge {
         }
     }
 
-    /// Executes the overlays' pending outputs. Returns the actions that only the daemon can perform.
+    /// Executes the overlays' pending outputs. Returns the actions that only the daemon can perform. `is_own`
+    /// returns whether the named overlay is a native cluster.
     pub(super) fn flush(
         &mut self,
         now: Time,
@@ -270,10 +272,10 @@ impl GossiperlBridge {
     }
 }
 
-/// Serves gossiperl-protocol overlays through the daemon's other client interfaces.
+/// Serves the gossiperl overlays through DNS, the HTTP APIs and the web page.
 impl GossiperlBridge {
-    /// Handles the result of an event handler's command. Returns `false` if none of these overlays started
-    /// the command.
+    /// Handles the result of an event handler's command. Returns `false` if no gossiperl overlay started the
+    /// command.
     pub(super) fn computed(&mut self, now: Time, token: u64, done: &Done) -> bool {
         self.views.values_mut().any(|view| view.computed(now, token, done))
     }
@@ -287,7 +289,7 @@ impl GossiperlBridge {
         self.views.get(overlay).map(View::live_members).unwrap_or_default()
     }
 
-    /// Handles an HTTP request for one of these overlays.
+    /// Handles an HTTP request for a gossiperl overlay.
     pub(super) fn request(
         &mut self,
         now: Time,
@@ -301,7 +303,8 @@ impl GossiperlBridge {
         }
     }
 
-    /// Handles an HTTP client disconnect. Returns `false` if the request did not belong to these overlays.
+    /// Handles an HTTP client disconnect. Returns `false` if the request was not an event stream of a
+    /// gossiperl overlay's web page.
     pub(super) fn client_disconnected(&mut self, exchange: Exchange) -> bool {
         self.views.values_mut().any(|view| view.closed(exchange))
     }

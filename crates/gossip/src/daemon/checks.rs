@@ -3,8 +3,8 @@
 //! **Problem.** When a service breaks, every member must learn of it immediately. However, a check whose
 //! result does not change must cause no gossip traffic.
 //!
-//! **State.** Each check has a plan ([`plan`]), its latest result, and a timer for its next run, its run
-//! timeout or its TTL expiry.
+//! **State.** Each check has a plan ([`plan`]), its latest result, and a timer. The timer fires when the next
+//! run is due, the current run times out, or the TTL expires.
 //!
 //! **Invariants.** A check has at most one run in progress. A status change is announced immediately. A
 //! change to the output alone is announced at most once a minute. Results of an abandoned run are ignored.
@@ -40,7 +40,7 @@ pub struct Checks {
     next_token: u64,
     checks: BTreeMap<String, Entry>,
     timers: BTreeSet<(Time, String)>,
-    /// The ids of running checks, by the token of their work or connection.
+    /// The id of each running check, keyed by the token of its command, HTTP request or connection.
     running: BTreeMap<u64, String>,
     /// The open connections with their tokens.
     conns: BTreeMap<Conn, u64>,
@@ -83,10 +83,10 @@ struct Entry {
     check: Check,
     /// The last announced result, and the earliest time at which an output-only change may be announced.
     announced: (Check, Time),
-    /// The time of the next run, or when the TTL expires.
+    /// The time at which the next run starts or the TTL expires.
     due: Time,
     run: Option<Run>,
-    /// When the service will be deregistered unless the check recovers.
+    /// The time at which the service will be deregistered unless the check recovers.
     deregister_at: Option<Time>,
     /// This check's entry in `Checks::timers`.
     timer: Option<Time>,
@@ -100,15 +100,14 @@ const OUTPUT_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
 /// deregister it.
 const DEREGISTER_MIN: Duration = Duration::from_secs(60);
 
-/// Validates a definition as [`Checks::register`] does, for definitions that are read before a [`Checks`]
-/// exists.
+/// Validates a definition as [`Checks::register`] does, but without needing a [`Checks`].
 pub fn validate(definition: &CheckDefinition) -> Result<(), CheckError> {
     if definition.id.is_empty() { Err(CheckError::NoId) } else { Plan::of(&definition.probe).map(drop) }
 }
 
 impl Checks {
-    /// Creates an empty set of checks. The range `tokens` supplies the ids of their commands, requests and
-    /// connections, so nothing else may use ids from this range.
+    /// Creates an empty set of checks. The checks identify their commands, requests and connections with
+    /// tokens from the range `tokens`, so nothing else may use that range.
     pub fn new(tokens: Range<u64>, rng: Rng) -> Self {
         assert!(tokens.end.saturating_sub(tokens.start) > CHECKS_MAX as u64, "too few tokens");
         Self {
@@ -124,7 +123,7 @@ impl Checks {
     }
 
     /// Adds a check, or replaces the check with the same id. A replacement keeps the previous status until
-    /// its first result, so a service that re-registers stays healthy.
+    /// its first result, so a healthy service stays healthy when it re-registers.
     pub fn register(&mut self, now: Time, definition: CheckDefinition) -> Result<(), CheckError> {
         if definition.id.is_empty() {
             return Err(CheckError::NoId);
@@ -293,7 +292,7 @@ impl Checks {
 }
 
 impl Entry {
-    /// When a pending output-only change will be announced.
+    /// The time at which a pending output-only change will be announced.
     fn announce_at(&self) -> Option<Time> {
         let (known, quiet_until) = &self.announced;
         (known.output != self.check.output).then_some(*quiet_until)

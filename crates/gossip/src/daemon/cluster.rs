@@ -17,14 +17,15 @@
 //! **Invariants.**
 //! - Of two updates about a member, the higher incarnation number wins, and on a tie the worse state wins
 //!   (left beats failed, and failed beats alive). Clocks play no part.
-//! - Only a member itself increments its incarnation number, to announce that it is alive. A member declared
-//!   failed therefore rejoins automatically and cannot be kept out.
+//! - Only a member itself increments its incarnation number, to announce that it is alive. The new number
+//!   overrides any earlier claim, so a running member that was declared failed rejoins automatically and
+//!   cannot be kept out.
 //! - Changes to one member's items arrive in order. A value that is quickly overwritten may be skipped.
 //! - A member that hears from nobody assumes that it is isolated, and holds off declaring the others dead.
 //!
 //! **Sources.** Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
-//! Membership Protocol", DSN 2002; for Lifeguard, see [`probes`]. We differ in how probe targets are chosen,
-//! and in comparing digests instead of periodically exchanging the full table.
+//! Membership Protocol", DSN 2002; for Lifeguard, see [`probes`]. This implementation differs from SWIM in
+//! how it chooses probe targets, and in comparing digests instead of periodically exchanging the full table.
 
 mod anti_entropy;
 mod bootstrap;
@@ -93,16 +94,15 @@ pub struct ClusterSettings {
     /// Whether to adopt a new address when other members report that this member's packets come from it.
     /// False if the operator has set the address.
     pub moves: bool,
-    /// How often this member probes each member that it monitors. It monitors its successors in the ring,
-    /// which orders all members by id.
+    /// How often this member probes each member that it monitors. All members form a ring, ordered by id, and
+    /// each monitors its successors.
     pub probe_interval: Duration,
     /// The minimum suspicion timeout in a cluster of ten members.
     pub suspicion: Duration,
-    /// How long failed members stay in the table, during which reconnects are attempted.
+    /// How long failed members stay in the table. During that time this member tries to reconnect to them.
     pub keep_failed: Duration,
-    /// How long members that have left stay in the table. Other members may still list them as alive or
-    /// failed for a while. This time is therefore longer than `keep_failed`, so that such stale gossip cannot
-    /// resurrect them.
+    /// How long members that have left stay in the table. This is longer than `keep_failed`, so that the
+    /// entry outlasts stale gossip that lists the member as alive or failed and would otherwise resurrect it.
     pub keep_left: Duration,
 }
 
@@ -139,7 +139,7 @@ pub enum ClusterEvent {
     Item { member: MemberId, key: Arc<str>, value: Option<Bytes>, is_old: bool },
     /// A message sent directly to this member.
     Direct { from: MemberId, payload: Bytes },
-    /// A member with a longer uptime has the same name as this member.
+    /// The member at `by` has the same name as this member, and a longer uptime.
     NameTaken { by: SocketAddr },
 }
 
@@ -167,8 +167,8 @@ pub struct Cluster {
     members: Members,
     /// Members by name. Names are unique.
     names: Arc<BTreeMap<Arc<str>, MemberId>>,
-    /// Candidates for random selection, split by rack. Dead members are removed lazily, when they are
-    /// selected.
+    /// The candidates when a random member is needed, split into this rack and all others. A dead member is
+    /// removed only when it gets picked.
     same_rack: Vec<MemberId>,
     other_racks: Vec<MemberId>,
     probes: Probes,
@@ -177,15 +177,15 @@ pub struct Cluster {
     contacts: Contacts,
     position: Position,
     coordinates: BTreeMap<MemberId, Coordinate>,
-    /// When a packet last arrived from any other member.
+    /// The time at which the last packet from any other member arrived.
     heard_at: Time,
     /// Members that this member declared dead while it was hearing from nobody.
     failed_while_isolated: Vec<MemberId>,
-    /// The time since which peers' digests have differed from ours. `synced_at` is when we last started
-    /// anti-entropy.
+    /// The time since which peers' digests have differed from ours.
     differs_since: Option<Time>,
+    /// The time at which this member last started anti-entropy.
     synced_at: Time,
-    /// The time of each recent request for a member's items.
+    /// For each member whose items this member has recently requested, the time of the request.
     wanted: BTreeMap<MemberId, Time>,
     /// The latest report that this member has a different address: the address, the reporter and the time.
     seen_at: (Option<SocketAddr>, MemberId, Time),
@@ -213,8 +213,8 @@ const EVENTS_MAX: usize = 1 << 20;
 /// The public interface. After each input, the caller drains the events and transmissions.
 impl Cluster {
     /// Creates a member that starts at `now`. `incarnation` should exceed the incarnation numbers of the
-    /// member's earlier runs; Unix time in milliseconds works. If it is too low, other members report the
-    /// previous number, and this member raises its own.
+    /// member's earlier runs; Unix time in milliseconds works. If it is too low, this member learns the
+    /// earlier number from other members and raises its own.
     pub fn new(settings: ClusterSettings, incarnation: u64, mut rng: Rng, now: Time) -> Self {
         let own = MemberId(rack_bits(&settings.record.rack) | rng.number() >> 16 | 1);
         let mut members = Members::default();
@@ -314,7 +314,7 @@ impl Cluster {
         self.transport.counters
     }
 
-    /// Publishes an item to all members. Setting an unchanged value has no effect.
+    /// Publishes an item to all members. Does nothing if the item already has this value.
     pub fn set(&mut self, now: Time, key: &str, value: impl Into<Bytes>) -> Result<(), ItemError> {
         let value = value.into();
         let items = &self.members.get(self.own).expect("the local member is in the table").items;
@@ -363,7 +363,8 @@ impl Cluster {
         self.contacts.add(now, contact);
     }
 
-    /// Leaves gracefully, so that the others do not treat this member as failed. It then stops participating.
+    /// Leaves gracefully, so that the others do not treat this member as failed. This member then stops
+    /// participating.
     pub fn leave(&mut self, now: Time) {
         if self.has_left {
             return;
@@ -380,9 +381,9 @@ impl Cluster {
         self.has_left = true;
     }
 
-    /// Marks a failed member as left, cluster-wide, until it restarts. If the member is in fact alive, it
-    /// refutes this immediately. With `prune`, the member is removed from the table after a minute. Returns
-    /// `false` if no member has this name.
+    /// Marks a failed member as left, throughout the cluster, until that member restarts. If the member is in
+    /// fact alive, it refutes this immediately. With `prune`, the member is removed from the table after a
+    /// minute. Returns `false` if no other member has this name.
     pub fn force_leave(&mut self, now: Time, name: &str, prune: bool) -> bool {
         let Some(id) = self.member_named(name).filter(|id| *id != self.own) else { return false };
         let age = if prune { self.settings.keep_left.saturating_sub(PRUNED_AFTER) } else { Duration::ZERO };
@@ -448,10 +449,10 @@ pub struct MemberView<'c> {
     pub id: MemberId,
     pub record: &'c Record,
     pub state: MemberState,
-    /// When the member entered this state.
+    /// The time at which the member entered `state`.
     pub since: Time,
     pub coordinate: Coordinate,
-    /// How often this member has suspected a member that turned out to be alive.
+    /// How often the viewed member has suspected another member that turned out to be alive.
     pub false_alarms: u64,
     entry: &'c Entry,
 }

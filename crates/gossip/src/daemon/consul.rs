@@ -93,13 +93,14 @@ impl Consul {
         self.outcome(now, directory, exchange, request).unwrap_or_else(Outcome::Respond)
     }
 
-    /// The responses to blocking queries whose topic has changed or that have timed out.
+    /// Returns the responses to the blocking queries that have timed out, or whose watched data has changed.
     pub fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
         let due = self.waiting.due(now, directory);
         due.into_iter().map(|(exchange, request)| (exchange, read(directory, &request))).collect()
     }
 
-    /// When the next blocking query times out. Call [`Consul::due`] then, even if nothing has changed.
+    /// The time at which the next blocking query times out. Call [`Consul::due`] then, even if nothing has
+    /// changed.
     pub fn deadline(&self) -> Option<Time> {
         self.waiting.deadline()
     }
@@ -183,8 +184,8 @@ fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
         .with_header("x-consul-lastcontact", "0")
 }
 
-/// The address to report as Consul's Raft leader. A gossip cluster has no leader, but clients ask for one to
-/// check that their Consul agent is ready, so this member reports itself.
+/// The address to report as Consul's Raft leader, which is this member's own. A gossip cluster has no leader,
+/// but clients ask for one to check that their Consul agent is ready.
 fn leader(directory: &Directory) -> String {
     directory.member(directory.own()).map(|member| member.address.to_string()).unwrap_or_default()
 }
@@ -194,7 +195,8 @@ fn peers(directory: &Directory) -> Vec<String> {
     members.map(|member| member.address.to_string()).collect()
 }
 
-/// How long to block a request, given the topic's `current` index. `None` means respond immediately.
+/// How long to block a request, given the `current` index of the data that it reads. `None` means that the
+/// response is immediate.
 ///
 /// If the request carries an index above `current`, that index must be from before a restart of this daemon.
 /// The response is then immediate, so that the client learns the new index.
@@ -260,8 +262,8 @@ fn done() -> HttpResponse {
     HttpResponse::empty(200)
 }
 
-/// Joins the trailing path segments into a name. Names may contain slashes, which only some clients
-/// percent-encode. The HTTP server does not decode `%2F`.
+/// Joins the trailing path segments into a name. A name may contain slashes. Some clients send them
+/// literally, and others as `%2F`, which the HTTP server leaves undecoded.
 fn path_end(parts: &[&str]) -> String {
     parts.join("/").replace("%2F", "/").replace("%2f", "/")
 }

@@ -4,12 +4,12 @@
 //! of members is too expensive.
 //!
 //! **State.** Each member has a position in a low-dimensional space, plus a height that models its access
-//! link. After each ack the member moves slightly, until distances in the space approximate the measured
-//! RTTs.
+//! link. After each ack the member adjusts its position slightly, until distances in the space approximate
+//! the measured RTTs.
 //!
 //! Source: Dabek, Cox, Kaashoek and Morris, "Vivaldi: a decentralized network coordinate system",
 //! SIGCOMM 2004. As in Serf, a member uses the median of the last three RTTs to each peer, so that a single
-//! late ack does not move it.
+//! late ack does not shift its position.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use ovid_agent::rng::Rng;
 /// A member's network coordinate. The distance between two coordinates estimates the RTT.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Coordinate {
-    /// The Euclidean position. Like `height`, it is in seconds.
+    /// The Euclidean position, in seconds. `height` is in seconds too.
     position: [f32; DIMENSIONS],
     height: f32,
     /// The estimated relative error. It is `ERROR_MAX` until the coordinate has been measured.
@@ -53,7 +53,7 @@ impl Default for Coordinate {
 }
 
 impl Coordinate {
-    /// The encoded length.
+    /// The length of an encoded coordinate.
     pub const BYTES: usize = 4 * (DIMENSIONS + 2);
 
     /// The estimated RTT to `other`, or `None` until both coordinates have been measured.
@@ -62,8 +62,8 @@ impl Coordinate {
         is_known.then(|| Duration::from_secs_f32(self.seconds_to(other).clamp(0.0, SECONDS_MAX)))
     }
 
-    /// The assumed coordinate of a member that has not published one. Members start at the origin and publish
-    /// a coordinate once they move away from it.
+    /// The coordinate that is assumed for a member that has not published one. Members start at the origin,
+    /// and publish their coordinate once they have moved away from the origin.
     pub const ORIGIN: Self = Self { position: [0.0; DIMENSIONS], height: HEIGHT_MIN, error: 1.0 };
 
     /// Whether this coordinate has a low error and is more than `seconds` away from `other`.
@@ -102,7 +102,8 @@ impl Position {
         self.coordinate
     }
 
-    /// Updates the coordinate after a probe of `peer` with an RTT of `time`.
+    /// Updates the coordinate after a probe of `peer` has measured the RTT `time`. `theirs` is the peer's
+    /// coordinate.
     pub fn update(&mut self, peer: u64, theirs: &Coordinate, time: Duration, rng: &mut Rng) {
         let seconds = time.as_secs_f32();
         if seconds <= 0.0 || seconds > SECONDS_MAX {

@@ -1,12 +1,12 @@
-//! The directory: the local catalog of one cluster's members, with their services and checks, and of recent
-//! events.
+//! The directory: the local catalog of one cluster. It holds the members, their services and checks, and
+//! recent events.
 //!
 //! The daemon applies every change here, and the client interfaces read from here: [`super::consul`],
 //! [`super::dns`] and [`super::prometheus`].
 //!
-//! **Indexes.** Every client-visible change increments an index. [`Directory::index_of`] returns the index of
-//! the last change to a [`Topic`] (a part of the directory), so that a client can block until the next
-//! change. An index never decreases, even when a service disappears and comes back.
+//! **Indexes.** Every client-visible change increments the directory's index. [`Directory::index_of`] returns
+//! the index of the last change to a [`Topic`] (a part of the directory), so that a client can block until
+//! the next change. An index never decreases, even when a service disappears and comes back.
 //!
 //! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and their data need no limit here, because
 //! the membership layer has already limited them.
@@ -54,7 +54,7 @@ pub enum Topic {
     Events,
 }
 
-/// The id of every member's built-in liveness check, as Consul clients expect it.
+/// The id of every member's built-in liveness check. Consul clients expect this id.
 pub const LIVENESS: &str = "serfHealth";
 /// How many events are kept.
 pub const EVENTS_MAX: usize = 256;
@@ -83,12 +83,13 @@ struct Entry {
 #[derive(Debug)]
 struct KnownEvent {
     event: Event,
+    /// Whether the event's filters match the local member.
     matches_own: bool,
 }
 
 impl Directory {
-    /// Creates an empty directory for the member `own`. Consul clients see the cluster name `overlay` as the
-    /// datacenter.
+    /// Creates an empty directory for the local member `own`. `overlay` is the cluster's name, which Consul
+    /// clients see as the datacenter.
     pub fn new(own: &str, overlay: &str) -> Self {
         Self::starting_at(1, own, overlay)
     }
@@ -271,7 +272,7 @@ impl Directory {
 }
 
 impl Entry {
-    /// Moves a check from the service `former` to `new`.
+    /// Reassigns the check `id` from the service `former` to the service `new`.
     fn assign_check(&mut self, id: &str, former: Option<&str>, new: Option<&str>) {
         if former == new {
             return;
@@ -290,7 +291,7 @@ impl Entry {
     }
 }
 
-/// A member's entry, which is created on demand only if `adds` is true.
+/// Returns a member's entry. If `adds` is true, a missing entry is created.
 fn entry_for<'a>(
     entries: &'a mut BTreeMap<String, Entry>,
     member: &str,
@@ -355,7 +356,7 @@ mod tests {
         assert_eq!(statuses(&directory, "web"), []);
         directory.set_member(member("b"));
         assert_eq!(statuses(&directory, "web"), [("b".to_owned(), Status::Warning)]);
-        // Removing the last item of an unknown member removes its entry.
+        // When the last service of a member without a record is removed, so is the member's entry.
         directory.set_service("c", "web-1", Some(service("web")));
         directory.set_service("c", "web-1", None);
         assert!(!directory.entries.contains_key("c"));

@@ -5,12 +5,12 @@
 //! - `MEMBER.node[.CLUSTER].DOMAIN`: an A or AAAA record, and TXT records with the member's tags.
 //! - `HEX.addr[.CLUSTER].DOMAIN`: the address encoded in the name. SRV records use such names as targets.
 //!
-//! A name without a cluster refers to the first cluster. Other names in the domain get NXDOMAIN. Names
-//! outside it get REFUSED, because queries are never forwarded.
+//! A name without `CLUSTER` refers to the daemon's first cluster. Names in the domain that match none of
+//! these patterns get NXDOMAIN. Names outside the domain get REFUSED, because queries are never forwarded.
 //!
 //! **Invariants.** Records have a TTL of 0, so a cached answer never sends a client to an instance that has
-//! since failed. If the records do not all fit, the response sets the TC flag and the client retries over
-//! TCP.
+//! since failed. If the records do not all fit into a datagram, the response sets the TC flag and the client
+//! retries over TCP.
 //!
 //! Sources: RFC 1035, 2782 (SRV), 6891 (EDNS), 8020 (a name with descendants must not get NXDOMAIN).
 
@@ -37,7 +37,7 @@ use super::directory::Directory;
 #[derive(Debug)]
 pub struct Dns {
     domain: Name<Bytes>,
-    /// Used to shuffle records, which spreads the load because many clients use only the first record.
+    /// Shuffles the records. Many clients use only the first record, so shuffling spreads the load.
     rng: Rng,
 }
 
@@ -165,7 +165,7 @@ impl Dns {
         Some(lookup::named(overlays, &labels).unwrap_or(first))
     }
 
-    /// The labels that precede the domain.
+    /// The labels of `name` without those of the domain at its end.
     fn labels_of(&self, name: &ParsedName<&[u8]>) -> Vec<String> {
         let own_labels = name.label_count().saturating_sub(self.domain.label_count());
         let labels = name.iter().take(own_labels);
@@ -226,7 +226,7 @@ impl Dns {
     }
 }
 
-/// The label of the domain's name server, which is the responding member.
+/// The label of the domain's name server. It resolves to whichever member answers the query.
 const NAMESERVER: &str = "ns";
 
 /// Adds a record. Returns false if it does not fit.

@@ -30,7 +30,8 @@ pub(super) struct Events {
     published: VecDeque<(Time, usize)>,
     /// The slot and size of each retained event, oldest first.
     slots: VecDeque<(u64, usize)>,
-    /// The total numbers of events and queries, which determine the next slot.
+    /// How many events this member has published. `asked` is the same for queries. Each count determines the
+    /// next slot to use.
     events: u64,
     asked: u64,
     open_queries: BTreeMap<u128, OpenQuery>,
@@ -44,7 +45,7 @@ struct OpenQuery {
     answered: BTreeSet<MemberId>,
 }
 
-/// Which members a query targets, and its timeout.
+/// A query's target members and timeout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Scope {
     /// The target members. Empty means all.
@@ -112,8 +113,7 @@ const EVENT_BYTES_MAX: usize = 64 << 10;
 /// An event is retained for at least this long, so that all members have time to receive it.
 const RECENT: Duration = Duration::from_secs(2);
 const RECENT_BYTES_MAX: usize = 768 << 10;
-/// The maximum total size of retained events. It is less than half of the total size that a member's items
-/// may have.
+/// The maximum total size of retained events. It is less than half of the limit on all of a member's items.
 const SLOTS_BYTES_MAX: usize = 900 << 10;
 /// Queries are short-lived, so a few slots are enough.
 const QUERIES: usize = 16;
@@ -144,8 +144,8 @@ impl Events {
         }
     }
 
-    /// Publishes an event. This member also receives the event itself, through the same item notification as
-    /// for other members' events.
+    /// Publishes an event. The event is delivered to this member too, through the same item notification as
+    /// other members' events.
     pub(super) fn publish(
         &mut self,
         now: Time,
@@ -243,7 +243,8 @@ impl Events {
         WireResponse { id: halves(query), payload }.encoded().into()
     }
 
-    /// Handles a member's reply. Each member may acknowledge once and respond once.
+    /// Handles a member's reply, and returns it with the query's id. Only a member's first acknowledgement
+    /// and first response count.
     pub(super) fn answered(&mut self, now: Time, from: MemberId, message: &Bytes) -> Option<(u128, Reply)> {
         let WireResponse { id, payload } = Reader::new(message).read_all().ok()?;
         let query = self.open_queries.get_mut(&whole(id)).filter(|query| now <= query.deadline)?;
@@ -259,7 +260,8 @@ impl Events {
         self.open_queries.values().map(|query| query.deadline).min()
     }
 
-    /// Removes the expired queries. Returns each id with its number of acknowledgements and responses.
+    /// Removes the expired queries. Returns, for each, its id and its numbers of acknowledgements and of
+    /// responses.
     pub(super) fn take_expired(&mut self, now: Time) -> Vec<(u128, usize, usize)> {
         let expired = self.open_queries.iter().filter(|(_, query)| query.deadline <= now);
         let expired =

@@ -52,7 +52,7 @@ impl ServiceFiles {
             }
         }
         let services = self.services.into_values().map(|(_, service)| service.register(true));
-        // Register checks after the services that they may refer to.
+        // Register standalone checks last, because they may refer to the services.
         let checks = self.checks.into_values().map(|(_, check)| Command::RegisterCheck { check });
         Ok(services.chain(checks).collect())
     }
@@ -165,8 +165,8 @@ fn unknown_fields(
     }
 }
 
-/// The known fields of services and checks: first the supported fields, then those that the parser rejects by
-/// name.
+/// The known fields of a service, as two lists: the accepted fields, and those that the parser rejects as
+/// unsupported. `CHECK_FIELDS` is the same for a check.
 const SERVICE_FIELDS: [&[&str]; 2] = [
     &[
         "ID",

@@ -7,9 +7,9 @@
 //! - [`daemons`]: gossiperl's membership protocol between daemons.
 //! - [`rest`]: the REST API for adding, changing and inspecting overlays.
 //!
-//! [`Overlays`] ties them together. The caller owns the sockets: it passes in each datagram with the name of
-//! the overlay that owns the port, calls [`Overlays::timeout`] at the deadline, and executes all [`Output`]s
-//! after each input.
+//! [`Overlays`] ties them together. The caller owns the sockets. It passes in each datagram with the name of
+//! the overlay on whose port it arrived, calls [`Overlays::timeout`] at the deadline, and executes all
+//! [`Output`]s after each input.
 
 pub mod channel;
 pub mod cipher;

@@ -4,14 +4,18 @@
 //! **State.** Events are first coalesced ([`coalescer`]), then queued as invocations that run one at a time.
 //! A slow handler delays all later invocations.
 //!
-//! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment. The
-//! following variables describe the event: `SERF_EVENT`, `SERF_SELF_NAME`, `SERF_SELF_ROLE`, `SERF_TAG_X` for
-//! this member's tag `x`, and either `SERF_USER_EVENT` and `SERF_USER_LTIME`, or `SERF_QUERY_NAME` and
-//! `SERF_QUERY_LTIME`. Standard input holds the payload, or one tab-separated line per member with its name,
-//! address, role and tags. A query handler's output becomes the response if it fits in [`ANSWER_BYTES_MAX`],
-//! the exit status is 0, and no other handler has responded.
+//! **Invocation.** A handler runs under `/bin/sh -c` with the daemon's working directory and environment,
+//! plus these variables:
+//! - Always: `SERF_EVENT`, `SERF_SELF_NAME`, `SERF_SELF_ROLE`, and `SERF_TAG_X` for each tag `x` of this
+//!   member.
+//! - For a user event: `SERF_USER_EVENT` and `SERF_USER_LTIME`.
+//! - For a query: `SERF_QUERY_NAME` and `SERF_QUERY_LTIME`.
 //!
-//! Unlike in Serf, a member update is reported once, not again with every later change to any member.
+//! Standard input holds the payload of a user event or query. For a membership event, it holds one
+//! tab-separated line per member with its name, address, role and tags. A query handler's output becomes the
+//! response if it fits in [`ANSWER_BYTES_MAX`], the exit status is 0, and no other handler has responded.
+//!
+//! A member update is reported only once. (Serf reports it again with every later change to any member.)
 
 mod coalescer;
 mod filter;
@@ -119,7 +123,7 @@ impl Handlers {
         self.own.insert("OVID_OVERLAY".to_owned(), overlay.to_owned());
     }
 
-    /// Reports a membership change. `members` may include this member.
+    /// Reports a membership change that affects `members`, which may include the local member.
     pub fn members(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         if !self.handlers.is_empty() {
             self.members.add(now, change, members);
@@ -150,7 +154,8 @@ impl Handlers {
         self.start_next(now);
     }
 
-    /// Handles a handler's result. Returns `false` if the token does not belong to the handlers.
+    /// Processes the result of a handler's command. Returns `false` if the token does not belong to the
+    /// handlers.
     pub fn computed(&mut self, now: Time, token: u64, done: Done) -> bool {
         if token != self.token {
             return false;
@@ -264,7 +269,7 @@ impl Handlers {
     }
 }
 
-/// The environment variable for a tag. Characters other than letters, digits and `_` become `_`.
+/// The name of the environment variable for a tag. Characters other than letters, digits and `_` become `_`.
 fn variable_of(tag: &str) -> String {
     let fits = |character: &char| character.is_ascii_uppercase() || character.is_ascii_digit();
     let name = tag

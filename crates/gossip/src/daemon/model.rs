@@ -26,7 +26,7 @@ pub struct Service {
     /// The service's address. Empty means the member's address.
     pub address: String,
     pub port: u16,
-    /// The weights in DNS SRV records for the passing and warning states.
+    /// The service's weight in DNS SRV records: one for the status passing, and one for warning.
     pub weights: Weights,
     /// Consul's flag for externally managed tags. It is reported to clients but has no effect.
     pub enable_tag_override: bool,
@@ -44,8 +44,8 @@ impl Default for Weights {
     }
 }
 
-/// A check's status, ordered from best to worst. A service has the worst status among its own checks and its
-/// member's checks.
+/// A check's status, ordered from best to worst. A service's status is the worst among its own checks and the
+/// member-level checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
@@ -112,7 +112,7 @@ pub enum Probe {
         timeout: Duration,
         #[serde(default)]
         tls: Tls,
-        /// If true, redirects are not followed and count as critical.
+        /// If true, a redirect is not followed, and makes the check critical.
         #[serde(default)]
         no_redirects: bool,
     },
@@ -154,7 +154,7 @@ impl Probe {
 /// A user event, which is broadcast to all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// The same on all members.
+    /// The event's id, which is the same on all members.
     pub id: u128,
     pub name: String,
     pub payload: Bytes,
@@ -168,15 +168,15 @@ pub struct Event {
     pub node_filter: String,
     pub service_filter: String,
     pub tag_filter: String,
-    /// Disables coalescing. By default, handlers receive only the last of the events with the same name that
-    /// arrive within a few seconds.
+    /// Disables coalescing. By default, if several events with the same name arrive within a few seconds,
+    /// handlers receive only the last.
     pub handle_each: bool,
 }
 
 /// A request that is broadcast to members, which may respond.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
-    /// The same on all members.
+    /// The query's id, which is the same on all members.
     pub id: u128,
     pub name: String,
     pub payload: Bytes,
@@ -189,8 +189,8 @@ pub struct Query {
 /// A command from a client or operator to this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Adds or replaces a service. With `replaces_checks`, checks of the service that are not listed are
-    /// removed.
+    /// Adds or replaces a service. If `replaces_checks` is set, the service's existing checks are removed
+    /// unless they are in `checks`.
     Register {
         service: Service,
         checks: Vec<CheckDefinition>,
@@ -218,8 +218,8 @@ pub enum Command {
     },
     /// Leaves the cluster gracefully and stops the daemon.
     Leave,
-    /// Marks a member that will not come back as left. With `prune`, it is also removed from the member list
-    /// shortly afterwards.
+    /// Sets a member's state to left, because it will not come back. With `prune`, the member is also removed
+    /// from the member list shortly afterwards.
     ForceLeave {
         member: String,
         prune: bool,
@@ -235,7 +235,7 @@ pub enum Command {
 pub struct Member {
     /// Unique in the cluster.
     pub name: String,
-    /// Changes with each start of the daemon.
+    /// An id that changes with each start of the member's daemon.
     pub id: u64,
     /// The member's gossip address. Its IP address is also the default for its services.
     pub address: SocketAddr,
@@ -266,8 +266,8 @@ impl MemberState {
     }
 }
 
-/// A change in a cluster that uses ovid's own protocol. It is forwarded to the local clients that use the
-/// protocol of gossiperl, the older daemon that this one replaces.
+/// A change in a cluster that uses ovid's own protocol, to be forwarded to the local gossiperl clients.
+/// gossiperl is the older daemon that this one replaces.
 #[derive(Clone, Debug)]
 pub(super) enum ClientNotification {
     Event(Event),

@@ -51,7 +51,7 @@ pub(super) struct Overlay {
     /// The network coordinate that this member last published.
     published_coordinate: Coordinate,
     coordinate_published_at: Option<Time>,
-    /// This member's open queries, with the HTTP request that receives each query's responses.
+    /// This member's open queries, each with the HTTP exchange to which its responses are streamed.
     own_queries: BTreeMap<u128, Exchange>,
     /// The originator and deadline of each query that this member may respond to.
     query_origins: BTreeMap<u128, (MemberId, Time)>,
@@ -61,9 +61,10 @@ pub(super) struct Overlay {
     pub(super) client_notifications: Vec<ClientNotification>,
     /// Changes for the daemon to persist.
     pub(super) to_persist: Vec<(String, Option<Bytes>)>,
-    /// Commands that this cluster executed without a client request. Their effects must be persisted too.
+    /// Commands that did not come from a client request, but from a check. Their effects must be persisted
+    /// too.
     pub(super) executed: Vec<Command>,
-    /// The address of a member that has taken this member's name.
+    /// The address of another member that has the same name as this one, and has won the conflict.
     pub(super) name_taken: Option<SocketAddr>,
 }
 
@@ -78,13 +79,13 @@ const CHECK: &str = "check/";
 const TAGS: &str = "tags";
 const COORDINATE: &str = "place";
 const KEYS: &str = "keys";
-/// A member republishes its network coordinate only after the coordinate has moved this far, in seconds of
-/// round-trip time. Each update costs every member a few packets, and smaller distances, such as those within
-/// a site, do not matter for finding the nearest instance.
+/// How far a member's network coordinate must move, in seconds of round-trip time, before the member
+/// republishes it. Each update costs every member a few packets. Smaller distances, such as those within a
+/// site, do not matter for finding the nearest instance.
 const MOVED_SECONDS: f32 = 0.01;
 const COORDINATE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The first port id of any cluster. Lower ids belong to the daemon.
+/// The lowest port id that a cluster uses. Lower ids belong to the daemon itself.
 pub(super) const FIRST_PORT: u32 = Ports::PER_OVERLAY;
 
 impl Ports {
@@ -260,7 +261,7 @@ impl Overlay {
     }
 
     /// The settings with which gossiperl clients use this cluster. By default, their symmetric key is the
-    /// text of the configured key.
+    /// cluster's configured key in text form.
     pub(super) fn gossiperl_client_settings(&self) -> gossiperl::Settings {
         let rack = self.cluster.record().rack.to_string();
         gossiperl::Settings {
@@ -326,8 +327,8 @@ impl Overlay {
             NetworkEvent::Frames { conn, ref frames } => {
                 if let Some(peer) = self.streams.peer(now, conn) {
                     if !frames.clone().all(|frame| self.cluster.received(now, peer, &mut frame.to_vec())) {
-                        // Members send only packets encrypted with the cluster key, so this peer is not a
-                        // member.
+                        // A frame could not be decrypted. Members send only packets encrypted with the
+                        // cluster key, so this peer is not a member.
                         self.streams.hang_up(conn);
                     }
                 } else if !self.checks.network(now, event) {

@@ -1,16 +1,21 @@
 //! The daemon's web page: the state that it shows, and the event stream that keeps browsers up to date.
 //!
-//! **Problem.** An operator keeps the page open all day, possibly with thousands of members. A browser
-//! therefore loads the full state once and then receives only changes.
+//! **Problem.** An operator keeps the page open all day, and the cluster may have thousands of members. A
+//! browser therefore loads the full state once and then receives only changes.
 //!
-//! **State.** A copy of the members' data with the times of their last changes, and the open event streams.
+//! **State.** A copy of the members' data, the time of each member's last change, and the open event streams.
 //!
-//! **Endpoints.** `/` with its style sheet and script; `/ui/overlays`, the daemon's clusters ([`choices`]);
-//! `/ui/state`, the full state; `/ui/member?name=NAME`, one member's recent history; and `/ui/events`, a
-//! stream of these server-sent events:
+//! **Endpoints.**
+//! - `/`: the page, with its style sheet and script.
+//! - `/ui/overlays`: the daemon's clusters ([`choices`]).
+//! - `/ui/state`: the full state.
+//! - `/ui/member?name=NAME`: one member's recent history.
+//! - `/ui/events`: a stream of server-sent events.
+//!
+//! **Server-sent events.**
 //! - `hello` comes first and carries the number of the latest change. A browser whose state has a different
 //!   number reloads the state.
-//! - `changes` carries the current state of each changed member, the names of reaped members, and new
+//! - `changes` carries the current state of each changed member, the names of removed members, and new
 //!   activity log entries. It covers the changes numbered above `after`, up to and including `number`.
 //! - `beat` is a heartbeat sent when nothing changes, so that a browser can detect a lost connection.
 //!
@@ -45,7 +50,7 @@ pub struct Page {
     protocol: Option<&'static str>,
     /// The name of this member.
     own: String,
-    /// Identifies this run of the daemon, because change numbers restart from 0.
+    /// Identifies this run of the daemon. Browsers need it because change numbers restart from 0 in each run.
     run: String,
     members: BTreeMap<String, MemberRecord>,
     log: Log,
@@ -66,7 +71,7 @@ pub struct Page {
 struct Unsent {
     /// The number of the last change that was sent.
     after: u64,
-    /// The members that have changed or been reaped.
+    /// The members that have changed or been removed.
     members: BTreeSet<String>,
 }
 
@@ -100,9 +105,9 @@ const MEMBERS_MAX: usize = 10_000;
 /// The interval between `changes` events, and the interval between heartbeats.
 const CHANGES_PERIOD: Duration = Duration::from_millis(250);
 const BEAT_PERIOD: Duration = Duration::from_secs(1);
-/// The maximum delay between `changes` events. After a large event, the next one is delayed, which limits a
-/// stream to about a megabyte per second. The delay is capped because the page treats 3.5 s of silence as a
-/// lost connection.
+/// The maximum delay between `changes` events. The larger an event is, the longer the next one is delayed,
+/// which limits a stream to about a megabyte per second. The delay is capped because the page treats 3.5 s of
+/// silence as a lost connection.
 const SEND_DELAY_MAX: Duration = Duration::from_secs(2);
 /// How often the displayed distances are updated. They are not updated on every change, because network
 /// coordinates change constantly.
@@ -110,8 +115,8 @@ const DISTANCES_PERIOD: Duration = Duration::from_secs(10);
 
 /// Notifications from the daemon.
 impl Page {
-    /// Creates the page of the cluster `overlay` on the member `own`. `run` must change on every restart, as
-    /// [`Member::id`] does.
+    /// Creates the page for the cluster `overlay`. `own` is the local member's name. `run` must change on
+    /// every restart, as [`Member::id`] does.
     pub fn new(overlay: impl Into<String>, own: impl Into<String>, run: u64) -> Self {
         Self {
             overlay: overlay.into(),
@@ -144,7 +149,7 @@ impl Page {
         }
     }
 
-    /// Notes that a member has been reaped (removed from the member list).
+    /// Records that a member has been removed from the member list.
     pub fn member_forgotten(&mut self, now: Time, name: &str) {
         if self.members.remove(name).is_some_and(|known| known.is_member()) {
             self.show(now, name, Ok(Some(Activity::Forgotten)));
@@ -177,16 +182,16 @@ impl Page {
         let known = if exists { self.known(now, member) } else { self.members.get_mut(member) };
         let Some(known) = known else { return };
         let change = set(known);
-        // A member's last service can be removed after the member itself, which leaves an empty entry to
-        // delete.
+        // A member's last service can be removed after the member itself. Delete the empty entry that this
+        // leaves behind.
         if known.is_empty() {
             self.members.remove(member);
         }
         self.show(now, member, change);
     }
 
-    /// A member's entry, created on demand because its services can arrive first. Returns `None` if the table
-    /// is full.
+    /// Returns a member's entry, and creates it if necessary, because the member's services can arrive before
+    /// its record. Returns `None` if the table is full.
     fn known(&mut self, now: Time, name: &str) -> Option<&mut MemberRecord> {
         if !self.members.contains_key(name) {
             if self.members.len() >= MEMBERS_MAX {

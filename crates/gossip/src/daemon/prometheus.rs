@@ -12,7 +12,7 @@ use super::model::{MemberState, Status};
 /// The prefix of meta labels. Prometheus drops such labels after relabelling.
 const META: &str = "__meta_ovid_";
 
-/// How many members, services or checks are in a state.
+/// How many members, services or checks are in one particular state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
     /// The name of the metric.
@@ -51,19 +51,20 @@ pub fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     HttpResponse::new("application/json", targets.finish())
 }
 
-/// Builds the JSON list of targets. There may be tens of thousands, so labels are written directly to the
-/// buffer.
+/// Builds the JSON list of targets. There may be tens of thousands of targets, so for speed their labels are
+/// written directly to the buffer.
 #[derive(Default)]
 struct Targets {
     json: Vec<u8>,
-    /// The previous target's member. `of_member` caches that member's encoded labels.
+    /// The name of the member that runs the most recently added target. `of_member` caches that member's
+    /// encoded labels.
     member: String,
     of_member: Vec<u8>,
 }
 
 impl Targets {
-    /// Adds a target. Prometheus keeps only the labels `service` and `node`. The other labels are meta labels
-    /// for use in its `relabel_configs`.
+    /// Adds a target. Prometheus stores only the labels `service` and `node` with the samples. All other
+    /// labels are meta labels, for use in its `relabel_configs`.
     fn add(&mut self, directory: &Directory, instance: Instance<'_>) {
         let Instance { member, service, .. } = instance;
         if self.member != member.name || self.of_member.is_empty() {
@@ -127,7 +128,8 @@ fn add_metadata<'a>(json: &mut Vec<u8>, prefix: &str, pairs: impl Iterator<Item 
         }
         key.chars().map(|character| if is_allowed(character) { character } else { '_' }).collect()
     };
-    // Two keys can map to the same label, which must appear only once.
+    // Two keys can map to the same label name. Collect them in a map, because each name must appear only
+    // once.
     let labels: BTreeMap<Cow<'_, str>, &str> = pairs.map(|(key, value)| (label(key), value)).collect();
     for (name, value) in labels {
         add_label(json, (prefix, &name), value);

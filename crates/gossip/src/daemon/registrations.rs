@@ -1,7 +1,7 @@
 //! Persists the services and checks that clients have registered.
 //!
-//! Each is stored under its own key, so that concurrent changes to different services or checks do not
-//! overwrite each other.
+//! Each service and each check is stored under its own key, so that concurrent changes to different ones do
+//! not overwrite each other.
 
 use bytes::Bytes;
 use serde::Serialize;

@@ -1,5 +1,5 @@
 //! Routes network events, HTTP requests and DNS queries to the right cluster. A cluster uses either ovid's
-//! native protocol or the protocol of the older daemon gossiperl, which calls clusters overlays.
+//! native protocol or that of gossiperl, an older gossip daemon. gossiperl calls clusters *overlays*.
 
 #[cfg(test)]
 mod tests;
@@ -146,7 +146,7 @@ impl Gossip {
         }
     }
 
-    /// Handles the requests that cover all clusters.
+    /// Handles a request that concerns all clusters at once. Returns `None` for any other request.
     fn daemon_wide_response(&self, request: &HttpRequest) -> Option<HttpResponse> {
         if request.method != "GET" {
             return None;
@@ -187,7 +187,8 @@ impl Gossip {
         }
     }
 
-    /// Whether a request may change state. Loopback ports allow every request; other ports require the token.
+    /// Whether a request may change state. A request to a loopback address always may; any other needs the
+    /// token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
         let at = self.settings.http.get((port.0 - HTTP.0) as usize);
         let Some(token) = self.settings.token.as_deref() else {
@@ -202,8 +203,8 @@ impl Gossip {
             || headers.into_iter().flatten().any(|given| is_same_secret(token, given))
     }
 
-    /// The cluster that a request names with `overlay` or with Consul's `dc` parameter. The default is the
-    /// first cluster.
+    /// The cluster that a request names in its `overlay` parameter or in Consul's `dc` parameter. The default
+    /// is the first cluster.
     fn overlay_of(&self, request: &HttpRequest) -> Result<Addressee, HttpResponse> {
         let known: Vec<&str> = self.directories().iter().map(|known| known.overlay()).collect();
         let wanted = request.param("overlay").or_else(|| request.param("dc")).filter(|name| !name.is_empty());

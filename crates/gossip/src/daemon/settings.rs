@@ -32,7 +32,7 @@ pub(super) struct Settings {
     pub(super) handlers: Vec<Handler>,
     /// Whether clients may register script checks. Script checks in service files are always allowed.
     pub(super) remote_scripts: bool,
-    /// Services from files.
+    /// The services that service files define, each with its checks.
     pub(super) services: Vec<(Service, Vec<CheckDefinition>)>,
     pub(super) checks: Vec<CheckDefinition>,
     /// The users of gossiperl's REST API.
@@ -48,7 +48,7 @@ pub(super) struct Settings {
 pub(super) struct OverlaySettings {
     #[serde(default = "default_overlay")]
     pub(super) name: String,
-    /// The listen address for other daemons and gossiperl clients.
+    /// The address on which to listen for other daemons and for gossiperl clients.
     pub(super) at: SocketAddr,
     /// The address that others use to reach this member, if it differs from `at`.
     #[serde(default)]
@@ -59,12 +59,12 @@ pub(super) struct OverlaySettings {
     /// The protocol between members.
     #[serde(default = "own_protocol")]
     pub(super) wire: Protocol,
-    /// The key in base64. With gossiperl's protocol it can be any string.
+    /// The encryption key. It is in base64 with ovid's protocol, and can be any string with gossiperl's.
     pub(super) key: String,
     /// The shared secret of gossiperl daemons, if it is not gossiperl's default.
     #[serde(default)]
     pub(super) secret: Option<String>,
-    /// The symmetric key of gossiperl clients, if it is not the text of `key`.
+    /// The symmetric key that gossiperl clients use. The default is the string `key`.
     #[serde(default)]
     pub(super) client_key: Option<String>,
     /// Members to join through, as `host` or `host:port`.
@@ -191,8 +191,8 @@ impl Settings {
 }
 
 impl OverlaySettings {
-    /// The name under which the cluster's keyring is persisted. It includes the configured key's fingerprint,
-    /// so configuring another key starts a new keyring.
+    /// The storage key under which the cluster's keyring is persisted. It includes the fingerprint of the
+    /// configured encryption key, so configuring a different one starts a new keyring.
     pub(super) fn keys_key(&self) -> String {
         let configured = Key::read(&self.key).map(|key| key.fingerprint()).unwrap_or_default();
         format!("keys/{}/{configured}", self.name)

@@ -1,8 +1,8 @@
 //! The daemon's persistent state, as a key-value map: the services that clients have registered, encryption
 //! keys and member addresses.
 //!
-//! Each change is a record in the agent's log and takes effect when the record is committed. The entries are
-//! also the rows (key-value pairs) of the log's snapshot, which allows the log to be compacted.
+//! Each change is a record in the agent's log and takes effect when the record is committed. The map's
+//! entries are also stored as rows, so that the log can be compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
 

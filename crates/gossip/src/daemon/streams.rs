@@ -1,7 +1,7 @@
 //! TCP connections between a cluster's daemons, for packets that are too large for a datagram.
 //!
-//! There is at most one connection per address, whichever side opened it. Each frame carries one encrypted
-//! packet. Idle connections are closed.
+//! There is at most one connection per remote address, and it is used in both directions. Each frame carries
+//! one encrypted packet. Idle connections are closed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -36,8 +36,8 @@ struct Connection {
 /// long member list.
 pub(super) const FRAME_BYTES_MAX: usize = 4 << 20;
 const WAITING_BYTES_MAX: usize = 8 << 20;
-/// The connection limit. Members need only a few connections at a time, so the limit is reached only if
-/// non-members connect.
+/// The maximum number of connections. Members need only a few at a time, so the limit is reached only if
+/// hosts outside the cluster connect.
 const CONNECTIONS_MAX: usize = 1024;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 

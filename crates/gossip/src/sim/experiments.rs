@@ -22,11 +22,12 @@ pub(crate) struct Setup {
     /// The first seed. `seeds` is the number of seeds.
     pub(crate) seed: u64,
     pub(crate) seeds: u64,
-    /// The mean one-way latency. Each packet takes between 0.5 and 1.5 times as long.
+    /// The mean one-way latency. Each packet takes between 0.5 and 1.5 times this mean.
     pub(crate) latency: Duration,
 }
 
-/// An experiment, which is repeated at several fault levels.
+/// An experiment. It is repeated at each of its levels. A level is the strength of the fault, such as a loss
+/// rate.
 pub(crate) struct Experiment {
     pub(crate) name: &'static str,
     /// A description of the procedure.
@@ -115,8 +116,8 @@ pub(crate) const ALL: [Experiment; 7] = [
     Experiment {
         name: "partition",
         method: "Some members are partitioned from the rest for a minute.",
-        // Split only small clusters in half. Every member processes every failure, so simulating such a split
-        // of 10,000 members would take hours.
+        // Only small clusters are split in half. Every member processes every failure, so simulating such a
+        // split of 10,000 members would take hours.
         levels: |setup| if setup.members > HALVED_MAX { &[1] } else { &[1, 50] },
         level: "{} % of the members cut off",
         run: partitioned,
@@ -174,7 +175,8 @@ fn false_positives(network: &Network) -> Sample {
     measured("living members that were called dead", float(network.beliefs.false_positives(|_| true) as u64))
 }
 
-/// Measures one minute under the current faults, then a failure detection.
+/// Measures traffic and false positives for one minute under the current faults. Then kills a member and
+/// measures the detection time.
 fn faulty_minute(network: &mut Network) -> Vec<Sample> {
     let start = (network.traffic, network.now());
     network.run(MINUTE);

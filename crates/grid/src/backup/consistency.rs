@@ -12,8 +12,8 @@ pub(super) struct ShardFacts {
     /// Decodes entries into records. `None` for a local log, where each entry is a record.
     reader: Option<RecordReader>,
     contents: Contents,
-    /// Whether the rows (key-value pairs) seen so far form a complete snapshot. They may not, because the
-    /// restore abandons a snapshot partway through if it finds damage.
+    /// Whether the rows seen so far form a complete snapshot. False while a snapshot is being read, and after
+    /// the restore has abandoned a damaged one.
     is_installed: bool,
 }
 
@@ -36,8 +36,8 @@ impl ShardFacts {
         Some(Self { reader: entry.is_replicated().then(RecordReader::default), contents, is_installed: true })
     }
 
-    /// Observes one write of the restore. Data that cannot be decoded is skipped, as the servers will skip
-    /// it.
+    /// Updates the facts with a write that the restore makes. Skips data that cannot be decoded, as the
+    /// servers will.
     pub(super) fn observe(&mut self, write: &Write) {
         match write {
             Write::Receive { part, rows } => {

@@ -21,8 +21,8 @@ pub(super) struct LogFolder {
     unfinished: PathBuf,
 }
 
-/// Fails if the box (server process) at the address `on` would be unable to back up its logs, or if the
-/// restore of one of those logs is unfinished.
+/// Fails if the box at the address `on` would be unable to back up its logs, or if the restore of one of
+/// those logs is unfinished.
 pub(crate) fn check_start(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     for (id, entry) in configuration.agents_on(on) {
         if let Some(backup) = entry.backup(id) {
@@ -62,8 +62,8 @@ impl LogFolder {
             .find(|path| path.symlink_metadata().is_ok())
     }
 
-    /// Looks next to this folder for the folder of a higher-numbered shard of the same service. That is
-    /// either the shard's log or the remains of a rejected restore.
+    /// Looks in the same parent folder for a higher-numbered shard of the same service. The result is either
+    /// that shard's log or a `.restoring` folder left by a failed restore.
     pub(super) fn later_shard(&self, entry: &Entry) -> Option<PathBuf> {
         let (shard, end) = (entry.part()?.shard?, self.path.extension()?.to_str()?);
         let name = self.path.file_stem()?.to_str()?;

@@ -119,7 +119,7 @@ pub(super) fn restore(
     show(&lines)
 }
 
-/// Writes each log to temporary `.restoring` folders, one for each of its members on this machine.
+/// Writes each log to temporary `.restoring` folders, one for each of the log's members on this machine.
 fn write(plans: &[Plan<'_>], mut folders: &[Vec<LogFolder>]) -> anyhow::Result<()> {
     folders.iter().flatten().try_for_each(LogFolder::clear)?;
     let mut receipts = Vec::new();
@@ -191,7 +191,7 @@ impl MomentArgs {
         Ok(Plan { log, history: history.with_context(|| log.title())?, at })
     }
 
-    /// Returns the notes about the shards of one service.
+    /// Returns warnings for the user about the plans for one service's shards.
     fn notes(&self, shards: &[Plan<'_>]) -> anyhow::Result<Vec<String>> {
         let mut notes = Vec::new();
         for Plan { log, history, at } in shards {
@@ -273,9 +273,9 @@ impl Plan<'_> {
     }
 
     /// Derives the id of the restored log. Machines that restore the same data derive the same id without
-    /// coordination. Once the restored log has run, the backup has a new history, which changes the result. A
-    /// later restore therefore derives a different id, and its servers cannot be mistaken for members of the
-    /// log that was restored first.
+    /// coordination. The id also depends on the backup's newest history, and a restored log starts a new
+    /// history when it runs. A later restore therefore derives a different id, so the servers of the two
+    /// restores cannot mistake each other for members of the same log.
     fn log_id(&self, last: Restored) -> u64 {
         let newest = self.log.histories.last().unwrap_or(self.history).id;
         let voters = self.log.voters().unwrap_or_default().join(" ");

@@ -43,8 +43,7 @@ pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<Exit
     pipe::run_session(stream, input, &mut text::stdout(), Duration::from_millis(args.linger))
 }
 
-/// Attaches to `agent`. If `agent` names a service on several boxes (server processes), attaches on the first
-/// box that responds.
+/// Attaches to `agent`. If `agent` names a service on several boxes, uses the first box that responds.
 fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
     let parts = configuration.parts_of(agent.as_str());
     if configuration.agents.contains_key(agent) || parts.is_empty() {
@@ -123,8 +122,8 @@ mod tests {
         assert!(attach("stor").is_err());
     }
 
-    /// Runs a session with an agent that echoes lines and closes the connection on `bye`, and returns the
-    /// output.
+    /// Runs a session and returns its output and result. The agent echoes lines, and closes the connection
+    /// when it receives `bye`.
     fn run_session(input: &'static str, linger: Duration) -> (String, anyhow::Result<ExitCode>) {
         let control = fake::start(|line| match line {
             "attach a" => Some("attached a\n".to_owned()),

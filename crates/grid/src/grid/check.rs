@@ -50,7 +50,7 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     std::fs::write(path, text).with_context(|| format!("cannot write the picture {}", path.display()))
 }
 
-/// Describes the grid (the whole system) as text, with one section for each box (server process).
+/// Describes the grid as text, with one section for each box.
 fn describe(configuration: &Configuration) -> Vec<String> {
     let boxes = configuration.agents_by_box();
     let mut lines = vec![format!(
@@ -136,7 +136,7 @@ fn row(id: &AgentId, entry: &Entry) -> Vec<String> {
     vec![id.to_string(), entry.kind.clone(), attrs.collect::<Vec<_>>().join(" ")]
 }
 
-/// Describes a box's settings. Injected network faults appear only if they are set.
+/// Describes a box's settings, including any network faults that it is configured to inject.
 fn settings(settings: &BoxSettings, on: BoxAddress) -> String {
     let control = settings.control.map_or("none".to_owned(), |control| control.to_string());
     let page = settings.page_of(on).map_or_else(String::new, |page| format!("status page {page}, "));

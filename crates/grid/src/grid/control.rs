@@ -47,15 +47,15 @@ pub struct Status {
     /// The time since the box started.
     pub(crate) uptime_ms: u64,
     pub agents: Vec<AgentStatus>,
-    /// The other boxes that this box knows.
+    /// The other boxes that this box knows about.
     pub(crate) boxes: Vec<PeerStatus>,
     /// The bytes in the send queues to other boxes.
     #[serde(default)]
     pub(crate) bytes_queued: u64,
-    /// Frames (messages between agents) that could not be sent or were invalid.
+    /// The number of frames (messages between agents) that could not be sent or were invalid.
     #[serde(default)]
     pub(crate) frames_dropped: u64,
-    /// Frames that were dropped by a configured network fault.
+    /// The number of frames that were dropped by a configured network fault.
     #[serde(default)]
     pub(crate) frames_lost_on_purpose: u64,
     /// Whether the box may use unencrypted connections to other machines.
@@ -115,8 +115,8 @@ impl Control {
             stream.set_nodelay(true)?;
             stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
             stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
-            // A socket that dials an unused local port can end up connected to itself. Treat that as a
-            // refusal.
+            // A socket that dials an unused local port can end up connected to itself. Report that as
+            // "connection refused".
             if stream.local_addr()? == stream.peer_addr()? {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
@@ -163,7 +163,7 @@ impl Control {
     }
 
     fn send(&self, line: &str) -> io::Result<()> {
-        // Use a single write so that the line is sent whole.
+        // Write the line and its newline in one call, so that they are sent together.
         let mut stream = self.stream.get_ref();
         stream.write_all(format!("{line}\n").as_bytes())
     }
@@ -228,8 +228,8 @@ pub(crate) mod fake {
 
     use super::*;
 
-    /// Serves one connection at a time and responds to each line with the result of `answer`. `None` closes
-    /// the connection.
+    /// Serves one connection at a time and responds to each line with the result of `answer`. If `answer`
+    /// returns `None`, the connection is closed.
     pub(in crate::grid) fn start(
         mut answer: impl FnMut(&str) -> Option<String> + Send + 'static,
     ) -> SocketAddr {

@@ -42,7 +42,7 @@ struct DataFolder {
     on: BoxAddress,
 }
 
-/// Another folder that contains a log of the same agent.
+/// Another folder that contains a log with the name that this box is looking for.
 #[derive(Debug)]
 struct Found {
     path: PathBuf,
@@ -51,8 +51,8 @@ struct Found {
     same_port: bool,
 }
 
-/// Prepares the folder of the box `on` under `data`, and moves into it the logs that this box wrote under
-/// another address. Fails if the folder belongs to another box.
+/// Prepares the data folder of the box at `on`, a subfolder of `data`. Moves into it the logs that this box
+/// wrote when it had another address. Fails if the folder belongs to another box.
 pub(super) fn prepare(data: &Path, configuration: &Configuration, on: BoxAddress) -> anyhow::Result<()> {
     let logs: Vec<String> =
         configuration.agents_on(on).filter_map(|(id, entry)| entry.log_folder(id)).collect();
@@ -99,9 +99,9 @@ impl DataFolder {
         )
     }
 
-    /// Fails if this box has an agent's local (unreplicated) log in the folder of its former address or name,
-    /// and a service would start without those records. The log is not moved automatically, because several
-    /// boxes of the service might claim it.
+    /// Fails if a service would start without the records of a local (unreplicated) log that is still in the
+    /// folder of this box's former address or name. The log is not moved automatically, because several boxes
+    /// of the service might claim it.
     fn check_no_local_log_is_left(&self, data: &Path, configuration: &Configuration) -> anyhow::Result<()> {
         let folder_of = |on| data.join(configuration.settings_of(on).folder_of(on));
         let in_use: Vec<PathBuf> = configuration.boxes().into_iter().map(folder_of).collect();
@@ -126,8 +126,8 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Adopts a log that this box wrote under another address. Warns about any log that might belong to this
-    /// box but was not adopted.
+    /// Looks for `log` in this box's former folders and moves it into the current one. If there is none,
+    /// warns about similar logs that might belong to this box.
     fn adopt(&self, log: &str, data: &Path) -> anyhow::Result<()> {
         let found = self.others_with(log, data);
         let former = data.join(file_name_of(&self.on.to_string()));
@@ -182,8 +182,8 @@ impl DataFolder {
         found
     }
 
-    /// Whether this box wrote the folder. If the folder's owner has no name, the folder belongs to this box
-    /// if the owner's port is this box's port.
+    /// Whether this box wrote the folder. A named owner must have this box's name. An unnamed owner must have
+    /// had this box's port, or the folder must be `former`, the one named after this box's address.
     fn is_own(&self, found: &Found, former: &Path) -> bool {
         match found.owner.as_ref().and_then(|owner| owner.name.as_ref()) {
             Some(name) => self.owner.name.as_ref() == Some(name),
@@ -191,8 +191,8 @@ impl DataFolder {
         }
     }
 
-    /// Moves a log and its old-format files into this box's folder. The log itself is moved last, so that the
-    /// next start can resume the move after a crash.
+    /// Moves a log into this box's folder, along with any of its files in the old format. The log itself is
+    /// moved last, so that the next start can resume the move after a crash.
     fn take(&self, log: &str, from: &Path) -> anyhow::Result<()> {
         if let Err(error) = Folder::open(&from.join(log)) {
             bail!(
@@ -216,7 +216,7 @@ impl DataFolder {
         let (old, new) = (from.join(log), self.path.join(log));
         moved().with_context(|| format!("cannot move {} to {}", old.display(), new.display()))?;
         info!("server: took over a log from={} to={}", old.display(), new.display());
-        // If the old folder is now empty, no other server was using it, so remove it.
+        // Remove the old folder if nothing but its owner file is left.
         if fs::read_dir(from).is_ok_and(|left| left.flatten().all(|entry| entry.file_name() == OWNER)) {
             let _ = fs::remove_file(from.join(OWNER));
             let _ = fs::remove_dir(from);
@@ -224,7 +224,6 @@ impl DataFolder {
         Ok(())
     }
 
-    /// Writes the owner file.
     fn write_owner(&self) -> anyhow::Result<()> {
         if owner_of(&self.path).as_ref() == Some(&self.owner) {
             return Ok(());

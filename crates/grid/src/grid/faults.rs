@@ -46,8 +46,8 @@ impl FaultArgs {
         }
     }
 
-    /// The command-line arguments that pass these options on to box `number`. Each box gets a different seed,
-    /// because otherwise all boxes would drop the same frames.
+    /// The command-line arguments that pass these options on to the box with the given `number`. Each box
+    /// gets a different seed, because otherwise all boxes would drop the same frames.
     pub(super) fn arguments(&self, number: u64) -> Vec<OsString> {
         let seed = self.seed.map(|seed| seed.wrapping_add(number));
         let options = [

@@ -38,15 +38,15 @@ pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, Fi
     read_as(path, |text, format| config::read(text, format, registry))
 }
 
-/// Reads and validates the configuration of a running grid (set of servers). Also accepts a nodes file, which
-/// lists the servers of `ovid chat`.
+/// Reads and validates the configuration of a running grid. Also accepts a nodes file, which lists the
+/// servers of `ovid chat`.
 pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
     let as_grid = match read(path, registry) {
         Ok(configuration) => return Ok(configuration),
         Err(error) => error,
     };
     let FileError::Mistakes { findings, .. } = &as_grid else { return Err(as_grid.into()) };
-    // Try it as a nodes file only if an error complains about a list: in a grid's configuration each entry is
+    // Retry as a nodes file only if an error complains about a list: in a grid's configuration each entry is
     // an object, but a nodes file has a list of servers.
     let is_list = |finding: &Finding| finding.field.len() < 2 && finding.what.ends_with("found a list");
     if !findings.iter().any(is_list) {

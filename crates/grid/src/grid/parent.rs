@@ -11,9 +11,9 @@ use rustix::process::{Signal, getpid, kill_process};
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Terminates this process when standard input is closed, with SIGTERM first and SIGKILL after
-/// [`SHUTDOWN_TIMEOUT`]. Standard input must be a pipe whose write end only the parent holds, because the
-/// kernel closes that end even if the parent is killed. If this process is suspended at that moment, Linux
-/// resumes it; on other systems it exits once it is resumed.
+/// [`SHUTDOWN_TIMEOUT`]. Standard input must be a pipe whose write end only the parent holds. The kernel then
+/// closes the pipe when the parent exits, even if it is killed. If this process is suspended at that moment,
+/// Linux resumes it; on other systems it exits only after something else resumes it.
 pub fn die_with_parent() -> anyhow::Result<()> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::CONT))

@@ -39,7 +39,8 @@ fn arrows(configuration: &Configuration) -> Vec<Arrow<'_>> {
 
 /// The grid as a Graphviz graph.
 pub(super) fn dot(configuration: &Configuration) -> String {
-    // Rust's escaping is valid in Graphviz, except for characters that ids and addresses never contain.
+    // Rust's string escaping is also valid in Graphviz, apart from some characters that ids and addresses
+    // never contain.
     let mut text = String::from("digraph grid {\n  rankdir=LR;\n  node [shape=box, style=rounded];\n");
     for (number, (on, agents)) in configuration.agents_by_box().into_iter().enumerate() {
         let _ = writeln!(text, "  subgraph cluster_{number} {{\n    label=\"{on}\";");
@@ -113,9 +114,11 @@ const PAD: f64 = 16.0;
 const TITLE: f64 = 36.0;
 /// The gap between boxes, which leaves room for arrows.
 const GAP: f64 = 110.0;
-/// The margin around all boxes, for arrows within a box.
+/// The margin to the left and right of the boxes. It leaves room for arrows between agents of the same box.
 const MARGIN: f64 = 90.0;
+/// The width of a character in an agent or box title.
 const LETTER: f64 = 8.0;
+/// The width of a character in the label of an arrow.
 const NAME_LETTER: f64 = 6.0;
 const NAME_HEIGHT: f64 = 14.0;
 /// How far an arrow bends away from the arrow in the other direction.
@@ -205,8 +208,8 @@ impl<'a> Layout<'a> {
         layout
     }
 
-    /// The curve of an arrow. Within a box it loops to the right of the agents; between boxes it is slightly
-    /// bent.
+    /// The curve of an arrow. An arrow within a box loops out to the right of the agents. An arrow between
+    /// boxes is slightly bent.
     fn curve(&self, arrow: &Arrow<'_>) -> Curve {
         let (from, to) = (self.agents[arrow.from], self.agents[arrow.to]);
         if self.box_of[arrow.from] == self.box_of[arrow.to] {
@@ -253,7 +256,7 @@ struct Occupied {
 const COLUMN: f64 = 8.0;
 
 impl Occupied {
-    /// Reserves a position for a label: the wanted position, or the first free one below it.
+    /// Reserves and returns a position for a label: `wanted`, or the first free position below it.
     fn place_label(&mut self, wanted: (f64, f64), name: &str) -> (f64, f64) {
         let half = length(name) * NAME_LETTER / 2.0;
         let columns = column(wanted.0 - half)..=column(wanted.0 + half);
@@ -289,7 +292,7 @@ fn column(x: f64) -> i64 {
     (x / COLUMN).floor() as i64
 }
 
-/// A cubic Bézier curve.
+/// A cubic Bézier curve with the control points `out` and `back`.
 struct Curve {
     begin: (f64, f64),
     out: (f64, f64),
@@ -391,8 +394,8 @@ mod tests {
         let mut occupied = Occupied::default();
         let places: Vec<f64> = (0..3).map(|_| occupied.place_label((50.0, 50.0), "name:1").1).collect();
         assert!(places.windows(2).all(|pair| pair[1] - pair[0] >= NAME_HEIGHT), "{places:?}");
-        // There is room next to the first labels. A label that does not fit between two others moves below
-        // both.
+        // The space beside the first three labels is still free. A label that does not fit between two others
+        // moves below both.
         let near = [(150.0, 50.0), (50.0, 50.0), (150.0, 70.0), (150.0, 60.0)];
         let lower = near.map(|place| format!("{:.0}", occupied.place_label(place, "name:1").1 - places[0]));
         assert_eq!(lower, ["0", "42", "20", "34"]);

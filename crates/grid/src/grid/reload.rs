@@ -67,8 +67,8 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
     let responses = control::status_of_all(configuration);
-    // The running boxes still have the old configuration. The boxes that they list are therefore the old
-    // ones, which distinguishes a newly added box from a box that should be running but is down.
+    // The running boxes still have the old configuration, so their status lists only the old boxes. That list
+    // tells a newly added box from one that should be running but is down.
     let known: BTreeSet<BoxAddress> = responses
         .iter()
         .filter_map(|(_, response)| response.as_ref().ok())
@@ -89,8 +89,9 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
         });
         lines.push(match answer {
             Ok(answer) => format!("{on} {answer}"),
-            // The box accepted the file during the check, but its state has changed since. Stop here, because
-            // the remaining boxes may be unaware of that change and would accept the file.
+            // The box accepted the configuration when `refusal` asked, so its state must have changed since.
+            // Stop here, because the remaining boxes may be unaware of that change and would accept the
+            // configuration.
             Err(error @ ControlError::Refused(_)) if !configuration.services().is_empty() => {
                 lines.push(format!("{on} {error}"));
                 return (lines, false);
@@ -145,11 +146,11 @@ mod tests {
     const TWO: &str = "127.0.0.1:4001";
     const GONE: &str = "127.0.0.1:4002";
 
-    /// The control port of a box, and the reloads that it has received.
+    /// The control port of a fake box, and the `reload` commands that the box has received.
     type Running = (SocketAddr, Arc<Mutex<Vec<String>>>);
 
-    /// Starts a fake box `ONE` that predates the `check` command. It knows `others` and responds to `reload`
-    /// with `answer`.
+    /// Starts a fake box at `ONE` that predates the `check` command. It lists `others` as its peers and
+    /// responds to `reload` with `answer`.
     fn running(others: &'static [&str], answer: &'static str) -> Running {
         checking(ONE, others, r#"error unknown command "check"; the commands are status"#, answer)
     }
@@ -221,7 +222,8 @@ mod tests {
 
     #[test]
     fn a_box_on_another_machine_must_be_reloaded_from_that_machine() {
-        // This address is reserved for documentation. Only its control port on loopback is dialled.
+        // This address is reserved for documentation. The test never dials it, only the box's control port,
+        // which is on loopback.
         const FAR: &str = "192.0.2.1:4000";
         let (control, _) = running(&[FAR], "reloaded added= removed= rerouted= restarted=");
         let configuration = fake::configuration(&[(ONE, Some(control)), (FAR, Some(unused_port()))]);

@@ -52,7 +52,7 @@ pub struct RunArgs {
 }
 
 impl RunArgs {
-    /// The arguments for running the box `on` of `file` with default options.
+    /// The arguments for running the box at `on` from the configuration `file`, with default options.
     pub fn plain(file: PathBuf, on: BoxAddress) -> Self {
         Self {
             file,
@@ -159,7 +159,8 @@ fn unix_ms_at(now: Time) -> u64 {
     u64::try_from(began.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The TLS credentials of the box, if it has any. Logs a warning if its links leave this machine unencrypted.
+/// The TLS credentials of the box, if it has any. `place` is the box's resolved IP address. Logs a warning if
+/// the box's links to other machines would be unencrypted.
 fn credentials(
     on: BoxAddress,
     place: IpAddr,
@@ -205,7 +206,7 @@ fn settings(args: &RunArgs, place: SocketAddr, configuration: &Configuration) ->
     ovid_server::cli::files::fit_limit(settings, configuration.boxes().len())
 }
 
-/// Generates the secret from which cryptographic keys are derived. It never depends on the random seed,
+/// Generates the secret from which cryptographic keys are derived. It is independent of the random seed,
 /// because the seed appears in the log output.
 fn secret() -> anyhow::Result<Secret> {
     Ok(Secret(random_bytes()?.to_vec().into()))
@@ -235,7 +236,7 @@ const SILENCE_MAX: Duration = Duration::from_millis(800);
 /// The maximum length of a message between boxes, or of a command line on the control port. It is large
 /// because a configuration with thousands of agents is sent as one line.
 const FRAME_BYTES_MAX: usize = 4 << 20;
-/// The maximum size of the send queue to one box. A link whose queue is full is closed.
+/// The maximum size of the send queue to one box, in bytes. A link whose queue is full is closed.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of connections whose peer has not yet identified itself. If the grid has more boxes
 /// than this, the limit is the number of boxes.

@@ -18,12 +18,12 @@ pub struct Post {
     /// The message that this one replies to, which the author had already seen.
     pub answers: Option<u64>,
     pub sent: Duration,
-    /// When the node acknowledged the message.
+    /// The time at which the node acknowledged the message.
     pub accepted: Option<Duration>,
 }
 
-/// The messages that a node's web client showed on one open page, in order. The list covers the time from
-/// opening the page until the node stopped or the run ended.
+/// The messages that one browser page of a node's web client showed, in order. The list runs from the opening
+/// of the page until the node stopped or the run ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
     pub member: usize,
@@ -36,7 +36,7 @@ pub struct Page {
 pub struct Listing {
     pub member: usize,
     pub group: usize,
-    /// When the user requested the list.
+    /// The time at which the user requested the list.
     pub at: Duration,
     pub messages: Vec<u64>,
 }
@@ -114,7 +114,8 @@ impl EvidenceCollector {
     }
 }
 
-/// Builds the text of a message from its number and its parent's number.
+/// Builds the text of a message from its number and, for a reply, the number of the message that it
+/// `answers`.
 pub fn text_of(number: u64, answers: Option<u64>) -> String {
     match answers {
         Some(answered) => format!("#{number} answers #{answered}"),

@@ -14,8 +14,8 @@ pub struct Findings {
     /// The number of messages that nodes accepted, and how many of them were replies.
     pub accepted: u64,
     pub answers: u64,
-    /// The number of deliveries to web pages (the users' open web clients), and their latency: median, 99th
-    /// percentile and maximum.
+    /// The number of times that a user's web page showed a message. `delays` holds the median, 99th
+    /// percentile and maximum latency of these deliveries.
     pub shown: u64,
     pub delays: [Duration; 3],
     /// The number of accepted messages that were lost because the disks of all nodes that had them were
@@ -73,7 +73,7 @@ impl Findings {
         findings
     }
 
-    /// A message must not be lost while any follower still has it on disk.
+    /// Reports lost messages. A message is excused only if every node that had stored it was wiped.
     fn check_lost(&mut self, checked: &Checked<'_>) {
         let listed: BTreeSet<u64> =
             checked.last.iter().flat_map(|listing| &listing.messages).copied().collect();
@@ -114,7 +114,7 @@ impl Checked<'_> {
         }
     }
 
-    /// Maps each message to a node that wrote it to disk and whose disk has not been wiped since.
+    /// Maps each message to a node that stored the message and has not been wiped since.
     fn holders(&self) -> BTreeMap<u64, usize> {
         let ends = |member: usize, from: Duration, until: Duration, is_wipe: bool| {
             let is_end = |what: &What| match what {
@@ -153,7 +153,8 @@ impl Checked<'_> {
         self.evidence.listings.iter().chain(self.last)
     }
 
-    /// Reports messages that were shown to a non-member, shown in the wrong group, or never written.
+    /// Reports messages that were shown to a non-member, shown in the wrong group, or shown although nobody
+    /// wrote them.
     fn outsiders(&self) -> Vec<String> {
         let shown = self
             .evidence
@@ -196,8 +197,8 @@ impl Checked<'_> {
         wrong
     }
 
-    /// Reports replies that appear before their parent on a page or in a list. Also counts the replies that a
-    /// page was allowed to show early because the wait for the parent timed out.
+    /// Reports replies that appear before their parent on a page or in a list. Also returns how many replies
+    /// a page legitimately showed early, because the wait for the parent had timed out.
     fn early_replies(&self) -> (Vec<String>, u64) {
         let pages = self.evidence.pages.iter().map(|page| (page.member, "page", page.shown.clone()));
         let lists = self.listings().map(|listing| {

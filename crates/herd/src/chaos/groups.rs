@@ -14,7 +14,7 @@ pub struct Group {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Open,
-    /// Invitation only. The first user in the list creates the group.
+    /// Users join by invitation only. The first user in `people` creates the group.
     Private,
     /// A conversation between two users.
     Direct,

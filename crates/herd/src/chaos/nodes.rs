@@ -25,15 +25,14 @@ use crate::groups::node::CommandError;
 
 /// Starts `ovid herd` nodes.
 ///
-/// The users' keys are kept outside the data directories. A user therefore keeps their identity after a
-/// node's data directory is wiped, and the other nodes have to restore every message that the user wrote or
-/// may read.
+/// The users' keys are kept outside the data directories, so a user's identity survives when the node is
+/// wiped. The other nodes must then restore every message that the user wrote or is allowed to read.
 #[derive(Debug)]
 pub struct Nodes {
     keys: PathBuf,
 }
 
-/// A client for one node, used by the user on the same host.
+/// A client for one node. It runs on the node's host and acts for the node's user.
 #[derive(Clone, Debug)]
 pub struct Node {
     hosts: Arc<Hosts>,
@@ -113,8 +112,8 @@ impl Node {
     }
 
     /// Reads the latest messages of a group. If the node has lost its data and no longer knows the group,
-    /// this method tells it to follow the group again. Direct conversations do not need that, because the
-    /// node restores them by itself.
+    /// tells it to follow the group again. A direct conversation needs no such command, because the node
+    /// restores it by itself.
     pub fn read(&self, group: &Group, count: usize) -> Result<Vec<MessageLine>, HttpError> {
         let name = group.name_for(self.member);
         match self.command(&format!("log {name} {count}")) {
@@ -131,8 +130,8 @@ impl Node {
         }
     }
 
-    /// Subscribes to events as a web page does, and calls `on_message` with the number of each message until
-    /// the node stops or the run ends.
+    /// Subscribes to the node's events, like the web client, and calls `on_message` with the number of each
+    /// message until the node stops or the run ends.
     pub fn watch(&self, is_ending: &AtomicBool, mut on_message: impl FnMut(u64)) -> Result<(), HttpError> {
         let at = self.hosts.http(self.member);
         let session = request(at, "POST", "/v1/session", Bytes::new(), REQUEST_TIMEOUT)?;
@@ -184,7 +183,7 @@ pub fn is_for_now(kind: Kind, why: &str) -> bool {
     }
 }
 
-/// The number of the message in a server-sent event.
+/// The number of the chat message that a server-sent event carries, if any.
 fn message_in(event: &str) -> Option<u64> {
     let mut lines = event.lines().skip_while(|line| *line != "event: message");
     let data = lines.find_map(|line| line.strip_prefix("data: "))?;

@@ -40,7 +40,7 @@ struct Person {
 
 /// How many messages a user reads before writing.
 const READ: usize = 20;
-/// The delay before a page is reopened.
+/// The delay before a user reopens the web page.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
 
 impl People {
@@ -94,7 +94,8 @@ impl Person {
         Ok(())
     }
 
-    /// Reads a group and writes a message to it. Half of the messages reply to the latest message.
+    /// Reads the latest messages of a group, then writes a new one. With probability 1/2, the new message
+    /// replies to the last one read.
     fn write(&mut self, number: usize, group: &Group) -> Result<(), HttpError> {
         let Surroundings { journal, ledger, .. } = &self.shared;
         let at = journal.now();
@@ -134,7 +135,7 @@ pub fn write_to_all(node: &Node, member: usize, shared: &Surroundings) -> anyhow
     Ok(groups.filter_map(refusal).collect())
 }
 
-/// Keeps a page open throughout the run. Opens a new page after each restart of the node.
+/// Keeps the user's web page open throughout the run, reopening it after each restart of the node.
 fn watch(member: usize, node: &Node, shared: &Surroundings, is_ending: &AtomicBool) -> anyhow::Result<()> {
     let Surroundings { journal, ledger, .. } = shared;
     node.enter()?;

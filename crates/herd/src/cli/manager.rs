@@ -1,5 +1,5 @@
-//! `ovid herd manager`: runs a manager for the original Herd, the predecessor of `ovid herd` from 2012.
-//! A manager is a directory server: nodes register with it, and clients query it to find nodes.
+//! `ovid herd manager`: runs a manager for the original Herd, the 2012 predecessor of `ovid herd`. A manager
+//! is a directory server: nodes register with it, and clients query it to find nodes.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

@@ -130,7 +130,8 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         attrs["password"] = json!(password.trim_end());
     }
     if args.http.is_none() {
-        // Another program can still take the port between the check above and the start of the agent.
+        // Let the agent fall back too, since another program can take the default port between the check
+        // above and the agent's start.
         attrs["http_fallback"] = json!(HTTP_FALLBACK);
     }
     for (name, port) in [("irc", args.irc), ("http", http)] {
@@ -170,7 +171,7 @@ fn addresses(join: &[String]) -> anyhow::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// The address to listen on for other nodes. It is on loopback unless an option requires otherwise.
+/// The address on which to listen for other nodes. It is on loopback unless an option requires otherwise.
 fn listening(args: &ServeArgs, join: &[SocketAddr]) -> anyhow::Result<SocketAddr> {
     if let Some(listen) = &args.listen {
         let ip = listen.parse().map(|ip: IpAddr| SocketAddr::new(ip, PORT_DEFAULT));
@@ -205,7 +206,7 @@ fn default_data() -> anyhow::Result<PathBuf> {
     }
 }
 
-/// The login name, if it is a valid nickname.
+/// The login name if it is a valid nickname, and otherwise `somebody`.
 fn default_nick() -> String {
     let user = std::env::var("USER").or_else(|_| std::env::var("LOGNAME"));
     user.ok().filter(|user| is_nick(user)).unwrap_or_else(|| "somebody".to_owned())

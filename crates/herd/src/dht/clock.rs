@@ -20,12 +20,12 @@ use super::ranges::{Scope, may_share_owner, scope};
 pub(super) struct Clock {
     calendar: Calendar,
     /// How many seconds each peer's clock is ahead of the local clock. Each address range (a /24 or /48
-    /// prefix) contributes at most one sample, because its peers may have the same owner.
+    /// prefix) contributes at most one sample, because one attacker may control the whole range.
     ahead_s: VecDeque<(SocketAddr, i64)>,
 }
 
 const SAMPLES_MAX: usize = 15;
-/// The number of samples required before the clock is corrected, if any peer is on the Internet. With fewer,
+/// If any peer is on the Internet, the clock is corrected only once there are this many samples. With fewer,
 /// a few malicious nodes could control the clock.
 const SAMPLES_MIN: usize = 5;
 /// Offsets up to this size are harmless and are not corrected.

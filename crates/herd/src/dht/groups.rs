@@ -10,10 +10,10 @@
 //! [`PROMOTED_NAMES`] names of each key, in hash order, are also published at its parent, together with the
 //! depth of their leaf. These are ordinary records that expire, so inner nodes need no maintenance.
 //!
-//! **Load.** Few publishers write to inner nodes, including the root. A new publisher finds its leaf by
-//! starting at a guessed depth and halving that depth while the key there is empty. Reading the whole
-//! directory reads each key once. Only about [`PUBLISHERS`] of the nodes that follow a group publish its
-//! name.
+//! **Load.** The root and the other inner nodes get few writes, because they hold only promoted names. A new
+//! publisher finds its leaf by starting at a guessed depth and halving that depth while the key there is
+//! empty. Reading the whole directory reads each key once. A group's name is published by only about
+//! [`PUBLISHERS`] of its followers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::{Dht, DhtError, DhtEvent, Found, GROUP_NAME_BYTES_MAX, LISTING_LIFETI
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// The groups that this node lists, by name.
+    /// The groups that this node has added to the directory, by name.
     listings: BTreeMap<String, Listing>,
     lists: BTreeMap<Search, List>,
     /// The searches in progress and their results so far.
@@ -49,7 +49,7 @@ struct Listing {
     leaf: u8,
     step: Step,
     due: Time,
-    /// Whether the name has been published, or does not need publishing because other nodes list it.
+    /// Whether this node has published the name, or has found that enough other nodes publish it.
     is_placed: bool,
     /// The key and slot of each published record, by depth.
     records: BTreeMap<u8, (Id, u8)>,
@@ -65,7 +65,7 @@ enum Step {
     Climb(u8),
 }
 
-/// A read of the whole directory in progress.
+/// The state of an ongoing read of the whole directory.
 #[derive(Debug, Default)]
 struct List {
     waiting: VecDeque<Prefix>,
@@ -85,12 +85,12 @@ struct Prefix {
 const SPLIT_THRESHOLD: usize = 32;
 /// How many of a key's names are also published at its parent.
 const PROMOTED_NAMES: usize = 8;
-/// How many followers list a group.
+/// The target number of followers that publish a group's name.
 const PUBLISHERS: usize = 3;
 /// The starting depth for a node that knows nothing about the tree.
 const FIRST_GUESS: u8 = 4;
 const DEPTH_MAX: u8 = 24;
-/// How often a listing checks that it is still at the correct leaf.
+/// How often a node checks that each of its names is still published at the correct leaf.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const LISTINGS_MAX: usize = 16_384;
 const LISTS_MAX: usize = 16;
@@ -101,7 +101,7 @@ const READING_MAX: usize = 8;
 const KEYS_MAX: usize = 16_384;
 
 impl Dht {
-    /// Lists a group that this node follows in the directory.
+    /// Adds a group that this node follows to the directory.
     pub fn list_group(&mut self, now: Time, name: &str) -> Result<(), DhtError> {
         if name.is_empty() || name.len() > GROUP_NAME_BYTES_MAX {
             return Err(DhtError::GroupName);
@@ -124,7 +124,7 @@ impl Dht {
         Ok(())
     }
 
-    /// Stops listing a group. Other followers may still list it.
+    /// Withdraws this node's directory records for a group. Other followers may still list the group.
     pub fn unlist_group(&mut self, now: Time, name: &str) {
         if let Some(listing) = self.groups.listings.remove(name) {
             for (key, slot) in listing.records.into_values() {
@@ -253,9 +253,9 @@ impl Dht {
         let rank = names.range(..place).count();
         let record = listing.records.get(&prefix.depth).copied();
         let value: Bytes = [&[leaf], name.as_bytes()].concat().into();
-        // At a leaf, this node leaves one of its record slots unused. Names that get no slot move to deeper
-        // keys, and readers descend only if one of those names also has a record here, so that record needs
-        // the spare slot.
+        // At a leaf, this node keeps one of its slots free. If the other slots fill up, further names go to
+        // deeper keys. Readers descend to those keys only if one of these names is also promoted to this key,
+        // and the promoted record needs the free slot.
         let slots = if prefix.depth == leaf { SLOTS - 1 } else { SLOTS };
         let place = record.or_else(|| {
             let is_needed = others < PUBLISHERS;
@@ -267,8 +267,8 @@ impl Dht {
         let is_old = |depth: &u8| *depth > leaf || has_slot && !climbs && *depth < prefix.depth;
         let old: Vec<u8> = listing.records.keys().copied().filter(is_old).collect();
         if let Some((key, slot)) = place {
-            // A valid name is a valid value, so this fails only if the node has too many publications. Other
-            // followers then list the group.
+            // A valid name is a valid value, so this fails only if the node has too many publications. In
+            // that case, listing the group is left to other followers.
             let _ = self.publish(now, key, slot, value, LISTING_LIFETIME);
         }
         for depth in &old {
@@ -354,7 +354,7 @@ impl Prefix {
 #[derive(Debug, Default)]
 struct Entry {
     leaf: u8,
-    /// How many other nodes list it.
+    /// How many other nodes publish the name.
     others: usize,
 }
 
@@ -370,8 +370,8 @@ fn names_of(found: &[Found], at: Prefix, own: PublicKey) -> BTreeMap<u64, Entry>
     names
 }
 
-/// Decodes a value into its leaf depth and name. Ignores names that do not match the key's prefix: anyone can
-/// publish at any key, and `PROMOTED_NAMES` such names would look like a split.
+/// Decodes a value into its leaf depth and name. Ignores a name whose hash lacks the prefix `at`. Otherwise
+/// anyone could fake a split by publishing `PROMOTED_NAMES` arbitrary names at the key.
 fn entry_of(value: &[u8], at: Prefix) -> Option<(u8, &str)> {
     let (leaf, name) = value.split_first()?;
     let name = std::str::from_utf8(name).ok().filter(|name| !name.is_empty())?;

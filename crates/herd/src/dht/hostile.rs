@@ -1,5 +1,5 @@
-//! Malicious nodes for simulations. They collude, and their responses are well-formed but useless: they
-//! return only other malicious nodes, return no values and store no records.
+//! Malicious nodes for simulations. They collude, and their responses are well-formed but useless. They refer
+//! a requester only to other malicious nodes, never return values, and store no records.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

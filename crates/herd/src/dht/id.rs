@@ -105,8 +105,8 @@ impl Distance {
 }
 
 impl ShortId {
-    /// Pads the short id with zeros. The padding could misorder two nodes only if their ids share the first
-    /// 128 bits, which does not occur in practice.
+    /// Pads the short id with zeros. Two padded ids sort by distance like the full ids unless their first 128
+    /// bits are equal, which does not occur in practice.
     pub(super) fn to_id(self) -> Id {
         Id { high: self.0, low: 0 }
     }

@@ -16,8 +16,8 @@ use super::{Dht, Work};
 /// The rate limit on creating and verifying signatures for other nodes, so that a request flood cannot
 /// saturate the CPU.
 pub(super) const SIGNATURES_PER_SECOND: u32 = 2_000;
-/// Unknown senders are pinged only while fewer requests than this are pending, since their addresses may be
-/// spoofed.
+/// An unknown sender is pinged only if this node has fewer than this many pending requests. The limit is
+/// needed because senders' addresses can be spoofed.
 const CHECKS_MAX: usize = 256;
 /// The extra bytes that an IPv6 address takes in a proof.
 const IPV6_BYTES: usize = 12;
@@ -35,8 +35,8 @@ impl Dht {
         let own = u64::try_from(self.key.id().short_id().0 >> 64).expect("64 bits");
         let requester = Node { short_id, address: from };
         // Two kinds of sender get a proof (a signed response) without asking for one. A sender that expected
-        // a different node at this address learns that that node is gone, and a sender that has moved learns
-        // its own new address.
+        // a different node at this address learns that the expected node is gone. A sender whose address has
+        // changed learns its new address.
         let prove = prove || to != 0 && to != own || self.table.has_moved(requester);
         if prove && !self.spend_signatures(1) {
             return;
@@ -69,7 +69,7 @@ impl Dht {
             && let Some(key) = self.store.copied_to(now, short_id)
         {
             // A node that looks up its own id has just started and has lost its records. The lookup may be
-            // spoofed, so before sending the records again, ask the node whether it still has one of them.
+            // spoofed, though, so ask the node for one of those records before sending them all again.
             self.send_request(now, requester, Rpc::FindValue { key, skip: 0 }, Purpose::Recheck);
         }
         if self.table.wants(requester) && self.requests.len() < CHECKS_MAX {
@@ -113,8 +113,8 @@ impl Dht {
     }
 
     fn store_record(&mut self, now: Time, by: ShortId, key: Id, record: Record) -> Outcome {
-        // Reject the record if enough closer nodes are known. The threshold is twice the replication factor,
-        // because routing tables differ between nodes.
+        // Reject the record if this node knows enough nodes that are closer to the key. The threshold is
+        // twice the replication factor, because the sender's routing table may differ from this node's.
         let copies = self.settings.copies;
         let own = self.key.id().distance(key);
         let closest = self.table.closest(key, 2 * copies);
@@ -127,7 +127,7 @@ impl Dht {
         let Some(remaining) = record.remaining(key, self.clock.unix_ms(now), self.checker) else {
             return Outcome::Invalid;
         };
-        // The sender stores the record on all of the closest nodes, so assume that they have it.
+        // The sender also stores the record on the other closest nodes, so assume that they have it.
         let others = closest.iter().take(copies).map(|node| node.short_id).filter(|short_id| *short_id != by);
         let holders = others.chain([by]).collect();
         self.store.insert(key, record, now + remaining, holders)
@@ -143,7 +143,8 @@ impl Dht {
 /// The size of a response's tag, nonce and length fields.
 pub(super) const HEAD_BYTES: usize = 14;
 
-/// Subtracts `bytes` from `room` if they fit. Otherwise leaves `room` unchanged for a smaller item.
+/// If `bytes` fits in `room`, subtracts it and returns true. Otherwise leaves `room` unchanged, so that a
+/// smaller item can still fit.
 fn take_room(room: &mut usize, bytes: usize) -> bool {
     let left = room.checked_sub(bytes);
     *room = left.unwrap_or(*room);

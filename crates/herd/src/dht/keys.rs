@@ -25,8 +25,8 @@ pub(super) type Signature = [u8; 64];
 pub enum Scheme {
     #[default]
     Ed25519,
-    /// A checksum with the size of a signature. Anyone can forge it, so it is only for simulations with
-    /// thousands of nodes.
+    /// Uses a checksum of the same size in place of a signature. Anyone can forge it, so it is only for
+    /// simulations with thousands of nodes.
     StandIn,
 }
 
@@ -45,7 +45,7 @@ pub const PUZZLE_BITS: u32 = 12;
 
 impl NodeKey {
     /// Finds a key that solves the puzzle. The same secret always gives the same key. The search takes about
-    /// 0.1 s, so nodes store the key's [`seed`](Self::seed).
+    /// 0.1 s, so nodes store the key's [`seed`](Self::seed) instead of repeating it.
     pub fn find(secret: [u8; 32]) -> Self {
         Self::find_with(Scheme::Ed25519, PUZZLE_BITS, secret)
     }

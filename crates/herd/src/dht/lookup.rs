@@ -91,7 +91,7 @@ impl Lookup {
                 }
                 match candidate.state {
                     State::Queried | State::Failed => {}
-                    // Malicious nodes could return closer nodes forever.
+                    // Limit the queries per path, since malicious nodes could return ever closer nodes.
                     State::New if *queried_here >= queried_max => candidate.state = State::Failed,
                     State::New => {
                         candidate.state = State::Queried;

@@ -18,12 +18,12 @@ use super::{Dht, DhtEvent};
 #[derive(Debug)]
 pub(super) struct Maintenance {
     pub(super) next_at: Time,
-    /// When the bootstrap nodes are pinged next.
+    /// The time of the next ping to the bootstrap nodes.
     bootstrap_at: Time,
-    /// When an incomplete bucket is refreshed next.
+    /// The time of the next refresh of a bucket that is not full.
     fill_at: Time,
     expire_at: Time,
-    /// When the node next looks up its neighbours.
+    /// The time of the next lookup of the node's neighbours.
     refresh_at: Time,
     state: State,
     /// The number of bootstrap pings that have not been answered and are not yet overdue.
@@ -50,7 +50,7 @@ const BOOTSTRAP_RETRY: Duration = Duration::from_secs(3);
 const BOOTSTRAP_INTERVAL: Duration = Duration::from_secs(300);
 const BOOTSTRAP_FANOUT: usize = 3;
 const FILL_INTERVAL: Duration = Duration::from_secs(15);
-/// The delay from joining to the first neighbour refresh, and the interval between later ones.
+/// The delay from joining to the first neighbour refresh. Later ones follow at `REFRESH_INTERVAL`.
 const REFRESH_FIRST: Duration = Duration::from_secs(60);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(900);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Dht {
             self.events.push_back(DhtEvent::Alone);
         }
         if self.maintenance.bootstrap_pending == 0 {
-            // Try to join, since another node may have contacted this one in the meantime.
+            // If the node is alone, try to join: another node may have contacted it since the last attempt.
             self.join(now);
         }
         if now >= self.maintenance.bootstrap_at {
@@ -163,7 +163,8 @@ impl Dht {
         }
     }
 
-    /// Looks up this node's own id once it has a contact. The lookup introduces the node to its neighbours.
+    /// Looks up this node's own id, provided that the routing table has a contact. The lookup introduces the
+    /// node to its neighbours.
     fn join(&mut self, now: Time) {
         if self.maintenance.state == State::Alone && !self.table.is_empty() {
             self.maintenance.state = State::Joining;
@@ -203,7 +204,8 @@ impl Dht {
 #[derive(Debug, Default)]
 pub(super) struct OwnAddress {
     known: Option<SocketAddr>,
-    /// The most recent observations. All peers in one address range (a /24 or /48 prefix) share one vote.
+    /// The addresses that peers most recently reported. All peers in one address range (a /24 or /48 prefix)
+    /// share one vote.
     votes: VecDeque<(SocketAddr, SocketAddr)>,
 }
 

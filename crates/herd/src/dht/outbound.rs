@@ -21,7 +21,7 @@ impl Dht {
         let prove = !self.table.has_proved(node);
         let work = purpose.work();
         let response_bytes = match purpose {
-            // The next record may be large.
+            // Allow a full packet, since the next record may be large.
             Purpose::More { .. } => PACKET_BYTES_MAX,
             _ => self.response_bytes(&rpc) + if prove { PROOF_BYTES } else { 0 },
         };
@@ -36,7 +36,7 @@ impl Dht {
         self.transmit(node.address, bytes, work);
     }
 
-    /// The response size that the request must allow for.
+    /// The expected size of the response, which determines the request's padding.
     fn response_bytes(&self, rpc: &Rpc) -> usize {
         match rpc {
             Rpc::Ping | Rpc::Store { .. } => RESPONSE_BYTES,
@@ -100,8 +100,8 @@ impl Dht {
             self.admit(now, id, from);
             return;
         }
-        // Trust the reported time and address only after the id check. Otherwise one attacker could report
-        // them many times, by making this node query invented ids.
+        // Trust the reported time and address only after the id check. Otherwise an attacker could get many
+        // of its reports counted, by making this node query invented ids.
         if self.clock.learn(now, from, proof.unix_s) {
             self.publish_again(now);
         }
@@ -114,7 +114,7 @@ impl Dht {
         let node = Node { short_id: id.short_id(), address: pending.node.address };
         self.admit(now, id, node.address);
         let named: Vec<Node> = match &reply {
-            // A malicious node could return many of its accomplices.
+            // Take only a limited number, since a malicious node could return many of its accomplices.
             Reply::Found { nodes, .. } => nodes.iter().take(NAMED_MAX).copied().collect(),
             _ => Vec::new(),
         };
@@ -151,7 +151,7 @@ impl Dht {
         }
     }
 
-    /// Whether this node may query the node `named`, which the node `by` returned in a response.
+    /// Whether this node may query `named`, a node that `by` listed in a response.
     fn may_query(&self, by: Node, named: Node) -> bool {
         named.short_id != self.key.id().short_id()
             && named.short_id != ShortId::default()

@@ -61,8 +61,8 @@ pub(super) enum Rpc {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Reply {
     Pong,
-    /// The response to `FindNode` and `FindValue`. `nodes` is ordered by distance. `held` is the total number
-    /// of values that the responder has for the key.
+    /// The response to `FindNode` and `FindValue`. `nodes` is ordered by distance from the target. `held` is
+    /// the total number of values that the responder has for the key.
     Found {
         held: usize,
         records: Vec<Record>,
@@ -188,8 +188,8 @@ impl Packet {
     }
 }
 
-/// The bytes that the trailing signature of a signed response covers. They start with the packet's tag, so
-/// they cannot be mistaken for a signed record.
+/// The part of a signed response that its signature covers. This part starts with the packet's tag, so its
+/// signature cannot be passed off as the signature of a record.
 pub(super) fn signed_part(datagram: &[u8]) -> &[u8] {
     &datagram[..datagram.len().saturating_sub(SIGNATURE_BYTES)]
 }

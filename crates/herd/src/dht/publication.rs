@@ -40,15 +40,15 @@ enum State {
 const PUBLICATIONS_MAX: usize = 65_536;
 const INTERVAL_FIRST: Duration = Duration::from_secs(120);
 const INTERVAL_MIN: Duration = Duration::from_secs(30);
-/// The retry delay for a value that no node stored.
+/// The retry delay after all nodes have failed to store a value.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How far a record's timestamp may be ahead of the local clock: half of the clock skew that other nodes
 /// tolerate.
 const AHEAD_MS_MAX: u64 = 150_000;
 
 impl Dht {
-    /// Publishes a value, replacing any value that this node has in this slot of the key. The value expires
-    /// within `lifetime` after this node goes offline.
+    /// Publishes a value, replacing any value that this node has in this slot of the key. Once this node goes
+    /// offline, the value expires within `lifetime`.
     pub fn publish(
         &mut self,
         now: Time,
@@ -81,7 +81,7 @@ impl Dht {
         }
     }
 
-    /// Whether another node stores this node's value for this key and slot.
+    /// Whether at least one other node stores this node's value for this key and slot.
     pub(super) fn is_published(&self, key_slot: &(Id, u8)) -> bool {
         self.publications.get(key_slot).is_some_and(|publication| !publication.holders.is_empty())
     }
@@ -101,8 +101,8 @@ impl Dht {
         self.maintenance.next_at = self.maintenance.next_at.min(now);
     }
 
-    /// Republishes all values after a clock correction, because other nodes reject records with a wrong
-    /// timestamp or expire them early.
+    /// Republishes all values after a clock correction. The old records have wrong timestamps, so other nodes
+    /// would reject them or expire them early.
     pub(super) fn publish_again(&mut self, now: Time) {
         for publication in self.publications.values_mut() {
             publication.state = State::Due(now);
@@ -142,8 +142,8 @@ impl Dht {
             // The value changed during the lookup, and the new value gets its own lookup.
             return;
         }
-        // Keep timestamps increasing if the clock was set back slightly, but never use one so far in the
-        // future that nodes would reject it.
+        // Keep timestamps increasing even if the clock was set back, unless the timestamp would then be so
+        // far in the future that other nodes would reject it.
         let after_last = publication.published_ms.saturating_add(1);
         publication.published_ms =
             if is_plausible(after_last, unix_ms) { unix_ms.max(after_last) } else { unix_ms };
@@ -200,8 +200,8 @@ impl Dht {
         let Some(publication) = self.publications.get_mut(&key_slot) else { return };
         let copies = publication.holders.len();
         let (key, slot) = key_slot;
-        // A node that holds the previous version never answers an update with `Full`. Nodes that reject a
-        // withdrawal in this way therefore do not hold the value, and no retry is needed.
+        // A withdrawal that most nodes reject as `Full` needs no retry. Those nodes do not hold the value,
+        // because a node that does always has room for an update.
         let is_refused = copies == 0
             && matches!(publication.state, State::Storing { asked, refused, .. } if refused * 2 > asked);
         if publication.value.is_empty() && (copies > 0 || is_refused) {
@@ -209,7 +209,7 @@ impl Dht {
             return;
         }
         let wait = match copies {
-            // The key is full. Wait for other values to expire.
+            // The nodes have no room for another value under this key. Wait for other values to expire.
             0 if is_refused => publication.lifetime / 3,
             0 => RETRY_DELAY,
             _ => publication.interval,

@@ -11,8 +11,7 @@ pub(super) enum Range {
     V6([u8; 6]),
 }
 
-/// The part of the network from which an address is reachable. The variants are ordered from narrowest to
-/// widest.
+/// How widely an address is reachable. The variants are ordered from narrowest to widest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     /// Only from the same machine.
@@ -85,8 +84,8 @@ fn scope_v6(ip: Ipv6Addr) -> Option<Scope> {
     })
 }
 
-/// Whether a node at the address `by` may refer this node to `address`. The rule prevents a node on the
-/// Internet from directing packets into the local network or to loopback.
+/// Whether a node at the address `by` may refer this node to `address`. The scope of `address` must be at
+/// least as wide, so that a node on the Internet cannot direct packets into the local network or to loopback.
 pub(super) fn may_name(by: SocketAddr, address: SocketAddr) -> bool {
     scope(address).is_some_and(|named| scope(by).is_some_and(|by| named >= by))
 }

@@ -54,7 +54,7 @@ impl Record {
     }
 
     /// Validates the record and returns its remaining lifetime at `unix_ms`, or `None` if it is invalid or
-    /// expired. The signature is verified last.
+    /// expired. The signature is verified last, because that is expensive.
     pub(super) fn remaining(&self, key: Id, unix_ms: u64, checker: KeyChecker) -> Option<Duration> {
         let lifetime = Duration::from_secs(self.lifetime_s);
         let is_right = self.slot < SLOTS && self.value.len() <= VALUE_BYTES_MAX && lifetime <= LIFETIME_MAX;

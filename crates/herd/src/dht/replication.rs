@@ -1,9 +1,9 @@
 //! Replicates records to nodes that have become one of the closest to a key.
 //!
-//! Kademlia replicates each record hourly, but if nodes stay for only minutes, its holders are gone by then.
-//! Instead, a node scans its records whenever its neighbours (the nodes with the closest ids) change, and
-//! sends each record to those closest nodes that lack it. Only the two nodes closest to the key do this
-//! (Kademlia, section 2.5). One would not be enough, since it may be malicious.
+//! Kademlia replicates each record hourly, but if nodes stay for only minutes, a record's holders are gone by
+//! then. Here, a node instead scans its records whenever its neighbours (the nodes with the closest ids)
+//! change. It sends each record to any of the key's closest nodes that lack it. Only the two nodes closest to
+//! the key do this (Kademlia, section 2.5). One would not be enough, since it may be malicious.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,7 @@ type Wanted = BTreeMap<ShortId, (Node, Vec<(Id, Record)>)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Replication {
-    /// When the neighbours first changed after the last scan.
+    /// The time of the first neighbour change since the last scan began.
     changed_at: Option<Time>,
     /// The next key of the scan in progress.
     next: Option<Id>,
@@ -83,8 +83,8 @@ impl Dht {
         }
         let others = &closest[..closest.len().min(self.settings.copies - 1)];
         for kept in self.store.kept_mut(key).filter(|kept| now < kept.expires_at) {
-            // Forget former holders only when the list has grown long. A node that is no longer among the
-            // closest may just have missed a request, and still has its copy when it returns.
+            // Forget former holders only when the list has grown long. A node can drop out of the closest
+            // nodes merely by missing a request, and then still has its copy when it returns.
             if kept.copies.len() > 2 * self.settings.copies {
                 kept.copies.retain(|copy| closest.iter().any(|node| node.short_id == *copy));
             }

@@ -55,7 +55,7 @@ pub(super) enum Overdue {
 pub(super) struct Requests {
     pending: BTreeMap<u64, Pending>,
     sent: u64,
-    /// A lower bound on when the first pending request becomes overdue.
+    /// A lower bound on the next time at which a pending request becomes overdue.
     next_due: Option<Time>,
     /// The smoothed round-trip time and its variation (RFC 6298).
     round_trip: Duration,

@@ -29,8 +29,8 @@ pub(super) struct Running {
 #[derive(Debug)]
 pub(super) enum LookupGoal {
     Join,
-    /// Finds the nodes that should store a record. If the result is implausible, a second lookup follows, in
-    /// which `first` holds the result of the first.
+    /// Finds the nodes that should store a record. If the result is implausible (see `Spreads`), a second
+    /// lookup follows, with the earlier result in `first`.
     Publish {
         key: Id,
         slot: u8,
@@ -50,7 +50,7 @@ pub(super) struct Values {
     newest: BTreeMap<ValueId, u64>,
     /// A few of the newest records, kept for read repair.
     repair_records: BTreeMap<ValueId, Record>,
-    /// For each node, the version (publication time) in which it returned each of the `repair_records`.
+    /// For each node, the versions (publication times) of the `repair_records` that it returned.
     versions_by_node: BTreeMap<ShortId, BTreeMap<ValueId, u64>>,
 }
 
@@ -64,13 +64,14 @@ const WAITING_MAX: usize = 1_024;
 const SECOND_PATHS: usize = 8;
 /// The maximum number of values that a search reports.
 const VALUES_MAX: usize = 4_096;
-/// An id that shares this many leading bits with a node's id has the same closest nodes as that node.
+/// If an id shares this many leading bits with a node's id, the same nodes are closest to both.
 const NEIGHBOUR_BITS: u32 = 120;
 /// The maximum number of records that one search repairs.
 const REPAIRED_MAX: usize = 3;
 
 impl Dht {
-    /// Starts a search for the values of a key. Stop the search as soon as it has found enough values.
+    /// Starts a search for the values of a key. The caller should `stop` it as soon as it has found enough
+    /// values.
     pub fn find(&mut self, now: Time, key: Id) -> Result<Search, DhtError> {
         let search = self.new_search(WAITING_MAX)?;
         self.search(now, key, search, false);
@@ -86,8 +87,8 @@ impl Dht {
         Ok(Search(self.last_search))
     }
 
-    /// Queues a search, which starts at the next timeout (due immediately). Deferring the start avoids
-    /// recursion when a search completes immediately and triggers another.
+    /// Queues a search and makes the next timeout due immediately. Starting the search from that timeout
+    /// avoids recursion when one search completes at once and triggers another.
     pub(super) fn search(&mut self, now: Time, key: Id, search: Search, is_inner: bool) {
         let mut values = Values::new(search, is_inner);
         let records: Vec<Record> = self.store.records(now, key).cloned().collect();
@@ -117,8 +118,8 @@ impl Dht {
         self.start(now, Running { lookup, goal, open: 0 });
     }
 
-    /// Only the first path starts with the `known` nodes, so that they cannot mislead the other paths if they
-    /// are malicious.
+    /// Creates a lookup. The `known` nodes are added only to the first path, so that they cannot mislead the
+    /// other paths if they are malicious.
     fn lookup(&self, target: Id, known: &[Node]) -> Lookup {
         let DhtSettings { paths, copies, .. } = self.settings;
         let mut lookup = Lookup::new(target, paths, copies, &self.table.candidates(target, paths * copies));
@@ -272,8 +273,8 @@ impl Dht {
     ) -> bool {
         let has_more = skip < held.min(KEY_RECORDS_MAX);
         if has_more {
-            // If the response had no records, the first one was too large for it, and this request asks for
-            // it again.
+            // If the previous response had no records, the first record was too large for it. This request
+            // allows a larger response.
             self.send_request(now, node, Rpc::FindValue { key, skip }, Purpose::More { lookup, skip });
         }
         has_more
@@ -391,14 +392,15 @@ impl Values {
 /// The spreads of recent lookups. A lookup's *spread* is the distance from its target to the k-th closest
 /// node that it found.
 ///
-/// Node density is about the same throughout the id space. If a lookup's closest nodes are several times
-/// farther away than usual, closer nodes must exist and the queried nodes have hidden them.
+/// Node density is about the same throughout the id space. A spread several times larger than usual therefore
+/// suggests that closer nodes exist and that the queried nodes have hidden them.
 #[derive(Debug, Default)]
 pub(super) struct Spreads(VecDeque<u64>);
 
 const SPREADS_MAX: usize = 9;
-/// A lookup's spread may exceed the median by the ratio `SPREAD_FACTOR / SPREAD_DIVISOR`. If a fifth of the
-/// nodes are malicious, a misled lookup has five times the usual spread.
+/// A spread is plausible if it is at most `SPREAD_FACTOR / SPREAD_DIVISOR` times the median. For comparison,
+/// if a fifth of the nodes are malicious, a lookup that finds only those nodes has five times the usual
+/// spread.
 const SPREAD_FACTOR: u64 = 5;
 const SPREAD_DIVISOR: u64 = 2;
 

@@ -7,9 +7,9 @@
 //!   records with the smallest hashes, salted per node. Late publishers are therefore found as often as early
 //!   ones, an attacker cannot evict a specific value, and the nodes together hold more values than any one of
 //!   them.
-//! - A node holds at most [`RECORDS_MAX`] records. A full node evicts from the publishers that have the most
-//!   records. It starts with the keys farthest from its id, since other nodes are closer to them. A flood
-//!   from one publisher therefore cannot evict the few records of others.
+//! - A node holds at most [`RECORDS_MAX`] records. When it is full, it evicts records of the publishers that
+//!   have the most, so a flood from one publisher cannot evict the few records of others. Of a publisher's
+//!   records, the node first evicts those farthest from its own id, since other nodes are closer to them.
 
 use std::collections::BTreeMap;
 
@@ -143,11 +143,11 @@ impl Store {
         self.kept_mut(key).for_each(|kept| kept.copies.retain(|copy| *copy != node));
     }
 
-    /// Finds a key close to `node` for which that node is believed to have a record.
+    /// Finds a key near the id `node` for which that node is believed to hold a record.
     pub(super) fn copied_to(&self, now: Time, node: ShortId) -> Option<Id> {
         let has_copy = |kept: &StoredRecord| now < kept.expires_at && kept.copies.contains(&node);
-        // Keys that are adjacent in numeric order are close in XOR distance. Anyone can trigger this scan, so
-        // it examines only a few keys.
+        // Keys that are adjacent in numeric order tend to be close in XOR distance. Anyone can trigger this
+        // scan, so it examines only a few keys on either side of the id.
         let (after, before) = (self.keys.range(node.to_id()..), self.keys.range(..node.to_id()).rev());
         let near = after.take(KEYS_SEARCHED).chain(before.take(KEYS_SEARCHED));
         let copied = near.filter(|(_, kept)| kept.iter().any(has_copy)).map(|(key, _)| *key);
@@ -170,8 +170,8 @@ impl Store {
         let mut records: Vec<_> = records.collect();
         records.sort_unstable();
         let mut nearer: BTreeMap<PublicKey, usize> = BTreeMap::new();
-        // Order the records round-robin: each publisher's nearest record, then each publisher's second
-        // nearest, and so on.
+        // Order the records round-robin: each publisher's record closest to this node's id, then each
+        // publisher's second closest, and so on.
         let in_turn = records.into_iter().map(|record| {
             let turn = nearer.entry(record.2).or_default();
             *turn += 1;

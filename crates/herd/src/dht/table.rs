@@ -7,10 +7,10 @@
 //! **Rules** (Kademlia, sections 2.2 and 2.4).
 //! - A full bucket keeps its contacts as long as they respond. Long-lived nodes are likely to stay, and a
 //!   flood of new nodes cannot displace them.
-//! - A contact is pinged after it has been silent for a quarter of the time that it has been known. Contacts
-//!   are therefore checked often when sessions are short, and rarely when they are long.
+//! - A contact is pinged after it has been silent for a quarter of its time in the table. Contacts
+//!   are therefore checked often if nodes stay online only briefly, and rarely if they stay long.
 //! - An unresponsive contact is evicted if a replacement exists. Otherwise it stays and is retried, because
-//!   the local network may be down, but it is left out of responses to other nodes.
+//!   this node's own network may be down. Meanwhile it is left out of responses to other nodes.
 //! - As in discv5, one address range (a /24 or /48 prefix) is limited to two contacts per bucket and ten in
 //!   the whole table.
 
@@ -30,7 +30,7 @@ pub(super) struct Contact {
     since: Time,
     /// When the contact last responded.
     answered_at: Time,
-    /// When the contact is pinged next.
+    /// The time of the next ping to the contact.
     check_at: Time,
     /// The number of consecutive requests that timed out.
     timeouts: u8,
@@ -192,7 +192,7 @@ impl RoutingTable {
         }
     }
 
-    /// Adds a node from another node's response to the replacement cache.
+    /// Puts a node in the replacement cache after another node has listed it in a response.
     pub(super) fn named(&mut self, node: Node) {
         let size = self.bucket_size;
         if node.short_id == self.own.short_id() {
@@ -223,7 +223,7 @@ impl RoutingTable {
         let mut due = Vec::new();
         for contact in self.buckets.iter_mut().flat_map(|bucket| &mut bucket.contacts) {
             if contact.check_at <= now {
-                // Provisional: the response or the timeout reschedules the ping.
+                // This time is provisional, since the ping's response or timeout will reset it.
                 contact.check_at = now + CHECK_MIN;
                 due.push(contact.node());
             }
@@ -234,8 +234,8 @@ impl RoutingTable {
     /// Takes one replacement for each bucket that has room, nearest buckets first.
     ///
     /// Only the nearest buckets are filled completely from the replacement cache. The other buckets reserve
-    /// half of their space for nodes that contact this node directly. Malicious nodes return only each other,
-    /// so they are overrepresented in the cache.
+    /// half of their space for nodes that contact this node directly. The reason is that malicious nodes,
+    /// which list only each other in responses, are overrepresented in the cache.
     pub(super) fn replacements_to_verify(&mut self, count: usize) -> Vec<Node> {
         // Responses can contain invented ids, so the nearest buckets are determined from verified contacts
         // only.
@@ -248,8 +248,8 @@ impl RoutingTable {
         wanting.filter_map(|(_, bucket)| bucket.replacements.pop()).take(count).collect()
     }
 
-    /// The indexes of the buckets that are short of both contacts and replacements. The nearest buckets are
-    /// skipped, because no more nodes exist for them.
+    /// The indexes of the buckets that contacts and replacements together do not fill. Buckets nearer than
+    /// the nearest full one are skipped, because no further nodes exist for them.
     pub(super) fn buckets_to_fill(&self) -> Vec<u32> {
         let full = self.buckets.iter().rposition(|bucket| !bucket.has_room(self.bucket_size)).unwrap_or(0);
         let with_room = self.buckets[..full.min(self.buckets.len())]

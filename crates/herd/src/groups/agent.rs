@@ -30,8 +30,8 @@ pub struct Herd {
     rng: Rng,
     clients: Clients,
     original: Original,
-    /// The clients that are waiting for their message to be written to disk, indexed by writer token (the
-    /// number that identifies a write in the node's events).
+    /// The clients that are waiting for their message to be written to disk. The key is the writer token, a
+    /// number that identifies the write in the node's events.
     writers: BTreeMap<u64, Requester>,
     commands: u64,
     /// The clients waiting for a list of groups.
@@ -46,7 +46,7 @@ type Watcher = Box<dyn FnMut(&NodeEvent) + Send>;
 #[derive(Clone, Debug)]
 struct Settings {
     http: Option<SocketAddr>,
-    /// The address to try once if `http` is in use.
+    /// The fallback address, tried once if `http` is in use.
     http_fallback: Option<SocketAddr>,
     /// The groups to follow at startup.
     follow: Vec<String>,
@@ -202,7 +202,7 @@ impl Herd {
         &self.node
     }
 
-    /// Registers `watcher`, which is then called with every event that clients are notified of.
+    /// Registers `watcher`, which is then called with each event of the node.
     pub fn watch(&mut self, watcher: impl FnMut(&NodeEvent) + Send + 'static) {
         self.watcher = Some(Box::new(watcher));
     }

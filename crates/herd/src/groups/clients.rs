@@ -5,11 +5,11 @@
 //! - A new client immediately joins the channels of all groups that the node follows. It then receives each
 //!   message that the user has not seen in any client, exactly once ([`read_state`]). A message counts as
 //!   seen once a client has confirmed receiving it.
-//! - Closing a client does not unfollow any group, but `PART` does. A private group is the exception: `PART`
-//!   only hides it in that client, because rejoining would need a new invitation.
-//! - Clients receive changes in the order in which the node reports them. A client may therefore not know a
-//!   user's latest nickname yet. [`State::people`] holds the nicknames that the clients have been told so
-//!   far.
+//! - Closing a client does not unfollow any group. `PART` unfollows a group unless it is private. A private
+//!   group is only hidden in that client, because rejoining would need a new invitation.
+//! - Clients receive changes in the order in which the node reports them, so they can lag behind the node's
+//!   state, for example on a nickname. [`State::people`] holds the nicknames that the clients have been told
+//!   so far.
 
 mod events;
 mod history;
@@ -68,9 +68,10 @@ struct State {
     has_nick: bool,
     sessions: BTreeMap<Conn, Session>,
     read_states: BTreeMap<GroupId, ReadState>,
-    /// The groups whose read marker may have to be written to disk, and the groups whose backlog (the history
-    /// from before the user followed them) is still arriving.
+    /// The groups whose read marker may have to be written to disk.
     touched: BTreeSet<GroupId>,
+    /// The groups whose backlog is still arriving. The backlog is the history from before the user followed
+    /// the group.
     arriving: BTreeSet<GroupId>,
     people: BTreeMap<PersonId, Known>,
     /// The online users of each group, as last reported to the clients.
@@ -79,8 +80,8 @@ struct State {
     own: (Arc<str>, Option<String>),
     /// The clients whose request has been executed, but whose resulting events have not been reported yet.
     waiting: VecDeque<Conn>,
-    /// The clients that are waiting for their message to be written to disk, indexed by writer token (the
-    /// number that identifies a write in the node's events).
+    /// The clients that are waiting for their message to be written to disk. The key is the writer token, a
+    /// number that identifies the write in the node's events.
     writers: BTreeMap<u64, Writer>,
     lists: BTreeMap<Search, Listing>,
     /// The group names from the last directory read.
@@ -118,8 +119,8 @@ struct Session {
     listed: BTreeSet<(Place, GroupId)>,
 }
 
-/// Borrows the node and the client state for the duration of one input, and acts as the clients'
-/// [`ovid_irc::Service`].
+/// A short-lived view of the node and the client state, created for each input to the agent. It implements
+/// [`ovid_irc::Service`] for the clients.
 struct Chat<'a> {
     node: &'a mut Node,
     state: &'a mut State,
@@ -231,8 +232,8 @@ impl Clients {
         }
     }
 
-    /// Flushes the output after all events of the node have been forwarded. Returns `true` if there may be
-    /// new events.
+    /// Flushes the output to the clients. Call this after forwarding all of the node's events. Returns `true`
+    /// if the flush may have caused new events.
     pub(super) fn relay(&mut self, now: Time, node: &mut Node, out: &mut Outbox<NoMessage>) -> bool {
         let at = moment(node, now);
         let Self { irc, web, state, .. } = self;
@@ -320,7 +321,7 @@ impl Chat<'_> {
         let (me, unix_ms) = (self.node.me().identity.id(), self.unix_ms());
         for (id, group) in self.node.groups() {
             let mark = former.get(&stored_name(id)).and_then(|mark| Reader::new(mark).read_all().ok());
-            // If no marker is stored, no client has connected yet, so all messages count as backlog.
+            // A missing marker means that no client has connected yet, so all messages count as backlog.
             let mark = mark.unwrap_or_else(|| read_state::ReadMarker::new(unix_ms));
             let messages = group.follower().history().range(Unbounded, Unbounded);
             let others = messages.filter(|message| message.id.stream.author != me);

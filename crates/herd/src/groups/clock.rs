@@ -1,7 +1,7 @@
 //! Wall-clock time, corrected by the neighbours' clocks if the local clock is wrong.
 //!
-//! Messages carry timestamps and nodes drop old messages, so a node with a wrong clock would lose what it
-//! writes. A node therefore uses the median of its own clock and those of its neighbours. With two clocks,
+//! Messages carry timestamps, and nodes drop old messages, so the messages of a node with a wrong clock could
+//! be dropped. A node therefore uses the median of its own clock and its neighbours' clocks. With two clocks,
 //! both nodes pick the earlier time. Machines without a battery-backed clock start in 1970, so clocks that
 //! show a time from before this program existed are ignored.
 
@@ -16,16 +16,16 @@ pub struct Moment {
     pub now: Time,
     /// The corrected Unix time in milliseconds.
     pub unix_ms: u64,
-    /// The uncorrected local Unix time, which is sent to other nodes.
+    /// The uncorrected local Unix time in milliseconds. This is the time that is sent to other nodes.
     pub own_ms: u64,
 }
 
 #[derive(Debug)]
 pub struct Clock {
     calendar: Calendar,
-    /// The origin of each neighbour's clock: its Unix time at this node's `Time::ZERO`.
+    /// The origin of each neighbour's clock: the Unix time that it showed at this node's `Time::ZERO`.
     others: BTreeMap<SocketAddr, i64>,
-    /// The origin of the median clock, if it replaces the local clock.
+    /// The origin of the median clock, while the node uses that clock instead of its own.
     corrected: Option<i64>,
     /// The origin of the local clock at the last comparison.
     own: i64,
@@ -72,7 +72,7 @@ impl Clock {
         clocks.sort_unstable();
         let median = clocks.get(clocks.len().saturating_sub(1) / 2).copied().unwrap_or(own);
         let corrected = (median.abs_diff(own) > TOLERANCE_MS).then_some(median);
-        // Ignore small changes, which network delay always causes.
+        // Ignore small changes, since network delay causes them all the time.
         let has_changed = match (self.corrected, corrected) {
             (Some(before), Some(after)) => before.abs_diff(after) > TOLERANCE_MS,
             (before, after) => before.is_some() != after.is_some(),
@@ -92,7 +92,7 @@ impl Clock {
         i64::try_from(self.calendar.unix_ms(Time::ZERO)).unwrap_or(i64::MAX)
     }
 
-    /// Whether the local clock has been set since the last comparison.
+    /// Whether the local clock has been set to a different time since the last comparison.
     fn was_set(&self) -> bool {
         self.own.abs_diff(self.own_began()) > TOLERANCE_MS
     }

@@ -45,7 +45,7 @@ pub struct PersonLine {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageLine {
     pub id: String,
-    /// In milliseconds since 1970 (UTC).
+    /// The message's Unix time in milliseconds.
     pub time_ms: u64,
     pub from: String,
     /// Whether the message is an action, as sent by `/me`.
@@ -68,8 +68,8 @@ pub enum Outcome {
 const LOG_DEFAULT: usize = 50;
 
 impl Node {
-    /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, by
-    /// which the caller recognizes it.
+    /// Runs one command. If the command writes a message, the resulting event carries the token `writer`, so
+    /// that the caller can match the event to the command.
     pub fn command(&mut self, now: Time, line: &str, writer: u64) -> Outcome {
         let (verb, rest) = split(line);
         let result = match verb {
@@ -175,7 +175,7 @@ impl Node {
     }
 }
 
-/// The output of the commands.
+/// Builds the output of commands.
 impl Node {
     /// The name under which the user sees a group.
     pub fn label(&self, id: GroupId) -> String {

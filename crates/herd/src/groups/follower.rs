@@ -2,8 +2,8 @@
 //! they lack, and tracks who is online.
 //!
 //! The followers of a group form one overlay, over which new messages are broadcast. In addition, each
-//! follower runs anti-entropy with a random neighbour, in which both send what the other lacks ([`repair`]).
-//! A node that was offline therefore receives every message that any follower still has.
+//! follower runs anti-entropy with a random neighbour: each of the two sends what the other lacks
+//! ([`repair`]). A node that was offline therefore receives every message that any follower still has.
 //!
 //! Most anti-entropy rounds end after two packets, because the fingerprints (hashes) of the two histories
 //! match. Otherwise the neighbours exchange inventories of their messages. Authors number their messages, so
@@ -43,7 +43,7 @@ use super::secrets::Secrets;
 #[derive(Clone, Debug)]
 pub struct Me {
     pub identity: Identity,
-    /// The incarnation, which distinguishes each start of each of the user's nodes.
+    /// The incarnation: a number that is different each time any of the user's nodes starts.
     pub start: u64,
     pub nick: String,
     pub away: Option<String>,
@@ -66,7 +66,7 @@ pub struct Follower {
     /// How many of the `written` messages date from before the user last left the group.
     written_before: u64,
     last_own: Option<Place>,
-    /// When the user's presence is announced next.
+    /// The time of the next announcement of the user's presence.
     announce_at: Time,
     expire_at: Time,
     sends: VecDeque<Transmission>,
@@ -80,7 +80,7 @@ pub struct Counts {
     pub forged: u64,
     pub from_future: u64,
     pub misunderstood: u64,
-    /// Messages from users who may not write.
+    /// Messages from users who lack permission to write.
     pub forbidden: u64,
 }
 
@@ -93,14 +93,15 @@ pub enum Transmission {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FollowerEvent {
-    /// A new message. The node must persist it, and must show it if the content is present.
+    /// A new message. The node must persist it. If the content is `Some`, the node must also show it.
     Message(Arc<Message>, Option<Content>),
     People(Change),
     /// The keys of a private group have changed and must be persisted.
     Keys,
     /// The group's settings have changed and must be persisted. The list holds the user-visible changes.
     Charter(Vec<policy::Change>),
-    /// A user requests direct conversations with the users who recognize these call tokens.
+    /// A user wants to open direct conversations. Each call token is recognized only by the user who is being
+    /// called.
     Calls(PersonId, Vec<u64>),
     /// Another node's Unix time in milliseconds.
     Clock(SocketAddr, u64),
@@ -175,7 +176,7 @@ impl Follower {
         self.written
     }
 
-    /// Continues the numbering from before the node left the group, so that no message number is reused.
+    /// Resumes the message numbering of a group that the node left earlier, so that no number is reused.
     pub fn resume_after(&mut self, written: u64) {
         self.written = written;
         self.written_before = written;
@@ -237,10 +238,10 @@ impl Follower {
         Ok(())
     }
 
-    /// Handles a clock correction. Signs again, with the corrected time, those of the user's messages whose
-    /// timestamp is impossibly early. If `is_sure` is set, meaning that the correction is trusted, also signs
-    /// again the messages and settings that are dated in the future. The caller must persist the returned
-    /// messages and then call [`Follower::publish`] for each.
+    /// Handles a clock correction by re-signing the user's wrongly dated messages with the corrected time.
+    /// Impossibly early messages are always re-signed. Messages and settings dated in the future are
+    /// re-signed only if `is_sure` is set, meaning that the correction is trusted. The caller must persist
+    /// the returned messages and then call [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
@@ -262,8 +263,8 @@ impl Follower {
 
     fn sign(&mut self, at: Moment, me: &Me, body: Bytes) -> Message {
         let (mut after, mut time_ms) = self.history.heads(at.unix_ms);
-        // Add this node's previous message as a predecessor explicitly if it is not in the history, which
-        // happens while it is still being persisted.
+        // The heads omit this node's previous message while it is still being persisted, so add it as a
+        // predecessor explicitly.
         if let Some(last) = self.last_own.filter(|last| self.history.get(last.id).is_none()) {
             after.truncate(AFTER_MAX - 1);
             after.push(last);
@@ -342,7 +343,7 @@ impl Follower {
         self.repair.link_down(neighbour);
     }
 
-    /// Handles a broadcast. Its source can be forged, so it never gets a reply.
+    /// Handles a broadcast. A broadcast never gets a reply, because its source can be forged.
     pub fn received_by_all(&mut self, at: Moment, me: &Me, bytes: &Bytes) {
         match self.encryption.read_packet(bytes) {
             Some(Packet::Message(message)) => {
@@ -400,7 +401,7 @@ impl Follower {
         self.settle(at, me);
     }
 
-    /// When [`Follower::timeout`] must be called next.
+    /// The time at which [`Follower::timeout`] must be called next.
     pub fn deadline(&self) -> Time {
         let due = self.announce_at.min(self.expire_at);
         [self.history.deadline(), self.repair.deadline(), self.encryption.deadline()]
@@ -453,8 +454,9 @@ impl Follower {
     fn take_settings(&mut self, at: Moment, settings: Vec<Setting>) {
         let changes = self.policy.merge(settings, at.unix_ms);
         for change in &changes.list {
-            // In a public group, moderators want a removed user's messages gone. In a private group, dropping
-            // them would leave half of a conversation.
+            // Drop a removed user's messages in a moderated public group, where moderators want them gone.
+            // Keep them in a private group, where the remaining conversation would make no sense without
+            // them.
             if let policy::Change::Removed { person, yes: true } = change
                 && *self.group.access() == Access::Founded
             {
@@ -509,7 +511,7 @@ impl Me {
 }
 
 const EXPIRE_PERIOD: Duration = Duration::from_secs(5);
-/// The announcement and expiry period of a node without neighbours.
+/// How often a node without neighbours announces its presence and expires old state.
 const PERIOD_ALONE: Duration = Duration::from_secs(1_800);
 /// The maximum number of settings per packet.
 const SETTINGS_MAX: usize = 500;

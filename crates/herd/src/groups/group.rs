@@ -210,7 +210,7 @@ fn founder_part(first: &str, founder: PersonId) -> String {
 
 /// Validates a name and returns its normalised form.
 fn normalised(text: &str) -> Result<String, NameError> {
-    // Skip the work for input that is too long to normalise to a valid name.
+    // Reject input that is too long to become a valid name, without spending time on normalising it.
     if text.len() > 8 * NAME_BYTES_MAX {
         return Err(NameError::Long);
     }

@@ -2,11 +2,10 @@
 //! *followers*, and a message is *shown* when it is delivered to the user.
 //!
 //! **Rules.**
-//! - A message is shown once, and only after its predecessors, the messages that its author had seen. Until
-//!   then it waits.
-//! - Once a follower has every message that some neighbouring follower has, it treats predecessors that are
-//!   still missing as lost, and shows the waiting messages ([`History::release`]). If that never happens, it
-//!   shows them after a timeout.
+//! - A message is shown once. It normally waits until its predecessors, the messages that its author had
+//!   seen, have been shown.
+//! - The wait ends early once this follower has every message that some neighbour has. Predecessors that are
+//!   still missing then count as lost ([`History::release`]). Otherwise the wait ends after a timeout.
 //! - Followers keep the most recent messages, limited by count, size and age. No author may use more than
 //!   half of the capacity. All followers order messages identically, so followers with the same limits keep
 //!   the same messages.
@@ -44,7 +43,8 @@ pub struct History {
     group: GroupId,
     limits: Limits,
     held: BTreeMap<MessageId, Held>,
-    /// The positions (in the group's message order) of the shown messages, and of all messages.
+    /// The positions of the shown messages in the group's message order. `all` also includes the waiting
+    /// messages.
     shown: BTreeSet<Place>,
     all: BTreeSet<Place>,
     bytes: usize,
@@ -56,7 +56,8 @@ pub struct History {
     /// Maps each missing message to the messages that wait for it.
     missing: BTreeMap<MessageId, Vec<MessageId>>,
     waiting: usize,
-    /// When each message started waiting, oldest first. Some of these may have been shown since.
+    /// The time at which each message started waiting, oldest first. Some of these messages may have been
+    /// shown since.
     waits: VecDeque<(Time, MessageId)>,
     /// An order-independent hash of the message ids.
     fingerprint: u64,
@@ -174,8 +175,8 @@ impl History {
         }
     }
 
-    /// Whether a position is at or before the newest evicted position, either of the whole history or of its
-    /// author.
+    /// Whether a position is at or before a horizon (the newest evicted position): either the horizon of the
+    /// whole history or the horizon of the message's author.
     fn is_past(&self, place: Place) -> bool {
         let author = self.authors.get(&place.id.stream.author).and_then(|author| author.horizon);
         Some(place) <= self.horizon || Some(place) <= author
@@ -306,7 +307,7 @@ impl History {
     }
 
     /// Removes and returns, in order, an author's messages whose timestamp is impossibly early or is later
-    /// than `latest_ms`. Other followers have rejected those messages.
+    /// than `latest_ms`. Other followers reject such messages.
     pub fn take_back(&mut self, id: PersonId, latest_ms: u64) -> Vec<Arc<Message>> {
         let is_wrong = |place: &&Place| !(POSSIBLE_FROM_MS..=latest_ms).contains(&place.time_ms);
         let author = self.authors.get(&id).into_iter();
@@ -351,7 +352,7 @@ impl History {
             }
         }
         self.to_drop.push(place.id);
-        // Cancel the pending display, in case the message is evicted as soon as it arrived.
+        // Cancel any pending display, since a message can be evicted right after it arrives.
         self.to_show.retain(|message| message.id != place.id);
         // Messages that waited for the evicted message can be shown now.
         for waiting in self.take_ready(place.id) {
@@ -373,8 +374,8 @@ impl History {
         self.trim(unix_ms);
     }
 
-    /// When [`History::timeout`] must be called next. Expired messages set no deadline, since evicting them
-    /// is not urgent.
+    /// The time at which [`History::timeout`] must be called next. Expired messages set no deadline, since
+    /// evicting them is not urgent.
     pub fn deadline(&self) -> Option<Time> {
         self.waits.front().filter(|_| self.waiting > 0).map(|(since, _)| *since + PREDECESSOR_TIMEOUT)
     }

@@ -3,22 +3,22 @@
 //! **Direct conversations** have one permanent key, derived from the two users' shared secret.
 //!
 //! **Private groups** rotate their key whenever a user may have lost access. Each key belongs to an *epoch*
-//! of the group's policy, and the epoch changes with every removal, closed invitation and change of
-//! moderators. A writer uses a key that belongs to the current epoch and whose creator is still a member. It
-//! creates a key if none exists. The new key is sent as a message just before the text, encrypted once for
-//! each member. If several keys qualify, every writer picks the one with the greatest id.
+//! of the group's policy. The epoch changes whenever a user is removed, an invitation is closed or the
+//! moderators change. A writer uses a key that belongs to the current epoch and whose creator is still a
+//! member. If several keys qualify, every writer picks the one with the greatest id. If none does, the writer
+//! creates a key, encrypts it once for each member, and sends it as a message just before the text.
 //!
 //! **Guarantees and limits.**
 //! - A removed user cannot read messages whose authors knew of the removal.
-//! - A key that a removed user created is not used, even if it arrives after the removal.
-//! - Newcomers can read the history, and get its keys from any node that follows the group (a follower). A
-//!   key is given only to members, and never to a user whose removal was in effect when the key was created.
-//!   A readmitted user therefore cannot read the messages from their absence.
+//! - A key that a removed user created is not used for new messages, even if it arrives after the removal.
+//! - Newcomers can read the history, and get the keys for it from any node that follows the group (a
+//!   follower). A key is given only to members, and never to a user whose removal was in effect when the key
+//!   was created. A readmitted user therefore cannot read the messages written during their absence.
 //! - Keys are kept as long as the messages that use them. An attacker who steals a member's disk can read the
 //!   messages on it.
 //! - Settings, requests and presence are encrypted with a key derived from the secret salt in the group's
-//!   invitations ([`Envelope`]). Anyone who was ever invited can read them, as long as some follower sends
-//!   them.
+//!   invitations ([`Envelope`]). Anyone who was ever invited can therefore read any such packet that they
+//!   receive.
 //!
 //! **The members' copies of a group key** are encrypted with an ephemeral X25519 key, not with the writer's
 //! own key. The writer's secret key alone therefore cannot open other members' copies, and no two group keys
@@ -54,7 +54,7 @@ pub struct Keyring {
     keys: Vec<GroupKey>,
 }
 
-/// The message bodies that one text adds to the history.
+/// The encrypted message bodies that are needed to send one text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
     /// Bodies that distribute a new key. They must precede `body`.
@@ -124,7 +124,8 @@ impl Keyring {
         Self { group, keys: Vec::new() }
     }
 
-    /// Builds the message bodies for a text by `me`. In public groups, the body is the plaintext content.
+    /// Builds the message bodies for a text written by `me`. In public groups, the body is the plaintext
+    /// content. `fresh` supplies random bytes.
     pub fn seal(
         &mut self,
         me: &Identity,

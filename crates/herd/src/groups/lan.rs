@@ -57,8 +57,7 @@ impl Lan {
     }
 
     /// Handles an announcement and returns the address in it. Ignores an address whose IP differs from the
-    /// datagram's source IP. For example, a node may announce a loopback address, which is useless to other
-    /// machines.
+    /// datagram's source IP, such as a loopback address, which would be useless to other machines.
     pub fn received(&mut self, now: Time, from: SocketAddr, bytes: &[u8]) -> Option<SocketAddr> {
         let announcement: Announcement = Reader::copying(bytes).read_all().ok()?;
         let address = announcement.address;
@@ -66,7 +65,7 @@ impl Lan {
             return None;
         }
         if announcement.is_new {
-            // Add jitter, because all other nodes respond too.
+            // Respond after a random delay, because all other nodes respond too.
             self.next_at =
                 self.next_at.min(now + self.rng.duration(Duration::ZERO, Duration::from_millis(500)));
         }

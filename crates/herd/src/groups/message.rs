@@ -25,7 +25,7 @@ pub struct GroupId(pub [u8; 32]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stream {
     pub author: PersonId,
-    /// The incarnation, which distinguishes each start of each of the author's nodes.
+    /// The incarnation: a number that is different each time any of the author's nodes starts.
     pub start: u64,
 }
 
@@ -75,7 +75,7 @@ encoded! { struct Message { id, time_ms, after, body, signature } }
 encoded! { struct Content { kind, nick, text } }
 encoded! { enum Kind { 0 => Text, 1 => Notice, 2 => Action } }
 
-/// The maximum number of direct predecessors. If there are more, the latest are listed.
+/// The maximum number of direct predecessors that a message lists. If it has more, it lists the latest ones.
 pub const AFTER_MAX: usize = 8;
 /// The maximum length of a text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 16 * 1024;

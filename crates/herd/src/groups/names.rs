@@ -1,5 +1,5 @@
-//! Display names. Anyone can choose any nickname, so each node assigns a nickname to the first user it sees
-//! with it. Later users with that nickname are shown with the start of their public key appended, as in
+//! Display names. Anyone can choose any nickname, so each node reserves a nickname for the first user that it
+//! sees using it. Later users with that nickname are shown with the start of their public key appended, as in
 //! `ann^k3f5w2m7`.
 
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use super::presence::NICK_BYTES_MAX;
 
 #[derive(Debug, Default)]
 pub struct Names {
-    /// The owner of each nickname, keyed in lower case.
+    /// The owner of each nickname. The keys are in lower case.
     owners: BTreeMap<String, PersonId>,
     /// How many nicknames each user owns.
     owned: BTreeMap<PersonId, u32>,

@@ -57,7 +57,7 @@ pub struct NodeSettings {
     pub puzzle_bits: u32,
 }
 
-/// The identity of a new node, and the resources that it gets from its host, the server that runs it.
+/// The identity of a new node, and the resources that its server provides.
 pub struct NodeSetup {
     pub identity: Identity,
     pub nick: String,
@@ -65,8 +65,8 @@ pub struct NodeSetup {
     pub secret: [u8; 32],
     pub rng: Rng,
     pub calendar: Calendar,
-    /// Whether the host provides a durable log for the node's state, and whether that log takes snapshots in
-    /// the form of key-value rows.
+    /// Whether the server provides a durable log for the node's state. `log_keeps_rows` says whether that log
+    /// also stores rows.
     pub has_log: bool,
     pub log_keeps_rows: bool,
 }
@@ -94,28 +94,29 @@ pub struct Node {
     ignored: BTreeSet<PersonId>,
     has_log: bool,
     pub(super) stored: Stored,
-    /// The state that the client interfaces persisted before the restart. It stays here until they take it.
+    /// The state that the client interfaces persisted before the restart, kept here until they start and
+    /// restore it.
     pub(super) for_clients: BTreeMap<String, Bytes>,
     has_chosen_nick: bool,
     /// For each group that this node has left since it started, the number of messages that it wrote there.
     left: BTreeMap<GroupId, u64>,
-    /// When messages with wrong timestamps are next rewritten with the corrected time, and the messages that
-    /// have been rewritten.
+    /// The time of the next attempt to re-sign messages that have wrong timestamps. `redated` holds the
+    /// re-signed messages, which must not be shown a second time.
     redate_at: Option<Time>,
     redated: BTreeSet<(GroupId, MessageId)>,
-    /// The messages that must be written to disk before they are sent, indexed by a sequence number, the
-    /// storage token.
+    /// The messages that must be written to disk before they are sent. The key is the storage token, a
+    /// sequence number.
     unsent: BTreeMap<u64, (GroupId, Message)>,
     /// The writer token of each local message that has not been shown yet. A client passes this token to
     /// `write`, and recognizes the resulting event by it.
     writers: BTreeMap<(GroupId, MessageId), u64>,
-    /// The storage token of the last message queued for the log, and of the last one included in a log
-    /// record.
+    /// The storage token of the last message queued for the log. `last_token` is the token of the last
+    /// message that has been included in a log record.
     next_token: u64,
     last_token: u64,
     /// When to retry writing after the durable log reported that it is busy.
     store_at: Option<Time>,
-    /// When the call tokens, which invite other users to a direct conversation, are recomputed next.
+    /// The time of the next update of the call tokens, which invite other users to a direct conversation.
     call_at: Time,
     events: VecDeque<NodeEvent>,
     requests: VecDeque<NetworkRequest>,

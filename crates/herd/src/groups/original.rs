@@ -44,7 +44,7 @@ impl Original {
         }
     }
 
-    /// Returns whether the event concerned these clients or managers.
+    /// Handles a network event. Returns `false` if it concerns neither the original clients nor the managers.
     pub(super) fn network(&mut self, now: Time, node: &mut Node, event: &NetworkEvent<'_>) -> bool {
         let Some((control, registration)) = &mut self.running else { return false };
         let mut groups = Groups { node, now };

@@ -29,7 +29,7 @@ pub enum Packet {
     Same {
         is_settled: bool,
     },
-    /// Requests the messages that are not in this inventory, which lists the messages that the sender has.
+    /// Lists the messages that the sender has, and requests all others.
     Want(Inventory),
     /// The reply to `Want`: messages that the receiver lacks, oldest first.
     Missed {

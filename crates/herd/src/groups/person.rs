@@ -45,7 +45,7 @@ const KEY_LETTERS: usize = 52;
 const MARK_LETTERS: usize = 8;
 
 impl PersonId {
-    /// The key prefix that distinguishes users with the same nickname.
+    /// A prefix of the public key, used to distinguish users with the same nickname.
     pub fn mark(self) -> String {
         let mut text = self.to_string();
         text.truncate(MARK_LETTERS);

@@ -1,5 +1,5 @@
-//! A group's policy: who may do what. It consists of signed settings, which every node keeps for as long
-//! as it follows the group.
+//! A group's policy: who may do what. It consists of signed settings, which every node keeps for as long as
+//! it follows the group.
 //!
 //! **Merging.** Each setting writes one register, such as the topic or whether a given user is muted. For
 //! each author and register, only the latest setting is kept, ordered by time and then by hash. The group's
@@ -7,14 +7,14 @@
 //!
 //! **Permissions.** Only the founder appoints moderators. The founder and the moderators may set all other
 //! registers. A setting is valid only while its author is *currently* the founder or a moderator. Dismissing
-//! a moderator therefore undoes their settings, and a false timestamp gains nothing. Among valid settings,
-//! the latest wins. The founder and the moderators cannot be muted or removed.
+//! a moderator therefore undoes their settings, even ones that they backdate. Among valid settings, the
+//! latest wins. The founder and the moderators cannot be muted or removed.
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
-//! a moderator would revoke the memberships that depend on it. To keep those members in the group, whoever
-//! makes such a change also adds them explicitly. Only a user who joined concurrently with the change needs a
-//! new invitation. Removing a user closes all invitations, since that user may have copies of them.
+//! a moderator also invalidates the memberships that depend on it, so whoever makes such a change adds those
+//! members again explicitly. A user who joined concurrently with the change is missed and needs a new
+//! invitation. Removing a user closes all invitations, since that user may have copies of them.
 //!
 //! **Limits.** For each author and kind of register, only a limited number of the most recent settings are
 //! kept. A similar limit applies to the users who joined through one invitation. The retained settings do not
@@ -107,13 +107,13 @@ pub enum Refused {
     Forged,
 }
 
-/// The key epoch. It changes with every setting that can revoke access, and a group key is used only during
-/// the epoch in which it was created.
+/// A key epoch. The epoch changes with every setting that can revoke access. New messages are encrypted only
+/// with a group key that was created in the current epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Epoch {
     pub tag: [u8; 16],
-    /// The most recently removed users. A follower must not give them this epoch's key, even if it has not
-    /// yet received their removal.
+    /// The most recently removed users. The list travels with the epoch's keys, so that even a follower that
+    /// has not yet received a removal withholds those keys from the removed user.
     pub removed: Vec<Mark>,
 }
 
@@ -176,8 +176,8 @@ impl GroupPolicy {
         Changes { is_news: self.fingerprint() != before, list }
     }
 
-    /// Takes the settings that `me` created while the local clock was ahead, and signs them again with the
-    /// current time. Other followers have rejected the originals.
+    /// Removes the settings that `me` created while the local clock was ahead, and returns copies signed with
+    /// the current time. Other followers reject the originals.
     pub fn set_again(&mut self, me: &Identity, now_ms: u64) -> Vec<Setting> {
         let is_ahead =
             |author, stored: &Stored| author == me.id() && stored.setting.time_ms > now_ms + AHEAD_MS_MAX;
@@ -196,9 +196,9 @@ impl GroupPolicy {
     /// All settings, including those that are not valid, for storage and anti-entropy.
     ///
     /// Some become valid later: a newcomer's membership setting, for example, is invalid until the founder's
-    /// settings arrive. An invalid setting can also supersede an older one by the same author that is still
-    /// valid on another follower, as when a member uses a closed invitation. The followers converge only if
-    /// they exchange such settings too.
+    /// settings arrive. An invalid setting can also replace a valid one by the same author, as when an
+    /// existing member joins again with a closed invitation. The followers converge only if they exchange
+    /// invalid settings too.
     pub fn all_settings(&self) -> impl Iterator<Item = &Setting> {
         self.settings.values().map(|stored| &stored.setting)
     }
@@ -253,7 +253,7 @@ impl GroupPolicy {
         self.view.is_removed(person)
     }
 
-    /// The members of a private group, provided that their encryption keys are known.
+    /// The members of a private group whose encryption keys are known.
     pub fn members(&self) -> &BTreeMap<PersonId, Member> {
         &self.view.members
     }

@@ -12,7 +12,8 @@ use super::person::{BoxKey, Identity, PersonId, Signature};
 /// A node's signed announcement that its user is online or leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Presence {
-    /// The user, and the incarnation of the announcing node (a number that differs on each start).
+    /// The user, and the incarnation of the announcing node (a number that changes each time the node
+    /// starts).
     pub from: Stream,
     pub nick: String,
     pub box_key: BoxKey,
@@ -152,7 +153,7 @@ impl People {
                 left.push(Change::Left(*id));
             }
         }
-        // Remember each presence until it can no longer be replayed.
+        // Remember each presence for the maximum validity period, so that an older one cannot be replayed.
         self.people.retain(|_, person| {
             person.nodes.retain(|_, node| node.time_ms + LASTS_MS_MAX > unix_ms);
             !person.nodes.is_empty()

@@ -12,7 +12,7 @@ pub struct Secrets {
 }
 
 impl Secrets {
-    /// `seed` must be different for each start.
+    /// `seed` must be different each time the agent starts.
     pub fn new(seed: [u8; 32]) -> Self {
         Self { seed, given: 0 }
     }

@@ -1,8 +1,8 @@
 //! A node's persistent state, which is a set of named values kept in the agent's durable log.
 //!
-//! All changes from one input form one log record. The log's snapshot consists of rows (key-value pairs),
-//! with one row per value. The agent has its own in-memory state, so this module keeps a value only until it
-//! has been handed to the log.
+//! All changes that one input to the agent causes form one log record. The log's snapshot has one row per
+//! value. The agent has its own in-memory state, so this module keeps a value only until it has been handed
+//! to the log.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ impl Stored {
         self.new.clear();
     }
 
-    /// Builds a log record from the pending changes, if there are any. `token` is returned by `apply` once
-    /// the record is durable. Token 0 means that nothing waits for the record.
+    /// Builds a log record from the pending changes, if there are any. `apply` returns `token` once the
+    /// record is durable. Pass 0 if nothing is waiting for the record.
     pub fn take_record(&mut self, token: u64) -> Option<Vec<u8>> {
         if self.new.is_empty() && token == 0 {
             return None;
@@ -60,8 +60,7 @@ impl Stored {
         Some(token)
     }
 
-    /// Requeues the changes of a record that could not be stored. Later changes to the same values take
-    /// precedence.
+    /// Requeues the changes of a record that could not be stored. Changes made since then take precedence.
     pub fn put_back(&mut self, record: &[u8]) {
         if let Some(change) = Change::read(record) {
             self.new.splice(0..0, change.values);

@@ -1,4 +1,4 @@
-//! Tests whole nodes in a simulated world.
+//! Tests complete Herd nodes in the simulator.
 
 use std::time::Duration;
 

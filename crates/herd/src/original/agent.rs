@@ -22,14 +22,15 @@ pub struct HerdManager {
     table_at: SocketAddr,
     join: Vec<SocketAddr>,
     secret: [u8; 32],
-    /// The signature scheme and puzzle difficulty of the DHT keys. Simulations use cheap ones.
+    /// The signature scheme and puzzle difficulty of the DHT keys. Simulations choose values that are cheap
+    /// to compute.
     pub(super) keys: (Scheme, u32),
     calendar: Calendar,
     rng: Rng,
     /// `None` until `Input::Start`, because creating the manager needs the current time.
     manager: Option<Manager>,
-    /// `None` until the first input after the start. Creating the DHT node is deferred because generating its
-    /// key takes a while (a proof-of-work puzzle), and clients can already connect in the meantime.
+    /// The DHT node. `None` until the first input after `Input::Start`. Generating its key takes a while (a
+    /// proof-of-work puzzle), so the client port is opened first and clients can connect in the meantime.
     table: Option<Dht>,
     /// When to retry opening the DHT port.
     listen_at: Option<Time>,

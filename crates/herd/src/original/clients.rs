@@ -25,7 +25,7 @@ pub(super) struct Clients {
 struct Client {
     received: Vec<u8>,
     stage: Stage,
-    /// When the connection times out.
+    /// The time at which the connection times out.
     due: Option<Time>,
 }
 

@@ -40,7 +40,7 @@ pub trait Node {
     /// The addresses of other followers that the node has discovered without managers.
     fn seeds(&self) -> Vec<String>;
 
-    /// Reports the followers of a group that a manager returned. They may include this node.
+    /// Tells the node which followers of a group a manager returned. The list may include the node itself.
     fn found(&mut self, group: &str, addresses: &[String]);
 }
 
@@ -53,7 +53,8 @@ pub struct Control {
 impl Control {
     pub const PORT: u16 = 8888;
 
-    /// Creates a control port that listens at `at`. The agent must not use the id `port` for anything else.
+    /// Creates a control port that listens at `at`. `port` identifies it within the agent, and must not be
+    /// used for anything else.
     pub fn new(port: PortId, at: SocketAddr) -> Self {
         Self { clients: Clients::new(port, at, b"\n\n") }
     }
@@ -135,7 +136,7 @@ impl Command {
         })
     }
 
-    /// Runs the command and returns its response. `None` closes the connection.
+    /// Runs the command and returns its response, or `None` if the connection must be closed instead.
     fn execute(self, node: &mut impl Node, seeds: &[String]) -> Option<Value> {
         Some(match self {
             Self::Follow(group) => json!({ "add_group": node.follow(&group) }),

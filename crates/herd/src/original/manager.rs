@@ -8,7 +8,7 @@
 //! - `{"command": "init", "data": {"groups": [GROUP, ..]}}` returns `{"command": "init", "data": {"groups":
 //!   [{GROUP: [ADDRESS, ..]}, ..]}}`, without unknown groups.
 //! - `{"command": "managers"}` returns `{"command": "managers", "data": {"managers": [ADDRESS, ..]}}` with
-//!   the managers' DHT addresses, this manager's first.
+//!   the managers' DHT addresses, starting with this manager's own.
 //!
 //! **State.** The manager publishes registrations in the DHT ([`followers`]) and searches the DHT to answer
 //! queries ([`query`]). The DHT node belongs to the agent that embeds the manager, and that agent may also
@@ -38,7 +38,8 @@ use super::json;
 use crate::dht::id::Id;
 use crate::dht::{Dht, DhtEvent};
 
-/// The manager's client port. The agent supplies the DHT node.
+/// A manager, which serves clients on one port. The embedding agent passes the DHT node to its methods as
+/// `table`.
 #[derive(Debug)]
 pub struct Manager {
     clients: Clients,
@@ -49,7 +50,7 @@ pub struct Manager {
     pings: BTreeMap<Conn, Ping>,
     queries: BTreeMap<Conn, Query>,
     first_pings: FirstPings,
-    /// Queries wait at most until this time for the DHT node to join the DHT.
+    /// Queries are held until the DHT node has joined, or until this time at the latest.
     begins_at: Option<Time>,
 }
 
@@ -72,8 +73,8 @@ impl Manager {
     /// The default DHT port.
     pub const TABLE_PORT: u16 = 8339;
 
-    /// Creates a manager. The agent must not use the id `port` for anything else. `has_contacts` says whether
-    /// the DHT node has bootstrap nodes.
+    /// Creates a manager. `port` identifies its client port within the agent, and must not be used for
+    /// anything else. `has_contacts` says whether the DHT node has bootstrap nodes.
     pub fn new(
         now: Time,
         (port, at): (PortId, SocketAddr),

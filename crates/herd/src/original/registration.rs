@@ -37,7 +37,7 @@ struct Request {
     kind: Kind,
     conn: Option<Conn>,
     answer: Vec<u8>,
-    /// When the request times out.
+    /// The time at which the request times out.
     due: Option<Time>,
 }
 

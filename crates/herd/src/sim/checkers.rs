@@ -1,5 +1,5 @@
-//! The checkers of the `herd` scenario that verify which messages nodes show to their users. The checkers in
-//! [`followers`] verify the nodes' final state.
+//! The `herd` scenario's checkers. Those in this file verify which messages nodes show to their users, and
+//! those in [`followers`] verify the nodes' final state.
 
 mod followers;
 mod members;
@@ -86,7 +86,8 @@ impl<A: HasHerd> Checker<A> for Once {
     }
 }
 
-/// The group and author whose messages a node deletes on this event.
+/// If this event removes a user from a group, returns the group and the user. A node may then delete that
+/// user's messages.
 fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
     match event {
         NodeEvent::Charter { group, change: Change::Removed { person, yes: true } } => {
@@ -100,17 +101,17 @@ fn removal(event: &NodeEvent) -> Option<(GroupId, PersonId)> {
 /// with the same order.
 pub(super) struct Order {
     journal: Reader,
-    /// When each message was first shown.
+    /// The time at which any node first showed each message.
     first_shown: BTreeMap<(GroupId, MessageId), Time>,
-    /// For each node, the messages that it must no longer show, each with a successor that it has already
-    /// shown.
+    /// For each node, the messages that it is too late to show, because the node has already shown a
+    /// successor. The value is that successor.
     passed: BTreeMap<Peer, BTreeMap<(GroupId, MessageId), MessageId>>,
     /// The users who were muted or removed at some point. Their messages are exempt from the check, because
     /// not every node has them.
     restricted: BTreeSet<(GroupId, PersonId)>,
 }
 
-/// After this time, a node may show a message even if a predecessor is missing.
+/// A node may show a message despite a missing predecessor once the message has waited this long.
 const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Order {
@@ -168,7 +169,7 @@ impl<A: HasHerd> Checker<A> for Order {
     }
 }
 
-/// Fails if a node that follows the group orders its messages differently from the first such node, or puts a
+/// Fails if one of a group's followers orders the messages differently from the first follower, or puts a
 /// reply before its parent.
 fn same_order(followers: &Followers<'_>) -> Result<(), String> {
     let mut first: Option<BTreeMap<MessageId, usize>> = None;

@@ -77,7 +77,7 @@ impl Broken {
         people.filter(|id| group.is_some_and(|group| group.follower().policy().is_removed(*id))).collect()
     }
 
-    /// Passes a substitute command to the node.
+    /// Passes a command to the node on behalf of the injected bug.
     fn command(&mut self, now: Time, line: &str, request: Request, out: &mut Outbox<NoMessage>) {
         let (line, taken) = (format!("{line}\n"), Taken::default());
         let commands = Commands::new(line.as_bytes(), true, request, &taken);
@@ -193,8 +193,8 @@ fn done(world: &mut World<Herd>, peer: u32, line: &str) -> String {
     text
 }
 
-/// Ben is removed from a private group and readmitted. The nodes behave correctly, so the test feeds the
-/// checker a false record of the removals, and the checker must then report a violation.
+/// Ben is removed from a private group and readmitted. Since the nodes behave correctly, the test provokes
+/// violations by giving the checker a false record of the removals.
 #[test]
 fn the_members_checker_detects_too_much_and_too_little_access() {
     let plan = Plan { servers: 2, faults: BTreeSet::new(), ..HerdScenario.default_plan() };

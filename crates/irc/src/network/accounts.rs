@@ -13,7 +13,7 @@ use crate::wire::fold;
 pub(super) struct Account {
     name: Arc<str>,
     hash: String,
-    /// The account's read markers, by conversation: the time up to which the user has read it.
+    /// The account's read markers: for each conversation, the time up to which the user has read.
     pub(super) read: BTreeMap<String, u64>,
 }
 
@@ -95,7 +95,8 @@ impl Network {
         self.compute(Check::Register { client, name }, work)
     }
 
-    /// Handles a finished password hash or check. Returns the client that waits for it.
+    /// Handles the result of hashing or verifying a password. Returns the client that is waiting for the
+    /// result.
     pub(crate) fn computed(&mut self, token: u64, done: Done, events: &mut Events) -> Option<Conn> {
         match (self.checks.remove(&token)?, done) {
             (Check::LogIn { client, account }, Done::Matches(true)) => {
@@ -148,7 +149,7 @@ impl Network {
         }
     }
 
-    /// The read markers of a client's user. They are kept with the account, if there is one.
+    /// The read markers of a client's user. They are stored in the account if the user is logged in.
     pub(super) fn marks(&self, client: Conn) -> Option<&BTreeMap<String, u64>> {
         let account = self.logged_in.get(&client).and_then(|name| self.accounts.get(&fold(name)));
         account.map(|account| &account.read).or_else(|| self.users.get(&client).map(|user| &user.read))

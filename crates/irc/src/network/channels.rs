@@ -1,5 +1,4 @@
-//! The in-memory IRC server's commands for joining and leaving channels, and its commands for channel
-//! operators.
+//! The channel commands of the in-memory IRC server: `JOIN`, `PART`, `TOPIC`, `KICK` and `INVITE`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -202,9 +201,9 @@ impl Channel {
         is_full.then_some((471, "Cannot join channel (+l)"))
     }
 
-    /// Whether a mask in the channel's list `list`, such as the ban list `b`, matches the user. A mask with
-    /// the prefix `a:` matches an account. A mask with the prefix `m:` restricts only the sending of
-    /// messages, so it applies only if `speaks` is set.
+    /// Whether the user matches a mask of the list mode `list`, such as `b` for bans. A mask with the prefix
+    /// `a:` matches an account. A mask with the prefix `m:` mutes the user, so it applies only when the user
+    /// is sending a message (`speaks` is set).
     pub(super) fn is_listed(&self, list: char, who: &Person, speaks: Option<()>) -> bool {
         let source = who.source();
         let names = |mask: &str| match mask.split_once(':') {

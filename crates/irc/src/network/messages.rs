@@ -19,10 +19,10 @@ pub(super) struct Item {
     pub(super) event: Event,
 }
 
-/// The number of messages kept per conversation, which is as many as fit into one `CHATHISTORY` response. The
-/// number is small to limit memory use, because a single client can fill the histories of many channels.
+/// The number of messages kept per conversation. They fit into one `CHATHISTORY` response. The number is
+/// small to limit memory use, because a single client can fill the histories of many channels.
 const HISTORY_MAX: usize = 100;
-/// The maximum number of private conversations with a history.
+/// The maximum number of private conversations whose history is kept.
 const PRIVATE_MAX: usize = 1000;
 
 impl Network {
@@ -173,7 +173,7 @@ impl Network {
             channel.and_then(|channel| channel.members.get(&client)).is_some_and(|status| status.operator);
         let is_own = match (&said.from.account, &by.account) {
             (Some(one), Some(other)) => one == other,
-            // Compare the connection time too, since another user may have taken the nickname in the
+            // Also compare when each user connected, since another user may have taken the nickname in the
             // meantime.
             _ => said.from.nick == by.nick && said.from.since_ms == by.since_ms,
         };

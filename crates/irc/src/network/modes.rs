@@ -8,8 +8,8 @@ use super::{Channel, Network, Status};
 use crate::service::{Event, Events, ModeChange, Moment};
 use crate::wire::fold;
 
-/// The list modes (bans, ban exceptions and invite exceptions), each with the numeric reply codes for an
-/// entry and for the end of the list.
+/// The list modes (bans, ban exceptions and invite exceptions), each with two numeric reply codes: one for a
+/// list entry and one for the end of the list.
 const LISTS: [(char, u16, u16); 3] = [('b', 367, 368), ('e', 348, 349), ('I', 346, 347)];
 const LIST_MAX: usize = 100;
 const KEY_BYTES_MAX: usize = 32;

@@ -1,4 +1,4 @@
-//! A *job* holds the chat service requests that are needed to serve one HTTP request, and builds the HTTP
+//! A *job* serves one HTTP request. It holds the necessary requests to the chat service, and builds the HTTP
 //! response from their results.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -64,7 +64,7 @@ impl Job {
     pub(super) fn step(&mut self, at: Moment, client: Conn, nick: &str, service: &dyn Service) -> Step {
         let error = self.replies.iter().find_map(error);
         match (&mut self.answer, error) {
-            // One unreadable conversation does not abort a search across all of them.
+            // A search of all conversations continues even if one of them is unreadable.
             (Answer::Search(search), error) if error.is_none() || search.is_in_all() => {
                 return search.step(at, std::mem::take(&mut self.replies));
             }
@@ -107,7 +107,8 @@ impl Job {
         }
     }
 
-    /// The response for the channel that the client has joined by name or by invitation.
+    /// Builds the response that describes a newly joined channel. `asked` is the name or invitation that the
+    /// client sent.
     fn joined(&self, client: Conn, nick: &str, asked: &str, service: &dyn Service) -> HttpResponse {
         let joined = self.replies.iter().rev().find_map(|event| match event {
             Event::Joined { who, channel, .. } if *who.nick == *nick => Some(&**channel),

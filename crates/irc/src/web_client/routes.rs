@@ -127,7 +127,7 @@ impl NewSession {
             }
             None => {}
         }
-        // If accounts are required, the account determines the nickname.
+        // If accounts are required, the account determines the nickname, so `nick` needs no validation.
         if accounts != Accounts::Required {
             valid_nick(&nick, service)?;
         }

@@ -1,5 +1,5 @@
-//! Message search without an index. It scans the client's conversations backwards, one page at a time, until
-//! it has enough results or reaches its limit on time or pages.
+//! Message search without an index. A search scans the client's conversations from newest to oldest message,
+//! one page at a time, until it has enough results or reaches its time limit or page limit.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,13 +25,13 @@ pub(super) struct Search {
     until: Time,
 }
 
-/// The page size, and the maximum number of pages per search.
+/// The number of messages per page. `READS_MAX` limits the number of pages per search.
 const PAGE_SIZE: usize = 100;
 const READS_MAX: usize = 200;
 const TIME_MAX: Duration = Duration::from_secs(5);
 const WORDS_MAX: usize = 10;
 
-/// The response to [`Request::Search`].
+/// Builds the HTTP response from the service's replies to [`Request::Search`].
 pub(super) fn found(replies: &[Event]) -> HttpResponse {
     let found = replies.iter().find_map(|event| match event {
         Event::Found { items, is_complete } => Some((messages(items), *is_complete)),

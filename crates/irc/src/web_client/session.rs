@@ -65,8 +65,8 @@ impl Session {
         bytes
     }
 
-    /// Starts a stream by replaying the events after `after`. If those are no longer buffered, tells the
-    /// client to reload everything.
+    /// Starts a stream by replaying the events that follow the event id `after`. If those are no longer
+    /// buffered, tells the client to reload everything.
     pub(super) fn begin_stream(&self, after: Option<&str>) -> HttpResponse {
         let after = after.and_then(|id| self.number_of(id)).filter(|after| {
             let first = self.events.front().map_or(self.last + 1, |(number, _)| *number);
@@ -111,7 +111,7 @@ impl Session {
     }
 }
 
-/// The id of an event. Number 0 denotes the start of the session.
+/// Formats the id of a session's event. `number` 0 denotes the start of the session.
 pub(super) fn event_id(session: Conn, number: u64) -> String {
     format!("{:x}-{number}", session.0)
 }

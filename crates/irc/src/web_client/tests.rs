@@ -43,7 +43,7 @@ impl Lab {
         body
     }
 
-    /// Opens an event stream that resumes after the event `after`.
+    /// Opens an event stream. `after` is the id of the last event that the client has seen.
     fn listen(&mut self, token: &str, after: &str) -> Exchange {
         let request = HttpRequest::new("GET", "/v1/events")
             .with_header("authorization", format!("Bearer {token}"))
@@ -278,7 +278,7 @@ fn sessions_are_limited_and_expire_when_idle() {
         "an open stream keeps the session alive"
     );
 
-    // The client abandons the login, so no one could use the session.
+    // The client abandons the login, so the server must end the session, which no one could use.
     let log_in = HttpRequest::new("POST", "/v1/session")
         .with_json(&json!({ "nick": "eve", "password": "sesame", "register": true }));
     let exchange = lab.send(&log_in);

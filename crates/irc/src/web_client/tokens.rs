@@ -68,7 +68,7 @@ impl Tokens {
 }
 
 /// The name of the session cookie. Browsers send a cookie to all ports of a host, so the name includes the
-/// port to keep servers apart.
+/// port. This gives each server on the host its own cookie.
 fn cookie_name(request: &HttpRequest) -> String {
     let port = request.header("host").and_then(|host| host.rsplit_once(':')).map_or("", |(_, port)| port);
     let port: String = port.chars().filter(char::is_ascii_digit).take(5).collect();

@@ -1,5 +1,5 @@
-//! Starts five boxes (server processes) for a benchmark. Four are for the store, which initially uses up to
-//! three of them, and one is for the clients.
+//! Starts five boxes (server processes) for a benchmark: one for the clients and four for the store. The
+//! store initially uses at most three of its boxes.
 
 use std::fmt::{self, Write as _};
 use std::io::{BufRead, BufReader, Write as _};
@@ -81,8 +81,8 @@ impl Store {
         Ok(Self { file, boxes, sessions, _processes: processes, _folder: folder })
     }
 
-    /// Makes each client put a value under its own version of each key in `keys`, one request at a time.
-    /// Returns the total number of puts.
+    /// Makes each client put one value for each number in `keys`, one request at a time. Each client has its
+    /// own keys. Returns the total number of puts.
     pub(super) fn put(&mut self, keys: Range<u64>, bytes: usize) -> anyhow::Result<u64> {
         let value = "v".repeat(bytes);
         for (client, session) in self.sessions.iter_mut().enumerate() {

@@ -85,8 +85,8 @@ impl Client {
         Ok(())
     }
 
-    /// Picks a random command. Each key is hot for a while and then rarely used, so that its history stays
-    /// short enough to check.
+    /// Picks a random command. Each key is used heavily for a short time and rarely afterwards, so that its
+    /// history stays short enough to check.
     fn next_command(&mut self) -> (String, RegisterInput) {
         let now = self.generation();
         let generation = if self.rng.below(10) == 0 { self.rng.below(now + 1) } else { now };
@@ -140,7 +140,7 @@ impl Client {
     }
 }
 
-/// Connects to the clients' box, retrying until it listens, and attaches the connection to `agent`.
+/// Connects to the clients' box, retrying until the box is listening, and attaches the connection to `agent`.
 fn attach(control: SocketAddr, agent: &str) -> anyhow::Result<Master> {
     let limit = Instant::now() + CONNECT_TIMEOUT;
     let mut session = loop {
@@ -163,9 +163,9 @@ fn key_of(generation: u64, number: u64) -> String {
     format!("k{generation}-{number}")
 }
 
-/// The number of keys that are hot at the same time.
+/// The number of keys in a generation, which is the set of keys that are used heavily at the same time.
 const KEYS: u64 = 4;
-/// How long one set of keys stays hot.
+/// How long each generation of keys is used heavily.
 const GENERATION_SECONDS: u64 = 2;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for reading a key once all servers are healthy.

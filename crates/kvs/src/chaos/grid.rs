@@ -1,5 +1,5 @@
-//! The server processes (boxes) of a chaos run: several for the store, and one that hosts all clients and is
-//! exempt from faults.
+//! The boxes (server processes) of a chaos run. Several boxes host the store. One more hosts all clients and
+//! is exempt from faults.
 
 use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -97,7 +97,7 @@ impl Grid {
         servers::check(self.clients.as_ref(), CLIENTS, &self.folder)
     }
 
-    /// If a box has exited unexpectedly, adds that to `error` as the likely cause.
+    /// If a box has exited unexpectedly, adds the exit to `error` as the likely cause.
     pub fn explain(&self, error: anyhow::Error) -> anyhow::Error {
         match self.check() {
             Ok(()) => error,

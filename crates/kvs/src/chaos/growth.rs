@@ -1,6 +1,6 @@
 //! Simulates an operator who reconfigures the store while faults are injected. The operator adds shards,
-//! changes the number of replicas, and drains and reuses boxes (server processes). The operator does not wait
-//! for one change to finish before making the next.
+//! changes the number of replicas, drains boxes (server processes) and puts them back into service. The
+//! operator does not wait for one change to finish before making the next.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -29,7 +29,7 @@ pub(crate) struct Growth {
 }
 
 impl Growth {
-    /// Writes `file` to `path`, with a store of one shard on `boxes`.
+    /// Adds a store with one shard on `boxes` to the configuration `file`, and writes the result to `path`.
     pub(crate) fn new(
         file: BoxesFile,
         path: PathBuf,
@@ -54,8 +54,8 @@ impl Growth {
             }
             let configuration = self.write()?;
             for on in configuration.boxes() {
-                // Ignore errors: a box that is down reads the file when it starts, and a partitioned box is
-                // retried in the next round.
+                // Ignore errors: a box that is down reads the file when it starts, and an unreachable box is
+                // asked to reload again in the next round.
                 let _ = reload::reload(&configuration, on);
             }
             thread::sleep(Duration::from_millis(500));

@@ -67,7 +67,7 @@ struct Operations {
 }
 
 impl Recorder {
-    /// Starts a recorder, and returns the sender for events.
+    /// Starts a recorder. Also returns the channel on which clients report their events.
     pub fn open() -> anyhow::Result<(Self, Sender<Event>)> {
         let (sender, events) = bounded(EVENTS_MAX);
         let thread = thread::Builder::new()

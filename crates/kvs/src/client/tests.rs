@@ -4,7 +4,7 @@ use ovid_agent::{Attrs, Commands, Dest, Output, Session, Taken};
 
 use super::*;
 
-/// A client whose outputs are collected.
+/// Runs a client and collects its outputs.
 struct Harness {
     client: Client,
     now: Time,

@@ -1,19 +1,19 @@
-//! The `boxes` scenario, which simulates whole boxes (server processes) with their links, disks and ports.
-//! Three boxes run a key-value store on a replicated log. Each further box runs a client of the store. One
-//! simulated user drives each client, either through the control port or through the line-based or HTTP port
-//! of a `gate` agent.
+//! The `boxes` scenario, which simulates entire server processes (boxes), including their links, disks and
+//! ports. Three boxes run a key-value store on a replicated log. Each further box runs a client of the store.
+//! One simulated user drives each client, either through the control port or through the line-based or HTTP
+//! port of a `gate` agent.
 //!
 //! Checked properties:
 //! - *linearizable*: users get the responses that a single store executing one command at a time would give.
 //! - *answered*: no user gets a response without having sent a command.
 //! - *served*: within 30 s of simulated time after the last fault, every user whose box is running can read
-//!   every key. The limit allows 3 s for a blocked stream to resume (which takes as long as the outage
-//!   lasted), 3 s for a connection attempt to time out, and 10 s for bootstrapping a log without its third
-//!   member.
+//!   every key. The limit allows 3 s for a blocked stream to resume (the delay can be as long as the outage
+//!   that blocked it), 3 s for a connection attempt to time out, and 10 s for bootstrapping a log without its
+//!   third member.
 //!
-//! In `boxes-growing`, the store is a single configuration entry that an operator keeps changing (see the
-//! module `growth`). That scenario also checks *moved*: within the same 30 s, all keys and replicas end up
-//! where the final configuration places them.
+//! In `boxes-growing`, one configuration entry describes the whole store, and an operator keeps changing that
+//! entry (see the module `growth`). That scenario also checks *moved*: within the same 30 s, all keys and
+//! replicas end up where the final configuration places them.
 
 mod gate;
 mod growth;
@@ -149,8 +149,8 @@ impl<'a> Run<'a> {
         let maker = boxes(configuration, registry, move |settings, setup| {
             setup.configuration = file.borrow().clone();
             settings.tracing = tracing;
-            // Raise the limit on control sessions, because a paused box keeps counting short-lived sessions
-            // until it resumes and notices that they have closed.
+            // Raise the limit on control sessions. While a box is paused, it cannot notice that short-lived
+            // sessions have closed, so they count towards the limit.
             settings.masters_max = 10_000;
         });
         let mut world = ServerWorld::new(addresses, streams, rng.number(), maker);
@@ -176,7 +176,7 @@ impl<'a> Run<'a> {
         self.world.outcome(result, self.step, self.users.answers())
     }
 
-    /// Runs the steps with commands and faults.
+    /// Runs the plan's steps, each of which may send commands and inject faults.
     fn steps(&mut self) -> Result<(), Failure> {
         while self.step < self.plan.steps {
             let wait = PACE.draw(&mut self.pace);
@@ -246,7 +246,7 @@ impl<'a> Run<'a> {
 
     fn observe(&mut self) -> Result<(), Failure> {
         if let Some(trace) = &mut self.trace {
-            // Leave out starts and link changes, because they already appear in the boxes' own traces.
+            // Leave out box starts and link changes, because they already appear in the boxes' own traces.
             let is_new =
                 |what: &Seen| !matches!(what, Seen::Started { .. } | Seen::Up { .. } | Seen::Down { .. });
             let happenings = self.world.take_happenings();
@@ -294,7 +294,7 @@ fn store_attrs(clients: u16, rng: &mut Rng) -> Value {
     json!({"clients": clients + 2, "log": {"compact_bytes": compact_bytes, "keep_after_ms": keep_after_ms}})
 }
 
-/// Adds a client with `routes`, and its gate, to each of `boxes`.
+/// Adds two agents to each of `boxes`: a client with `routes`, and the client's gate.
 fn add_clients(entries: &mut Map<String, Value>, boxes: Range<u16>, routes: &Value) {
     for id in boxes {
         let mut add = |name: String, kind: &str, attrs: Value, routes: &Value| {

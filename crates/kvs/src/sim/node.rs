@@ -137,8 +137,7 @@ fn for_client<M: ServiceMessage>(input: Input<'_, M>) -> Option<Input<'_, Client
     })
 }
 
-/// Converts a client's output. There is no terminal output to convert, because simulated clients have no
-/// terminal.
+/// Converts a client's output. Simulated clients have no terminal, so terminal output cannot occur.
 fn of_client<M: ServiceMessage>(output: Output<ClientMessage>, out: &mut Outbox<M>) {
     match output {
         Output::Send { to, message: ClientMessage::Kvs(message) } => out.send(to, M::of(message)),

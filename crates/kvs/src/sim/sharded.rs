@@ -2,9 +2,9 @@
 //! route each client request to the right shard. The scenario checks the same per-key properties as the other
 //! store scenarios.
 //!
-//! The store starts with one shard. Each front gets routes to more shards at random steps, so keys migrate
-//! while faults are injected. One additional property is checked, *moved*: every migration finishes once all
-//! faults have ended.
+//! The store starts with one shard. At random steps, a front gets routes to more shards, which makes keys
+//! migrate while faults are injected. One additional property is checked, *moved*: every migration finishes
+//! once all faults have ended.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,7 +67,7 @@ const FIRST_CLIENT: u32 = FIRST_FRONT + FRONTS;
 pub(super) struct Sharded<A> {
     clients: u32,
     seed: u64,
-    /// The handshake settings, needed only on datagram transports, which have no links. See
+    /// The handshake settings. Only datagram transports need a handshake, because they have no links. See
     /// [`Identity::greets`].
     greets: Option<(Duration, usize)>,
     /// How many shards each front has routes to.
@@ -200,7 +200,7 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         self.users.borrow_mut().act(world, self.clients(), step, rng);
         let most = self.shards.values().copied().max().unwrap_or_default();
         for (front, shards) in self.shards.clone() {
-            // A front soon catches up with the newest configuration of any other front.
+            // A front that has fewer shards than another front soon catches up.
             if shards < most && rng.chance(Probability::percent(20)) {
                 self.grow(world, front, most - shards);
             } else if rng.chance(Probability::percent(1)) {
@@ -240,7 +240,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
         Severity { per_step: Probability::percent(40), longest, disks: true, ..defaults }
     }
 
-    /// Allows only one damaged disk per shard at a time.
+    /// Exempts a store from disk damage while another replica of its shard is unhealthy, so that each shard
+    /// has at most one damaged disk at a time.
     fn spares(&self, world: &World<Node<Msg>>, peer: Peer) -> bool {
         peer.0 < FIRST_FRONT
             && !shard_of(peer).filter(|store| *store != peer).all(|store| world.is_sound_member(store))
@@ -258,7 +259,8 @@ impl<A: Divisible<Msg = KvsMessage> + 'static> Service for Sharded<A> {
     }
 }
 
-/// Checks that every front eventually sees the keys divided among all of its shards.
+/// Checks that every front eventually learns that the keys are divided among all the shards that it has
+/// routes to.
 struct Moved;
 
 impl Checker<Node<Msg>> for Moved {

@@ -57,7 +57,7 @@ impl Agent for AnswersEarly {
 struct NoDeduplication {
     kvs: Kvs,
     number: u64,
-    /// The clients' original sequence numbers for the requests in progress.
+    /// The client's original sequence number for each request in progress, keyed by the new number.
     theirs: BTreeMap<u64, u64>,
 }
 
@@ -340,6 +340,6 @@ fn a_damaged_record_is_never_replayed_and_the_others_are() {
         let missing = values.iter().filter(|value| *value == "nothing").count();
         assert!(missing <= 1, "byte {at}: {values:?}");
     }
-    // Each record has more than 50 bytes, and damaging any one of them must have lost that record.
+    // Each record has more than 50 bytes, and damage to any of these bytes must cause the loss of the record.
     assert!(hits.iter().all(|count| *count > 50), "{hits:?}");
 }

@@ -1,10 +1,9 @@
 //! Migrates keys to another shard, together with the client sessions.
 //!
 //! **Invariant.** For each session, a shard stores a sequence number by which it detects duplicate writes.
-//! That number is at least as high as the number of every write by the session to one of the shard's keys,
-//! including writes made before the key migrated to this shard. If either the sending or the receiving shard
-//! has evicted a session, the number is lost, so the receiver must treat the session as evicted after the
-//! migration.
+//! None of the session's writes to the shard's keys has a higher number, not even a write made before the key
+//! migrated to this shard. Evicting a session loses its number. So if either the sending or the receiving
+//! shard has evicted a session, the receiver must treat the session as evicted after the migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -14,7 +13,7 @@ use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 
 use super::{Answer, SessionState, State};
 
-/// A batch that one shard sends to another. It is stored in the receiver's log.
+/// A batch of keys and sessions that one shard sends to another. It is stored in the receiver's log.
 struct Exported {
     entries: Vec<(String, String)>,
     clients: BTreeMap<u64, Client>,
@@ -46,8 +45,8 @@ impl State {
         };
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
-        // The first shard has no `evicted_max`. It opens every session, so any session up to its last applied
-        // index that it no longer has was evicted.
+        // The first shard has no `evicted_max`, so use its last applied index instead. All sessions are
+        // opened at that shard, so any session up to that index that is missing there was evicted.
         let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
         Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
     }

@@ -1,9 +1,9 @@
-//! Stores the state as rows, the key-value pairs of an incremental snapshot: tracks which rows have changed,
-//! and restores the state from rows.
+//! Stores the state as rows, the key-value pairs of an incremental snapshot. This module tracks which rows
+//! have changed, and restores the state from rows.
 //!
 //! A key's row holds its raw value, and a client's row holds its session as JSON. One more row lists the
-//! records lost to log corruption (the missing records), and another holds the shard metadata. The rest of
-//! the state is derived from these rows.
+//! missing records, which were lost to log corruption, and another holds the shard metadata. The rest of the
+//! state is derived from these rows.
 
 use std::collections::BTreeSet;
 
@@ -45,7 +45,7 @@ impl State {
         *self = Self { evicted_max, changed: Some(Changed::default()), ..Self::new(self.clients_max) };
     }
 
-    /// Restores a row. Returns whether it is valid.
+    /// Restores a row. Returns `false` if the row is invalid.
     pub(crate) fn restore(&mut self, row: &Row) -> bool {
         let (Some((sort, name)), Some(value)) = (row.key.split_first(), &row.value) else { return false };
         let taken = match *sort {
@@ -127,7 +127,7 @@ fn json(value: &impl serde::Serialize) -> Bytes {
 
 /// The prefix of a key's row.
 const KEY: u8 = b'k';
-/// The prefix of a client's row, which is followed by the session index.
+/// The prefix of a client's row. The session index follows it.
 const CLIENT: u8 = b'c';
 /// The row that lists the missing records.
 const MISSING: &[u8] = b"missing";

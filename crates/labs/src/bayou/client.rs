@@ -8,8 +8,8 @@
 //!   the client has issued or read.
 //!
 //! The client tracks the writes it has issued or read, and sends them as a version vector with each request.
-//! A server answers a read only once it has those writes. It accepts a new write immediately, but orders it
-//! after those writes.
+//! A server answers a read only once it has those writes. It accepts a new write immediately, but orders that
+//! write after those writes.
 //!
 //! If the server does not answer a `get` within one second, the client returns `ERR_DEP` (missing
 //! dependency). A write also times out if its server does not respond. Such a write may still have taken
@@ -35,9 +35,9 @@ pub struct Client {
     session: u64,
     /// The request number of the most recently queued job.
     next: u64,
-    /// The master's commands, in order. The first one is in flight.
+    /// The queued commands of the master, one job each, in order. The first job is in flight.
     jobs: VecDeque<Job>,
-    /// For each song, this client's last write and the writes it has read since.
+    /// For each song, this client's last write and the writes that the client has read since then.
     seen: BTreeMap<String, Version>,
     retry_at: Time,
     /// The time at which the first job times out, if that job is a write.
@@ -50,7 +50,7 @@ struct Job {
     server: u32,
     song: String,
     operation: Operation,
-    /// For a `get`: the master's request to reply to, and the deadline.
+    /// For a `get`: the master's request, which needs a reply, and the time at which the `get` times out.
     answer: Option<(agent::Request, Time)>,
 }
 
@@ -166,8 +166,8 @@ impl Client {
         if let Some((stamp, _)) = last {
             let seen = self.seen.entry(job.song).or_default();
             if job.operation != Operation::Get {
-                // The new write is ordered after everything the client has seen, so the song's older entries
-                // are no longer needed.
+                // The new write is ordered after everything that the client has seen, so it replaces the
+                // song's other writes in `seen`.
                 *seen = Version::default();
             }
             seen.add(*stamp);

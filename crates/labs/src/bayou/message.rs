@@ -10,7 +10,7 @@ use super::writes::{Missing, Progress, Stamp, Version};
 pub enum Message {
     /// Anti-entropy: summarizes the sender's write log. A connected server replies with `Missing`.
     Have { server: u32, connection: Connection, progress: Progress },
-    /// The writes that the receiver lacked according to its `Have`.
+    /// The reply to `Have`: the writes that the sender of the `Have` lacks.
     Missing(Missing),
     /// A client request. The client retries until it gets a response.
     Request(Request),

@@ -77,7 +77,7 @@ impl Agent for Node {
     }
 }
 
-/// The running servers and their ids.
+/// The running servers, each with its id.
 fn servers(world: &World<Node>) -> impl Iterator<Item = (Peer, &Server)> {
     world.peers().filter_map(|peer| Some((peer, server(world, peer)?)))
 }
@@ -165,8 +165,8 @@ impl Service for Lab {
         Delay::uniform_ms(0, 100)
     }
 
-    /// Connects the remaining servers in a line, and connects each retiring server to the first server of
-    /// that line.
+    /// Connects the servers that are not retiring in a chain, and connects each retiring server to the first
+    /// server of the chain.
     fn last_act(&mut self, world: &mut World<Node>) {
         let staying = self.staying();
         for pair in staying.windows(2) {
@@ -187,7 +187,7 @@ impl Service for Lab {
     }
 }
 
-/// The model for [`explore`]: the servers are connected in a line, and one client writes to the first two
+/// The model for [`explore`]: the servers are connected in a chain, and one client writes to the first two
 /// servers. The primary then retires.
 impl Model for Lab {
     type Agent = Node;
@@ -231,7 +231,7 @@ mod tests {
 
     use super::*;
 
-    /// The checkers that report a violation in the first `runs` seeds.
+    /// The checkers that report a violation with any of the first `runs` seeds.
     fn found(flaw: Option<Flaw>, runs: u64) -> BTreeSet<&'static str> {
         let plans = (0..runs).flat_map(|seed| {
             BayouScenario.carriers().iter().map(move |&carrier| {

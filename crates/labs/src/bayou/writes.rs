@@ -6,7 +6,7 @@
 //! new order.
 //!
 //! In both the tentative and the committed order, a write follows its dependencies (the writes that its
-//! client had issued or read): it gets a greater stamp, and the primary commits the dependencies first.
+//! client had issued or read). It gets a greater stamp than they have, and the primary commits them first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use ovid_agent::text::listed;
 use serde::{Deserialize, Serialize};
 
 /// An accept stamp: the logical time at which a server accepted a write. It is greater than the stamp of
-/// every write known to that server or to the client.
+/// every write that was then known to that server or to the writing client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// The time on the logical clock.
@@ -91,7 +91,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// The last write to each song: its stamp, and the URL unless it deleted the song.
+/// The last write to each song: the write's stamp, and the URL that it set (`None` for a deletion).
 pub type Songs = BTreeMap<String, (Stamp, Option<String>)>;
 
 /// A summary of a server's write log.
@@ -106,7 +106,7 @@ pub struct Progress {
 /// Writes that another server lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Missing {
-    /// The number of committed writes that precede `committed`.
+    /// The position in the commit order at which the `committed` list starts.
     pub after: usize,
     /// Committed writes, in commit order.
     pub committed: Vec<Write>,
@@ -161,8 +161,8 @@ impl Writes {
     }
 
     /// Commits the tentative writes that satisfy `may`, in stamp order. A write stays tentative if one of its
-    /// dependencies is missing or stays tentative. It also stays tentative if an earlier write of the same
-    /// server does, because version vectors require each server's writes to be committed in order.
+    /// dependencies is missing or uncommitted. It also stays tentative if an earlier write of the same server
+    /// is uncommitted, because version vectors require each server's writes to be committed in order.
     pub fn commit_all(&mut self, may: impl Fn(&Write) -> bool) {
         let mut waiting: Vec<Stamp> = Vec::new();
         for write in self.tentative.values().cloned().collect::<Vec<_>>() {
@@ -216,8 +216,8 @@ impl Writes {
         &self.version
     }
 
-    /// The primary as known to this server. The answer may be out of date, except that a server that
-    /// considers itself the primary is always right. Such a server also has all earlier commits, because the
+    /// The primary as known to this server. If that is another server, the answer may be out of date. If it
+    /// is this server, the answer is always right, and this server has all earlier commits, because the
     /// previous primary committed nothing after naming its successor.
     pub fn primary(&self) -> u32 {
         self.primary

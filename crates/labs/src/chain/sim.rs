@@ -90,8 +90,8 @@ impl Master {
         }
     }
 
-    /// Crashes the simulated process of a server that has stopped on the master's command, so that the others
-    /// detect the failure.
+    /// If a server has stopped on the master's command, crashes its simulated process, so that the other
+    /// servers detect the failure.
     fn reap_stopped(&mut self, world: &mut World<Chain>) {
         if let Some(peer) =
             self.crash_pending.filter(|&peer| world.agent(peer).is_none_or(|server| server.has_stopped))
@@ -131,8 +131,8 @@ impl Service for Master {
         };
     }
 
-    /// Crashes the server that still has a pending crash command. Otherwise it could crash after the workload
-    /// has ended.
+    /// If a server has been told to crash but has not done so yet, crashes it now, so that it cannot crash
+    /// after the workload has ended.
     fn last_act(&mut self, world: &mut World<Chain>) {
         self.crash_pending.take().into_iter().for_each(|peer| world.crash(peer));
     }
@@ -324,7 +324,7 @@ impl Checker<Chain> for Progress {
 mod tests {
     use super::*;
 
-    /// The first checker that reports a violation in the first 50 seeds.
+    /// The first checker that reports a violation with any of the first 50 seeds.
     fn found(flaw: Option<Flaw>) -> Option<&'static str> {
         (0..50).find_map(|seed| {
             let plan = Plan { seed, wire: seed % 2 == 0, ..ChainScenario.default_plan() };

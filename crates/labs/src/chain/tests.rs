@@ -70,8 +70,8 @@ fn printed(script: &str) -> Vec<String> {
     lines.filter(|line| line != "ack commit").collect()
 }
 
-/// Starts three servers, adds song 1, runs `crash` and adds song 2. Returns the output of querying both songs
-/// and of a snapshot.
+/// Starts three servers, adds song 1, runs the script `crash` and adds song 2. Then queries both songs, takes
+/// a snapshot, and returns the output.
 fn printed_after(crash: &str) -> Vec<String> {
     let start = "addReplica; addReplica; addReplica; add song1 url1";
     printed(&format!("{start}; {crash}; add song2 url2; get song1; get song2; snapshot"))

@@ -57,7 +57,7 @@ enum Language {
 
 /// The only lab with starter code. Its assignment and tests are not under [`LABS`].
 const CHATROOM: &str = "chatroom";
-/// The folder with all other labs.
+/// The folder that contains all labs except the chat room.
 const LABS: &str = "labs/";
 
 pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {

@@ -10,8 +10,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::File;
 
-/// Writes any missing `files` into a cache folder, with the same paths as in the repository. Returns that
-/// folder.
+/// Unpacks `files` into a cache folder, with the same paths as in the repository, and skips those that are
+/// already there. Returns the folder.
 pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
     if files.is_empty() {
         bail!("this executable does not contain the master and the grader; run `ovid` instead");

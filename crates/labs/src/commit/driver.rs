@@ -33,8 +33,8 @@ impl Agent for Commit {
 
     fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
         match input {
-            // Ignore inputs after a crash command, because the simulator keeps delivering them after the
-            // agent stops.
+            // Ignore inputs once this server has crashed on command. The simulator keeps delivering them
+            // after an agent stops.
             _ if self.has_crashed() => return,
             Input::Start => self.election_at = Some(now + COORDINATOR_TIMEOUT),
             Input::Timeout if self.election_at.is_some_and(|at| now >= at) => {
@@ -116,14 +116,14 @@ enum Event {
     /// A link to another server is down.
     Unlinked(Peer),
     Message(Peer, Message),
-    /// A command from a master (the test driver), and the request to reply to if it needs a reply.
+    /// A command from a master. The `Request` is present if the command needs a reply.
     Line(Line, Option<Request>),
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Driver {
     events: VecDeque<Event>,
-    /// The outputs of the last event, held until its state is durable.
+    /// The outputs of the last event, held until the resulting state is durable.
     outputs: Vec<Output<Message>>,
     /// The last state that was submitted to the log.
     logged: State,
@@ -167,8 +167,8 @@ impl Driver {
         if self.writing { None } else { self.events.pop_front() }
     }
 
-    /// Completes an event. If `state` has changed, logs it and holds the outputs back. Otherwise releases
-    /// them.
+    /// Completes an event. If `state` has changed, logs it and holds back the event's outputs. Otherwise
+    /// releases the outputs.
     fn finish(&mut self, state: &State, out: &mut Outbox<Message>) {
         if *state == self.logged || !self.has_log {
             return self.release(out);

@@ -19,7 +19,7 @@ impl Commit {
         self.operational
     }
 
-    /// Whether a crash command from the master (the test driver) may still be pending.
+    /// Whether a crash command from the master may still be pending.
     pub fn may_crash(&self) -> bool {
         self.crash.is_some() || self.driver.is_busy()
     }

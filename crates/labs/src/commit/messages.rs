@@ -95,7 +95,7 @@ impl JsonMessage for Message {
 }
 
 impl Body {
-    /// The name in traces.
+    /// The message's name in traces.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Hello => "hello",
@@ -149,8 +149,8 @@ pub(super) struct Crash {
     pub(super) reaches: Option<BTreeSet<u16>>,
 }
 
-/// The crash commands: the verb, the message during which the server crashes, and whether that message still
-/// reaches all recipients.
+/// The crash commands. Each row has the command's verb, the message during which the server crashes, and
+/// whether that message still reaches all recipients.
 const CRASHES: [(&str, &str, bool); 6] = [
     ("crashVoteREQ", "vote-request", false),
     ("crashPartialPreCommit", "pre-commit", false),

@@ -1,9 +1,9 @@
 //! The scenario `commit`: three-phase commit with crashes at any time, including total failures.
 //!
-//! **Faults.** Three-phase commit assumes that a link goes down only when the peer has crashed. Links may
-//! therefore stall and servers may pause, but no link between live servers breaks. The agent's test
-//! `a_partition_loses_committed_changes` shows what happens otherwise: both sides continue independently, and
-//! changes are lost.
+//! **Faults.** Three-phase commit assumes that a link goes down only when the peer has crashed. In this
+//! scenario, links may therefore stall and servers may pause, but no link between live servers breaks. The
+//! agent's test `a_partition_loses_committed_changes` shows what happens otherwise: both sides continue
+//! independently, and changes are lost.
 
 mod model;
 
@@ -63,12 +63,12 @@ impl Scenario for CommitScenario {
     }
 }
 
-/// The workload: the servers, and the commands that their masters (the test drivers) send.
+/// The workload: the servers, and the commands that their masters send.
 #[derive(Debug)]
 struct Playlists {
     servers: u16,
     flaw: Option<Flaw>,
-    /// Whether crashes are the only faults. Only then can the servers be checked for blocking.
+    /// Whether crashes are the only faults. The check that no server blocks requires this.
     only_crashes: bool,
     /// Whether a user is stepping through the run, and so may delay messages.
     has_edits: bool,
@@ -79,8 +79,8 @@ struct Playlists {
 }
 
 /// The commands that crash a server in the middle of a phase. A command with a trailing space is sent to the
-/// coordinator, with a server id appended. That server is the only one that still receives the coordinator's
-/// message.
+/// coordinator, with a server id appended. Only that server receives the message that the coordinator is
+/// sending when it crashes.
 const VERBS: [&str; 6] = [
     "crashBeforeVote",
     "crashAfterVote",
@@ -106,8 +106,8 @@ impl Playlists {
         }
     }
 
-    /// Crashes the servers that have stopped by themselves, and restarts those that have been down for long
-    /// enough.
+    /// Crashes the simulated processes of the servers that have stopped on command, and restarts the servers
+    /// that have been down for long enough.
     fn restart_crashed(&mut self, world: &mut World<Commit>, step: u64) {
         for peer in world.peers() {
             let is_last = step == u64::MAX;
@@ -206,7 +206,7 @@ impl Service for Playlists {
 struct Atomic {
     committed: BTreeSet<String>,
     aborted: BTreeMap<String, String>,
-    /// Each server's playlist size and open change at the previous check.
+    /// Each server's playlist size at the previous check. `open` holds its open change at that check.
     songs: BTreeMap<Peer, usize>,
     open: BTreeMap<Peer, Option<Open>>,
 }
@@ -294,7 +294,7 @@ struct Blocking {
     open: BTreeMap<Peer, (Change, Time)>,
 }
 
-/// How long a change may stay undecided, even if several coordinators crash in succession.
+/// The maximum time that a change may stay undecided, even if several coordinators crash in succession.
 const OPEN_MAX: Duration = Duration::from_secs(1);
 
 impl Checker<Commit> for Blocking {

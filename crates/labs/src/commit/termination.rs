@@ -11,7 +11,8 @@ use super::{Commit, Role};
 /// Tracks which servers must respond before a server with an empty log may form the first group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FirstStart {
-    /// Links on which no message has arrived yet. The server at the other end is running.
+    /// The links on which no message has arrived yet. The server at the other end is running, but its id is
+    /// still unknown.
     pub(super) unidentified: BTreeSet<Peer>,
     /// Servers that announced a later term. They may have committed changes, even if they have crashed since.
     pub(super) ahead: BTreeSet<u16>,
@@ -24,8 +25,8 @@ impl Commit {
         if waits || !matches!(self.role, Role::Participant) {
             return;
         }
-        // A restarted server may be out of date, so operational servers (those that have joined a group since
-        // they started) do not consider it a candidate.
+        // An operational server (one that has joined a group since it started) does not consider a restarted
+        // server a candidate, because that server's state may be out of date.
         let takes_part = |id: &u16| self.state.group.contains(id) && !self.failed.contains(id);
         let reachable =
             self.driver.links.keys().filter(|id| !self.operational || takes_part(id)).chain([&self.id]);
@@ -38,7 +39,7 @@ impl Commit {
             // term.
             self.take_over(if term == self.term { term.saturating_add(servers) } else { term });
         } else if term != self.term {
-            // Send the elected server this server's term, because it may not know the latest term.
+            // Tell the elected server the current term, which it may not know yet.
             self.send([id], &Body::Hello);
         }
     }
@@ -78,8 +79,8 @@ impl Commit {
         self.form_group(group)
     }
 
-    /// Whether all running servers have answered, and none of them has ever been in a group. Servers that are
-    /// not running are not waited for, because they may never start.
+    /// Whether all running servers have answered, and none of them has ever been in a group. This server does
+    /// not wait for servers that are not running, because they may never start.
     fn can_form_first_group(&self, states: &BTreeMap<u16, State>) -> bool {
         self.first_start.as_ref().is_some_and(|FirstStart { unidentified, ahead }| {
             unidentified.is_empty()

@@ -8,7 +8,7 @@ use ovid_sim::{Carrier, Settings, World};
 
 use super::*;
 
-/// A group of servers, each with its own master (test driver).
+/// A group of servers, each with its own master.
 struct Lab {
     world: World<Commit>,
     servers: u16,
@@ -16,12 +16,12 @@ struct Lab {
 }
 
 impl Lab {
-    /// A group of `servers`.
+    /// Starts a group of `servers` servers.
     fn new(servers: u16) -> Self {
         Self::with_running(servers, servers)
     }
 
-    /// A group of `servers`, of which only the first `running` have been started.
+    /// Creates a group of `servers` servers, but starts only the first `running` of them.
     fn with_running(servers: u16, running: u16) -> Self {
         let mut lab =
             Self { world: World::new(Settings::new(1, Carrier::Stream)), servers, said: Vec::new() };

@@ -11,7 +11,7 @@ use super::{Ballot, Body, Chat, Flaw, Paxos, PaxosMessage, Proposal, RETRY_INTER
 /// The state of a server's leader role.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Leader {
-    /// Not leading; another server may be.
+    /// This server is not leading, although another server may be.
     #[default]
     Passive,
     /// Phase 1.
@@ -50,8 +50,8 @@ impl Paxos {
         }
     }
 
-    /// Starts a ballot if messages are waiting and the backoff has expired, or retransmits unanswered
-    /// requests.
+    /// A passive server starts a ballot if messages are waiting and the backoff has expired. An active leader
+    /// retransmits its unanswered requests.
     pub(super) fn drive_leader(&mut self, out: &mut Outbox<PaxosMessage>) {
         match &self.leader {
             Leader::Passive => {
@@ -74,8 +74,8 @@ impl Paxos {
     }
 
     /// Sends `P1a` to the acceptors that have not yet promised. This server's own acceptor must promise
-    /// first, so the ballot is durable before any other server sees it. The ballot is therefore never reused
-    /// for different values after a crash.
+    /// first, so that the ballot is durable before any other server sees it. Otherwise, after a crash, this
+    /// server could reuse the ballot for different values.
     fn request_promises(&mut self, out: &mut Outbox<PaxosMessage>) {
         let Leader::Scouting { ballot, promised_by, .. } = &self.leader else { return };
         let request = Body::P1a { ballot: *ballot, first: self.next_slot };
@@ -112,8 +112,8 @@ impl Paxos {
         }
     }
 
-    /// Starts phase 2. Re-proposes every value that may have been chosen and fills gaps with no-ops, since
-    /// the log cannot advance past a gap. Then proposes the messages of this server's client.
+    /// Starts phase 2. Re-proposes every value that may have been chosen. Fills gaps with no-ops, since the
+    /// log cannot advance past a gap. Then proposes the messages of this server's client.
     fn lead(&mut self, out: &mut Outbox<PaxosMessage>) {
         let Leader::Scouting { ballot, accepted, .. } = &mut self.leader else { return };
         let (ballot, mut accepted) = (*ballot, std::mem::take(accepted));

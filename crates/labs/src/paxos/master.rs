@@ -1,5 +1,5 @@
-//! Handles the commands of the master (the lab's test driver), which submit a message, read the log, or crash
-//! the server in the middle of a phase. Also defines the injected bugs.
+//! Handles the commands of the master (the lab's test driver). A command submits a message, reads the log, or
+//! crashes the server in the middle of a phase. This module also defines the injected bugs.
 
 use ovid_agent::Outbox;
 use serde::Deserialize;
@@ -37,8 +37,8 @@ pub enum Flaw {
 const CRASHES: [&str; 5] = ["P1a", "P2a", "Decision", "AfterP1b", "AfterP2b"];
 
 impl Paxos {
-    /// Executes a command from the master and returns the reply, if any. Acknowledgements are sent separately
-    /// from replies, so `get` does not wait for them.
+    /// Executes a command from the master and returns the reply, if any. The acknowledgement of a `msg` is
+    /// not a reply, so a later `get` does not have to wait for it.
     pub(super) fn obey(&mut self, line: &str, out: &mut Outbox<PaxosMessage>) -> Option<String> {
         let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
         match (verb, rest.split_once(' ')) {
@@ -64,8 +64,8 @@ impl Paxos {
                     let ids = || rest.split_whitespace().filter_map(|id| id.parse().ok()).collect();
                     let only_to = after.is_none().then(ids);
                     if kind == "P1a" {
-                        // An active leader sends no more `P1a` and would never reach the crash, so step down
-                        // to force a new ballot.
+                        // An active leader sends no more `P1a`, so it would never crash. Step down to force a
+                        // new ballot.
                         self.leader = Leader::Passive;
                     }
                     self.crash = Some(Crash { kind: after.unwrap_or(kind).to_owned(), only_to });

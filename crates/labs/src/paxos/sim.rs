@@ -121,7 +121,7 @@ impl Service for ChatServers {
         self.restart(world, rng, Probability::percent(20));
         let peers: Vec<Peer> = world.peers().collect();
         let Some(&peer) = rng.pick(&peers) else { return };
-        // Kill only a minority, or there would rarely be a quorum.
+        // Keep a majority alive. Otherwise there would rarely be a quorum.
         let may_kill = self.kills && self.dead.len() < peers.len() / 2;
         if rng.chance(Probability::percent(10)) && may_kill {
             let some: Vec<String> = peers.iter().map(Peer::to_string).filter(|_| rng.below(2) == 0).collect();
@@ -276,7 +276,7 @@ impl Checker<Paxos> for Progress {
 mod tests {
     use super::*;
 
-    /// The first checker that reports a violation in the first 20 seeds.
+    /// The first checker that reports a violation with any of the first 20 seeds.
     fn found(flaw: Option<Flaw>, carrier: Carrier) -> Option<&'static str> {
         (0..20).find_map(|seed| {
             let (wire, faults) = (seed % 2 == 0, carrier.faults());
@@ -296,8 +296,8 @@ mod tests {
             assert_eq!(found(Some(Flaw::Hasty), carrier), Some("order"));
             assert_eq!(found(Some(Flaw::Repeating), carrier), Some("order"));
         }
-        // Test this bug only with datagrams. Streams deliver in order, so only the loss of individual
-        // datagrams leaves gaps in the log.
+        // Test this bug only with datagrams, because it needs a gap in the log. Only the loss of individual
+        // datagrams creates gaps, since streams deliver in order.
         assert_eq!(found(Some(Flaw::Skipping), Carrier::Datagram), Some("progress"));
     }
 }

@@ -182,7 +182,8 @@ fn a_value_is_chosen_only_once_a_majority_is_reachable() {
 fn a_new_leader_reproposes_accepted_values_and_fills_gaps() {
     let mut group = Group::of(3);
     let ballot = Ballot { round: 1, leader: 2 };
-    // Leader 2 crashed after one server accepted its second proposal and none accepted its first.
+    // Server 2 was the leader and has crashed. One server accepted its second proposal, but none accepted its
+    // first.
     let message =
         PaxosMessage { from: 2, body: Body::P2a(Proposal { ballot, slot: 1, value: Some(chat("b")) }) };
     group.cut_off.insert(2);

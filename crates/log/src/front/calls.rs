@@ -15,10 +15,10 @@ pub(super) struct Call {
     pub(super) shard: usize,
     pub(super) key: Option<Key>,
     pub(super) message: AgentBytes,
-    /// When the client last sent the request.
+    /// The time at which the client last sent the request.
     pub(super) since: Time,
-    /// The `generation` of the shard's `ShardView` when the request was forwarded. It changes whenever
-    /// requests switch to another member of the shard.
+    /// The value of `ShardView::generation` when the request was forwarded. That value changes whenever the
+    /// front switches to another member of the shard.
     pub(super) generation: u64,
     /// The number of refusals so far. `refusal` holds the most severe one.
     pub(super) refusals: u32,
@@ -41,8 +41,8 @@ impl Call {
 /// evicted first, because their clients will retry or have given up.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
-    /// Each call is stored with its insertion sequence number. Call numbers are random, so the map moves
-    /// entries often, and boxing keeps those moves cheap.
+    /// The calls by call id, each with a sequence number that records the order of insertion. Call ids are
+    /// random, so the map moves entries often, and boxing keeps those moves cheap.
     by_number: BTreeMap<u64, (u64, Box<Call>)>,
     inserted: u64,
     bytes: usize,

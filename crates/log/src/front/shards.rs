@@ -16,12 +16,12 @@ pub(super) struct ShardView {
     /// The zero-based index of the member that receives requests while the leader is unknown.
     pub(super) current: u32,
     pub(super) leader: Option<Peer>,
-    /// Incremented whenever requests switch to another member.
+    /// Incremented whenever the front switches to another member.
     pub(super) generation: u64,
     progress: Option<Progress>,
-    /// The member that sent the last parcel (a batch of migrating keys). The receipts that acknowledge
-    /// parcels go to this member even if it seems to have failed. It may seem so only because requests for
-    /// the migrating keys keep failing until the receipts arrive.
+    /// The member that sent the last parcel (a batch of migrating keys). Receipts, which acknowledge parcels,
+    /// go to this member even if it seems to have failed. Requests for the migrating keys keep failing until
+    /// the receipts arrive, which can make a healthy member look dead.
     sender: Option<Peer>,
 }
 
@@ -44,8 +44,8 @@ impl Front {
         self.probe_at.get_or_insert(now);
     }
 
-    /// Requests the status of each shard whose leader is unknown, or of all shards while a migration is
-    /// pending.
+    /// Requests the status of each shard whose leader is unknown. While a migration is pending, requests the
+    /// status of all shards.
     pub(super) fn probe(&mut self, now: Time, out: &mut Outbox<AgentBytes>) {
         let grows = self.divided < self.shard_count();
         self.probe_at = None;
@@ -100,7 +100,8 @@ impl Front {
             (false, true) => {
                 view.leader = Some(member);
                 view.generation += 1;
-                // Resend pending requests now instead of waiting for the clients to retry.
+                // Resend the pending requests to the new leader now, instead of waiting for the clients to
+                // retry.
                 let is_recent = |since: Time| now.since(since) < ABANDON_TIMEOUT;
                 for call in self.calls.iter_mut().filter(|call| call.shard == shard && is_recent(call.since))
                 {

@@ -3,8 +3,8 @@
 //!
 //! The consumer is ephemeral: it lives in one NATS server's memory and uses no acknowledgements. After a gap,
 //! a timeout or a reconnect, the member creates a new consumer. Each consumer starts at the last message that
-//! the member has already applied, so that the member can compare it with its own copy. If the two differ,
-//! either the stream was replaced, or it lost its tail and grew again.
+//! the member has already applied, so that the member can compare that message with its own copy. If the two
+//! differ, either the stream was replaced, or it lost its tail and grew again.
 
 use std::cmp::Ordering;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::{JetStream, Phase, Problem};
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     stage: Stage,
-    /// When the current stage times out unless there is progress.
+    /// The time at which the current stage times out unless there is progress.
     until: Time,
     /// The number of failed attempts since the member was last up to date.
     failures: u32,
@@ -54,8 +54,8 @@ struct Consumer {
     delivered: u64,
     /// Whether the last applied message still has to be compared with the stream's copy.
     must_compare: bool,
-    /// The last sequence number in the stream info. `is_current` is set once the message with that number is
-    /// applied.
+    /// The stream's last sequence number, according to the stream info. `is_current` is set once the message
+    /// with that number is applied.
     end: Index,
     is_current: bool,
     /// The reply subject of an unanswered flow control request.
@@ -142,8 +142,8 @@ impl JetStream {
         }
     }
 
-    /// Sends an API request. The timeout is normally short, because a dead server never responds. The last
-    /// attempt on each server gets a longer timeout, in case the server is only slow.
+    /// Sends an API request. The timeout is normally short, so that a dead server is noticed quickly. The
+    /// last attempt on each server gets a longer timeout, in case the server is only slow.
     fn request(&mut self, request: &api::Request) -> u64 {
         let is_last = self.reading.failures % ATTEMPTS_PER_SERVER == ATTEMPTS_PER_SERVER - 1;
         self.reading.until = self.clock + if is_last { 4 * REQUEST_TIMEOUT } else { REQUEST_TIMEOUT };
@@ -270,7 +270,8 @@ impl JetStream {
                 "a later version of ovid wrote message {sequence} of the stream: upgrade this server"
             ));
         }
-        // A message from another program uses up its sequence number, but its payload is discarded.
+        // A message that no member published still occupies its sequence number, but its payload is
+        // discarded.
         let is_own = payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
         let payload: &[u8] = if is_own { payload } else { &[] };
         match sequence.cmp(&self.state.position) {

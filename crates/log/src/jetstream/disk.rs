@@ -2,8 +2,8 @@
 //! pairs called rows.
 //!
 //! Each message is stored as a log entry, whose index is the message's sequence number. The entry's record is
-//! the digest of all earlier messages, followed by the message. The digest ensures that an entry is only
-//! applied after the same earlier messages, even if it is copied to another member. Damaged entries are
+//! the digest of all earlier messages, followed by the message. The digest ensures that an entry is
+//! applied only on top of its original history, even if it is copied to another member. Damaged entries are
 //! truncated and read from the stream again.
 
 use std::collections::VecDeque;
@@ -18,8 +18,8 @@ use crate::replicated::{JETSTREAM_STATE, LogOutput};
 
 #[derive(Debug, Default)]
 pub(super) struct Disk {
-    /// The first entry on disk. `stored` is the last durable entry, and `kept` is the last entry in the
-    /// snapshot.
+    /// The index of the first entry on disk. `stored` is the last durable entry, and `kept` is the last entry
+    /// that the snapshot covers.
     pub(super) first: Index,
     pub(super) stored: Index,
     pub(super) kept: Index,
@@ -30,7 +30,8 @@ pub(super) struct Disk {
     /// The entries that are not yet durable, with their sizes. `append_bytes` is their total size.
     appends: VecDeque<(Lsn, Index, usize)>,
     append_bytes: usize,
-    /// The bytes applied since rows were last requested. `rows_at` is when they are requested next.
+    /// The bytes applied since the service was last asked for its rows. `rows_at` is the time of the next
+    /// request.
     rows_bytes: usize,
     rows_at: Option<Time>,
     /// Whether a request for rows is outstanding. A service that keeps no rows never responds, so it is asked
@@ -74,8 +75,8 @@ impl JetStream {
     pub(super) fn recover(&mut self, recovered: &Recovered) -> Result<(), String> {
         let Recovered { applied, first, last, damaged, .. } = recovered;
         let is_marked = recovered.state.as_deref() == Some(JETSTREAM_STATE);
-        // Only Raft entries have non-zero terms, so the terms identify a Raft log even if its hard state
-        // (term and vote) is lost.
+        // The terms identify a Raft log even if its hard state (term and vote) is lost, because only Raft
+        // entries have non-zero terms.
         if !is_marked && (recovered.state.is_some() || recovered.terms.iter().any(|(_, term)| term.0 > 0)) {
             return Err("its folder has a log of the built-in Raft, which cannot move to JetStream: remove \"jetstream\", \
                  or move the folder away to start without its records"
@@ -232,8 +233,8 @@ impl JetStream {
     }
 }
 
-/// Returns the records in `entries`, which follow the snapshot of a stopped member. All of them are
-/// committed.
+/// Returns the records in `entries`, the entries that a stopped member has on disk after its snapshot. All of
+/// these records are committed.
 pub(crate) fn later_records(applied: &Applied, entries: &[Entry]) -> Result<Vec<Bytes>, WireError> {
     let (mut state, mut records) = (state_of(applied)?, Vec::new());
     for entry in entries {

@@ -1,9 +1,10 @@
-//! Leader election among the members, and changes requested by operators.
+//! Leader election among the members. Also handles the changes that operators request.
 //!
 //! The log itself needs no leader, but services have tasks that only one member should run. A member claims
 //! leadership of a term by publishing to the stream, and the first claim for each term wins. The leader sends
-//! its heartbeats through core NATS, which does not store them. So a leader is replaced when it loses contact
-//! with the NATS servers, but not when members only lose contact with each other.
+//! its heartbeats through core NATS, which does not store them. Because heartbeats go through the NATS
+//! servers, a leader is replaced when it loses contact with those servers, but not when members only lose
+//! contact with each other.
 
 use std::time::Duration;
 
@@ -17,10 +18,10 @@ use crate::replicated::{Change, ChangeError, LogOutput, MemberId};
 
 #[derive(Debug, Default)]
 pub(super) struct Leadership {
-    /// The term for which the service was told that it is the leader.
+    /// The term in which this member is the leader, as last reported to the service.
     reported: Option<Term>,
-    /// The election timer, as a term and a time. At that time, this member claims leadership of the term
-    /// after that one.
+    /// The election timer: the current term and the expiry time. When it expires, this member claims
+    /// leadership of the next term.
     claim: Option<(Term, Time)>,
     change: Option<PendingChange>,
 }
@@ -99,7 +100,8 @@ impl JetStream {
 
     pub(super) fn request_change(&mut self, token: u64, change: Change) {
         let leader = match change {
-            // Members do not vote, so this only changes the list shown in the status.
+            // Members of a JetStream log do not vote, so this only changes the member list shown in the
+            // status.
             Change::SetVoters(members) => {
                 self.announce_members(members);
                 return self.out.push(LogOutput::Changed { token, result: Ok(()) });

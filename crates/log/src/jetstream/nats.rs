@@ -13,5 +13,5 @@ pub(super) use self::monitors::Monitors;
 pub use self::monitors::can_sync;
 pub(super) use self::protocol::NatsMessage;
 
-/// Servers and streams with a lower message size limit are rejected.
+/// The lowest acceptable message size limit. Servers and streams with a lower limit are rejected.
 const PAYLOAD_BYTES_MIN: usize = 1024;

@@ -1,7 +1,7 @@
 //! Direct communication between members.
 //!
 //! - Each member reports its log ID and its position, which is the last message that it has applied. This
-//!   keeps a member with an empty disk from mistaking a lost stream for a new one.
+//!   lets a member with an empty disk tell a lost stream from one that never existed.
 //! - If the stream has dropped messages that a member needs, the member fetches them from a peer: as entries,
 //!   or as a snapshot if the peer has compacted them. The member requests the next chunk only when the
 //!   previous one is on disk.
@@ -101,7 +101,8 @@ struct Fetching {
     upto: Index,
     /// The number of the next snapshot chunk.
     part: u64,
-    /// The deadline of the request, or `None` while the next request waits for the disk.
+    /// The deadline of the outstanding request, or `None` while the member waits for its disk before it sends
+    /// the next request.
     until: Option<Time>,
 }
 
@@ -198,8 +199,8 @@ impl JetStream {
         }
     }
 
-    /// Returns the positions of the peers that share this member's log, or of all peers with a log if this
-    /// member has none.
+    /// Returns the positions of the peers that share this member's log. If this member has no log yet,
+    /// includes every peer that has one.
     fn positions(&self) -> impl Iterator<Item = (MemberId, Index)> {
         self.peers.up.iter().filter_map(|(id, reported)| {
             let (log, position) = (*reported)?;
@@ -212,9 +213,9 @@ impl JetStream {
         self.positions().map(|(_, position)| position).fold(self.state.position, Index::max)
     }
 
-    /// Checks whether this member may join the log in the stream, or bootstrap one if the stream has none. As
-    /// with the built-in Raft, bootstrapping requires all members to report that they have no log. After
-    /// `BOOTSTRAP_WAIT`, a majority is enough.
+    /// Checks whether this member may join the log that the stream contains, or bootstrap a log if the stream
+    /// contains none. As with the built-in Raft, bootstrapping requires all members to report that they have
+    /// no log. After `BOOTSTRAP_WAIT`, a majority is enough.
     pub(super) fn check_log_with_peers(&self) -> Result<(), Problem> {
         let logs = || self.peers.up.values().flatten().map(|(log, _)| *log);
         let same = logs().filter(|log| *log == self.state.log).count();

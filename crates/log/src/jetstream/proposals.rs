@@ -13,14 +13,14 @@ use super::state::{self, Body, HEADER_BYTES_MAX, MESSAGE_BYTES_MAX, Publication}
 use crate::raft::RECORD_BYTES_MAX;
 use crate::replicated::LogOutput;
 
-/// The pending proposals. A session (one run of the member) publishes its records as a single byte stream,
-/// and all offsets refer to that byte stream.
+/// The pending proposals. A session (one run of the member) concatenates its records into one byte sequence,
+/// which it publishes in pieces. All offsets refer to that sequence.
 #[derive(Debug, Default)]
 pub(super) struct Proposals {
     has_session: bool,
     /// The log ID and the previous session ID in the outstanding `Body::Open` request.
     opening: Option<(u64, u64)>,
-    /// The offset up to which the session's bytes are applied. `bytes` holds the remainder.
+    /// The offset up to which the session's bytes are applied. `bytes` holds everything after it.
     applied: u64,
     bytes: BytesMut,
     /// The end offsets of the messages in flight.
@@ -52,7 +52,7 @@ impl Proposals {
             state::put_padding(&mut self.bytes);
         }
         if self.barriers.len() == PENDING_MAX {
-            // Barriers cannot be refused, so drop the oldest one, which is the most likely to be abandoned.
+            // Barriers cannot be refused, so drop the oldest one, whose requester has most likely given up.
             self.barriers.pop_front();
         }
         self.barriers.push_back((self.end(), token));
@@ -64,7 +64,7 @@ impl Proposals {
         (self.opening, self.resend_at) = (None, None);
     }
 
-    /// Schedules an earlier retransmission, because the servers have rejected a message.
+    /// Brings the next retransmission forward. Called when the servers have rejected a message.
     pub(super) fn resend_soon(&mut self, clock: Time) {
         self.resend_at = self.resend_at.map(|at| at.min(clock + RESEND_TIMEOUT / 4));
     }
@@ -194,8 +194,8 @@ impl JetStream {
     }
 }
 
-/// The maximum number of messages in flight. It is small, so that under load more records wait and go into
-/// each message. That matters because the servers fsync every message.
+/// The maximum number of messages in flight. It is small, so that under load more records accumulate and are
+/// batched into each message. That matters because the servers fsync every message.
 const IN_FLIGHT_MAX: usize = 4;
 const PENDING_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum number of pending records, and also of pending barriers.

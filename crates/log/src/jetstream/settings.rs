@@ -22,13 +22,14 @@ pub struct Settings {
     pub service: String,
     /// The number of stream replicas. An existing stream with fewer replicas is rejected.
     pub replicas: u64,
-    /// The size at which a newly created stream discards its oldest messages. `None` keeps all messages.
+    /// The size above which the stream discards its oldest messages. Applied only when the stream is created.
+    /// `None` keeps all messages.
     pub max_bytes: Option<u64>,
     pub login: Login,
     /// Whether to reject servers that are known to acknowledge before they fsync.
     pub needs_sync: bool,
-    /// The servers' monitoring URLs, such as `http://10.0.0.1:8222`. They are the only way to check that a
-    /// server syncs.
+    /// The servers' monitoring URLs, such as `http://10.0.0.1:8222`. Without them, a member cannot check that
+    /// the servers fsync.
     pub monitors: Vec<String>,
     /// Like [`Options::compact_bytes`], for the copy of the stream on the member's disk.
     pub compact_bytes: u64,
@@ -69,7 +70,7 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
     pub address: SocketAddr,
-    /// Whether the TLS handshake comes first, before the server's `INFO`.
+    /// Whether to use TLS. The TLS handshake must come first, before the server's `INFO`.
     pub tls: bool,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! A member opens a new session each time it starts. The session's records form a byte stream, in which each
 //! record has a length prefix. Like a TCP segment, a message carries a range of that byte stream together
-//! with its offset. Only bytes that directly follow the ones accepted so far are accepted. So duplicate and
+//! with its offset. Bytes are accepted only if they continue the byte stream without a gap. So duplicate and
 //! late messages are harmless, and a record may span several messages. JetStream's own deduplication is not
-//! used, because its window expires and it does not preserve order when a message is lost.
+//! used, because it covers only a limited time window and does not preserve order when a message is lost.
 
 use std::collections::BTreeMap;
 
@@ -27,9 +27,9 @@ pub(super) struct Publication {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
-    /// Opens a session, provided that `replaces` is the member's current session (0 if it has none). This
-    /// condition keeps a late message from an earlier run of the member from closing the current session. The
-    /// first `Open` in a stream starts the log.
+    /// Opens a session, provided that `replaces` is the ID of the member's current session (0 if it has
+    /// none). Without this condition, a late `Open` from an earlier run of the member could end the current
+    /// session. The first `Open` in a stream starts the log.
     Open {
         member: String,
         service: String,
@@ -86,7 +86,7 @@ encoded! { struct State { log as Fixed, service, position, checksum, digest, rec
 encoded! { struct Session { id as Fixed, offset, unfinished } }
 
 impl State {
-    /// Applies the next message, and passes the records that it completes to `commit`.
+    /// Applies the next message. Calls `commit` for each record whose last byte is in this message.
     pub(super) fn apply(&mut self, message: &Bytes, mut commit: impl FnMut(Index, Bytes)) {
         self.position.0 += 1;
         self.checksum = crc32fast::hash(message);
@@ -177,8 +177,8 @@ pub(super) fn decode<T: Encoded>(bytes: &Bytes) -> Result<T, WireError> {
     reader.read_all()
 }
 
-/// Whether `bytes` has a newer format version. Such a message must not be skipped like other undecodable
-/// ones, because that would lose its records.
+/// Whether `bytes` has a newer format version. Other undecodable messages are skipped, but skipping such a
+/// message would lose its records.
 pub(super) fn is_newer(bytes: &[u8]) -> bool {
     bytes.strip_prefix(&MAGIC).and_then(<[u8]>::first).is_some_and(|form| *form > FORMAT_VERSION)
 }
@@ -186,7 +186,8 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
 const MAGIC: [u8; 5] = *b"\0ovid";
 const FORMAT_VERSION: u8 = 1;
 const LENGTH_BYTES: usize = 4;
-/// An upper bound on the number of bytes that a message adds to its payload.
+/// An upper bound on the size of a message's header, which is everything but the session bytes that it
+/// carries.
 pub(super) const HEADER_BYTES_MAX: usize = 64;
 pub(super) const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 

@@ -1,4 +1,4 @@
-//! Tests of the JetStream log in simulation. `tests/server/jetstream.rs` tests it against a real server.
+//! Tests the JetStream log in simulation. `tests/server/jetstream.rs` tests it against a real NATS server.
 
 mod cluster;
 mod server;

@@ -7,7 +7,7 @@ use super::rows::{Meta, SPANS};
 use super::{Phase, Raft, Readers};
 use crate::replicated::LogOutput;
 
-/// The maximum number of bytes to fetch at a time for applying.
+/// The maximum total size of the entries that are fetched at once to be applied.
 const APPLY_BATCH_BYTES: usize = 1024 * 1024;
 
 impl Raft {
@@ -76,8 +76,8 @@ impl Raft {
         }
     }
 
-    /// Requests a new client session if this member's session, which deduplicates its proposals, has been
-    /// evicted.
+    /// Requests a new client session if this member's session has been evicted. The session is needed to
+    /// deduplicate the member's proposals.
     fn ensure_session(&mut self) {
         if let Some(session) = self.proposals.session()
             && self.applying.sessions.next(session).is_none()

@@ -1,5 +1,5 @@
-//! A member's outputs. Messages are batched until the end of the event loop iteration, and held back until
-//! the state they depend on is durable. Requests are retried until they are answered.
+//! Sends a member's messages and writes. Messages are batched until the end of the event loop iteration, and
+//! held back until the state they depend on is durable. Requests are retried until they are answered.
 
 use ovid_agent::{Lsn, Write};
 

@@ -6,16 +6,17 @@
 //! **Rule.** Each disk gets a random ID when it is first used. Members exchange their disk IDs and log IDs in
 //! a handshake (the [`Founding`] message, which the code calls a greeting). A log is bootstrapped once all
 //! its initial voters are online and none of them knows of an existing log. After [`BOOTSTRAP_TIMEOUT`], a
-//! majority is enough. The online voter whose name sorts first chooses the log ID and records the founders:
-//! the participating members and their disk IDs. A member that later appears with a different disk has lost
-//! its data, and does not participate until it is repaired (see [`repair`](super::repair)). Members with
-//! different log IDs ignore each other and log a warning.
+//! majority is enough. Of the online voters, the one whose name sorts first chooses the log ID and records
+//! the founders: the participating members and their disk IDs. A member that later appears with a different
+//! disk has lost its data, and does not participate until it is repaired (see [`repair`](super::repair)).
+//! Members with different log IDs ignore each other and log a warning.
 //!
 //! **Guarantee.** No record is lost as long as fewer than half of the voters have lost their disks. A voter
 //! that has never been online counts as having lost its disk. If more disks are lost, a second log may be
 //! bootstrapped, and its members reject the members of the old log.
 //!
-//! A log whose voters follow a configuration file (a [goal](super::goal)) uses a stricter bootstrap rule.
+//! The bootstrap rule is stricter if a configuration file determines the log's voters (see
+//! [goal](super::goal)).
 //!
 //! Logs created by version 0.1 have no ID. The leader assigns one through a log entry as soon as all members
 //! support log IDs.
@@ -56,8 +57,8 @@ pub(super) struct LogIdentity {
     greeted: BTreeMap<MemberId, Founding>,
     /// The peers that belong to a different log.
     foreign_members: BTreeSet<MemberId>,
-    /// When this member started waiting for bootstrap. While it waits, `greet_at` is the time of the next
-    /// round of handshakes and `greetings` counts the rounds.
+    /// The time at which this member started waiting for bootstrap. While it waits, `greet_at` is the time of
+    /// the next round of handshakes and `greetings` counts the rounds.
     since: Time,
     greet_at: Option<Time>,
     greetings: u64,
@@ -120,10 +121,10 @@ impl Raft {
         }
     }
 
-    /// Whether to withhold the handshake from `member`. This applies when this member has lost its persistent
-    /// state, including the list of founders. A peer that is still waiting for bootstrap would wrongly
-    /// conclude from the empty list that it is not a founder, so that peer must first get the handshake of
-    /// another member.
+    /// Whether to withhold the handshake from `member`. If this member has lost its persistent state, its
+    /// handshake has an empty list of founders. A peer that is still waiting for bootstrap would wrongly
+    /// conclude from that list that it is not a founder. Such a peer must first get the handshake of another
+    /// member.
     fn hides_log_from(&self, member: MemberId) -> bool {
         let own = &self.identity.own;
         let has_forgotten = own.begun && own.founders.is_empty() && self.repair.is_some();
@@ -177,7 +178,7 @@ impl Raft {
         missing
     }
 
-    /// Bootstraps the log if this member is the designated founder and enough other members are online.
+    /// Bootstraps the log if that is this member's task and enough other members are online.
     fn bootstrap_if_ready(&mut self) {
         // Founders are identified by their disk IDs, so this member's disk ID must be durable first. This
         // function is called again once that write completes.
@@ -199,8 +200,8 @@ impl Raft {
         voters.sort_by(|one, other| one.1.cmp(&other.1));
         let Some(position) = voters.iter().position(|(id, _)| *id == self.id) else { return };
         let is_first = voters[..position].iter().all(|(id, _)| missing.contains(id));
-        // Timeouts are staggered by rank, so that two members that cannot reach each other do not both
-        // bootstrap a log.
+        // Each voter's timeout depends on its position in name order, so that two members that cannot reach
+        // each other do not both bootstrap a log.
         let places = u32::try_from(position).unwrap_or(u32::MAX);
         let has_waited = self.now.since(self.identity.since)
             >= BOOTSTRAP_TIMEOUT.saturating_add(BOOTSTRAP_STAGGER.saturating_mul(places));
@@ -247,7 +248,8 @@ impl Raft {
         self.identity.greeted.insert(from, theirs.clone());
         match (self.identity.own.begun, theirs.begun) {
             (false, false) => self.bootstrap_if_ready(),
-            // With a goal, this member joins only when `Message::Joining` gives it the membership.
+            // If the configuration determines the voters, this member joins only when `Message::Joining`
+            // tells it the membership.
             (false, true) if self.goal.is_some() => {}
             (false, true) => self.join_log(theirs),
             (true, false) => self.greet(from),
@@ -258,8 +260,8 @@ impl Raft {
         }
     }
 
-    /// Joins a log that other members have bootstrapped. If this disk is among the founders, it has lost
-    /// nothing. Otherwise it may have lost data and needs repair.
+    /// Joins a log that other members have bootstrapped. If this member is listed as a founder with its
+    /// current disk ID, it has lost nothing. Otherwise it may have lost data and needs repair.
     pub(super) fn join_log(&mut self, theirs: &Founding) {
         let was_there = theirs.has_founder(self.id, self.identity.own.disk);
         self.identity.own.log = theirs.log;
@@ -299,7 +301,7 @@ impl Raft {
             is_unused && theirs.has_founder(self.id, own.disk) && (has_other_disk || theirs.log < own.log);
         let has_nothing = self.repair.is_some() && self.log.last() == Index(0);
         if was_replaced || has_nothing {
-            // The old log does not depend on this member, so it is safe to switch to the peer's log.
+            // This member's current log does not depend on it, so it can safely switch to the peer's log.
             self.identity.own.log = theirs.log;
             self.identity.own.founders.clone_from(&theirs.founders);
             return self.persist();
@@ -316,8 +318,8 @@ impl Raft {
         }
     }
 
-    /// Turns this member's data into a new log whose only member it is. The other members have to be added
-    /// again.
+    /// Starts a new log from this member's data, with this member as the only voter. The other members have
+    /// to be added again.
     pub(super) fn continue_alone(&mut self, name: &str) -> Result<(), String> {
         if MemberId::of(name) != self.id {
             return Err(format!("this command must be run on {name} itself"));
@@ -358,7 +360,8 @@ impl Raft {
         {
             return;
         }
-        // A member that lost its hard state may become leader before it has relearnt the log ID.
+        // This leader may lack the log ID only because it lost its hard state and has not relearnt the ID
+        // yet. So use a peer's log ID if there is one.
         let known = self.identity.greeted.values().map(|founding| founding.log).find(|log| *log != 0);
         if let Some(log) = known {
             return self.adopt_log_id(log);
@@ -385,7 +388,8 @@ impl Raft {
         }
     }
 
-    /// Adopts the leader's log ID after a snapshot, which may have replaced the entry that assigned the ID.
+    /// Adopts the leader's log ID after installing a snapshot, because the entry that assigned the ID may
+    /// have been compacted into that snapshot.
     pub(super) fn adopt_log_id_of(&mut self, leader: MemberId) {
         let log = self.identity.greeted.get(&leader).map_or(0, |founding| founding.log);
         if log != 0 {

@@ -14,8 +14,8 @@ use super::message::Message;
 use super::progress::Progress;
 use crate::replicated::{Change as RequestedChange, ChangeError, LogOutput, MemberId};
 
-/// The maximum size of an encoded membership. The persistent state has a size limit, and it holds several
-/// memberships during a change.
+/// The maximum size of an encoded membership. It is small because the persistent state has a size limit and
+/// holds several memberships during a change.
 const MEMBERS_BYTES_MAX: usize = 480;
 /// Catch-up is aborted after this many election timeouts without progress.
 const CATCH_UP_TIMEOUTS_MAX: u32 = 20;
@@ -67,8 +67,8 @@ struct CatchUp {
     reached_at: Time,
 }
 
-/// The changes that were requested at this member, and the replies that it sends as a current or former
-/// leader.
+/// Both sides of change requests: those that were made at this member, and the replies that this member sends
+/// as a current or former leader.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     /// The unanswered requests by ID, each with the caller's token.
@@ -98,8 +98,8 @@ impl Raft {
             return self.out.push(LogOutput::Changed { token, result: Err(ChangeError::NoLeader) });
         };
         self.changes.ids += 1;
-        // The leader caches replies by requester and ID. The random part keeps a restarted member from
-        // receiving the cached reply to an old request.
+        // The leader caches replies by requester and ID. Include a random part in the ID, so that a restarted
+        // member does not receive the cached reply to an old request.
         let id = self.changes.ids.wrapping_add(self.rng.number() << 16);
         self.changes.pending.insert(id, (token, change.clone()));
         if leader == self.id {
@@ -125,8 +125,8 @@ impl Raft {
         }
     }
 
-    /// Ends the pending changes when this member learns of a new leader. A transfer to that leader has
-    /// succeeded. The outcome of any other change is unknown.
+    /// Ends the pending changes when this member learns of a new leader. A change that transferred leadership
+    /// to that leader has succeeded. The outcome of any other change is unknown.
     pub(super) fn resolve_changes(&mut self, leader: MemberId) {
         if let Some((requester, to)) = self.changes.transferred.take() {
             let result = if to == leader { Ok(()) } else { Err(ChangeError::NoLeader) };
@@ -325,7 +325,8 @@ impl Raft {
         let (now, election) = (self.now, self.options.election);
         let catch_up_progress =
             |id: &MemberId| leadership.progress.get(id).map_or(0, Progress::catch_up_progress);
-        // Exclude existing voters, whose progress could mask a new voter that has stalled.
+        // Exclude members that were already voters, because their progress could hide that a new voter has
+        // stalled.
         let new_voters = state.new_voters.iter().filter(|id| !state.before.is_voter(**id));
         let reached: u64 = new_voters.map(catch_up_progress).sum();
         if reached > state.reached {

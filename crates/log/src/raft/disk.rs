@@ -22,8 +22,7 @@ pub(super) enum Deferred {
     Campaign(Term),
     /// Note that the snapshot on disk now covers the log up to this index.
     RowsStored(Index),
-    /// Send the handshake to all peers, now that the random ID of this member's disk, which the handshake
-    /// carries, is durable.
+    /// Send the handshake to all peers, now that the disk ID that it carries is durable.
     Greet,
     /// Start the first election of a log that this member has just bootstrapped.
     Elect,
@@ -39,7 +38,7 @@ pub(super) struct Disk {
     /// The entries that are being written, grouped into runs in which both the indexes and the LSNs are
     /// consecutive. Each run is described by its last LSN, its last index and its length.
     appends: VecDeque<Appends>,
-    /// The last entry of the current log that is durable. Truncation lowers it.
+    /// The index of the last durable entry of the current log. Truncation lowers it.
     stored_index: Index,
     deferred: VecDeque<(Lsn, Deferred)>,
 }
@@ -159,7 +158,7 @@ impl Disk {
 pub(super) struct HardState {
     pub(super) term: Term,
     pub(super) voted_for: Option<MemberId>,
-    /// Whether this member's log was damaged and is being recovered from the leader.
+    /// Whether this member's log was damaged and is being repaired by the leader.
     pub(super) repairing: bool,
     /// The known cluster memberships, oldest first, each with the index of the entry that set it.
     pub(super) members: Vec<(Index, Membership)>,

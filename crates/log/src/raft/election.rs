@@ -33,8 +33,8 @@ impl Raft {
     /// Starts a pre-vote, because the leader has gone silent or the last election had no winner.
     pub(super) fn election_timeout(&mut self) {
         self.set_election_timer();
-        // Do not start an election while the last vote is still being written, because the new vote would
-        // only queue behind it.
+        // Do not start an election while this member's previous vote is still being written to disk, because
+        // the write of the new vote would only queue behind it.
         if self.leads() || !self.may_campaign() || self.is_writing_vote() {
             return;
         }
@@ -47,7 +47,7 @@ impl Raft {
     }
 
     /// Whether this member may start an election. A removed member may do so until its removal is committed,
-    /// because it may be the only one that has that entry (thesis, section 4.2.2).
+    /// because it may be the only member that has the entry with the removal (thesis, section 4.2.2).
     fn may_campaign(&self) -> bool {
         let has_vote = || self.members.history().iter().any(|(_, members)| members.is_voter(self.id));
         self.phase == Phase::Running && !self.identity.is_waiting() && self.repair.is_none() && has_vote()
@@ -113,8 +113,9 @@ impl Raft {
         }
     }
 
-    /// Starts a new term and votes for this member. Vote requests wait until that vote is on disk: after a
-    /// crash, a server that forgot it could be a candidate twice in one term, with two different logs.
+    /// Starts a new term and votes for this member. The vote requests are sent only once that vote is on
+    /// disk. Otherwise a crash could erase the vote, and the server could be a candidate twice in one term,
+    /// with two different logs.
     pub(super) fn campaign(&mut self, transfer: bool) {
         self.set_term(self.term.next());
         self.voted_for = Some(self.id);
@@ -208,9 +209,9 @@ impl Raft {
         }
     }
 
-    /// Shortens the election timeout when the link to the leader goes down. Without lease reads there is no
-    /// need to wait: if the leader is alive, the other members reject the pre-vote. With leases, the leader's
-    /// lease has to expire first.
+    /// Shortens the election timeout when the link to the leader goes down. Without lease reads, an early
+    /// pre-vote is harmless: if the leader is alive, the other members reject it. With lease reads, this
+    /// member must wait until the leader's lease has expired.
     pub(super) fn on_leader_link_down(&mut self) {
         let election = self.options.election;
         let begin = match self.options.reads {

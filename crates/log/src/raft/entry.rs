@@ -9,7 +9,8 @@ use super::membership::Membership;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Payload {
-    /// A no-op. Each leader appends one first, to commit the entries of earlier terms (Raft, section 8).
+    /// A no-op. Each leader appends one at the start of its term, to commit the entries of earlier terms
+    /// (Raft, section 8).
     NoOp,
     /// A record proposed by a service.
     Record {

@@ -10,7 +10,7 @@ use super::message::{Append, Message, Rejection};
 use crate::replicated::MemberId;
 
 impl Raft {
-    /// Does the common handling of any message from a leader. Returns whether the sender leads the current
+    /// Handles what all messages from a leader have in common. Returns whether the sender leads the current
     /// term.
     pub(super) fn accept_leader(&mut self, from: MemberId, term: Term) -> bool {
         self.observe_term(term);
@@ -157,7 +157,7 @@ impl Raft {
         }
     }
 
-    /// Defers the acknowledgement of an installed snapshot until it is durable.
+    /// Defers the acknowledgement of an installed snapshot until the snapshot is durable.
     pub(super) fn defer_installed(&mut self, index: Index, to: MemberId, message: Message) {
         let lsn = self.disk.last();
         self.disk.defer(lsn, Deferred::Installed(index, to, message));

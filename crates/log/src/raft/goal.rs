@@ -6,14 +6,14 @@
 //!
 //! **Rules.**
 //! - The log is bootstrapped only when every possible member has reported that it knows of no log. The
-//!   possible members are the voters and the standbys, which hold no data but may become voters later. The
-//!   possible member that was added first bootstraps the log, whether or not it is a voter. The others learn
-//!   the initial voters from a member that already knows them ([`Message::Joining`]).
-//! - Only the leader changes the voters. It uses joint consensus, and waits until all voters in its goal have
-//!   the log.
-//! - A member that should not be a voter and hears from no leader asks whether it is still needed. The leader
-//!   replies with a committed index at which that member is not in the membership. If the member has no newer
-//!   entries, it has not been added back since, so it discards its data.
+//!   possible members are the voters and the standbys. A standby holds no data, but may become a voter later.
+//! - The possible member that was added first bootstraps the log, whether or not it is a voter. The others
+//!   learn the initial voters from a member that already knows them ([`Message::Joining`]).
+//! - Only the leader changes the voters. It uses joint consensus, and first waits until all voters in its
+//!   goal have caught up.
+//! - If a member's goal excludes it from the voters and it hears from no leader, it asks whether it is still
+//!   needed. If it is not, the leader replies with a committed index at which the membership excludes that
+//!   member. A member without newer entries has not been added back since then, so it discards its data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,8 +40,8 @@ pub(super) struct GoalState {
 impl GoalState {
     pub(super) fn of(goal: &Goal) -> Self {
         let all = goal.voters.iter().chain(&goal.standbys);
-        // The founder is the member that bootstraps the log. Names differ only in a number, which is higher
-        // for members that were added later, so this picks the oldest member.
+        // The founder, which bootstraps the log, is the oldest member. Names differ only in a number, which
+        // is higher for members that were added later, so the oldest member has the lowest number.
         let founder = all.clone().min_by_key(|name| (name.len(), *name)).map(|name| MemberId::of(name));
         let (voters, possible) = (Membership::of_voters(&goal.voters), Membership::of_voters(all));
         Self { voters, possible, founder, attempt_at: Time::ZERO }
@@ -69,9 +69,9 @@ impl Raft {
         }
     }
 
-    /// Joins the log with `members`, which is the initial membership or a committed one. The latter is safe
-    /// too: a majority of a committed membership has entries, so it will not elect a member with an empty
-    /// log.
+    /// Joins the log with the membership `members`, which is either the initial membership or a committed
+    /// one. A committed one is safe too: a majority of its voters have entries, so a member with an empty log
+    /// cannot be elected.
     pub(super) fn on_joining(&mut self, founding: &Founding, members: Membership) {
         if self.identity.is_waiting() {
             self.members = Memberships::new(Index(0), members);
@@ -95,8 +95,8 @@ impl Raft {
     }
 
     /// Returns the voters that must catch up before a change. Normally those are only the new voters. With a
-    /// goal, all voters must catch up, because no operator supervises the change, and a voter under repair
-    /// must not become necessary for a quorum.
+    /// goal, all voters must catch up. No operator supervises such a change, so the leader itself must ensure
+    /// that no quorum comes to depend on a voter under repair.
     pub(super) fn voters_to_await(&self, after: &Membership, new: BTreeSet<MemberId>) -> BTreeSet<MemberId> {
         if self.goal.is_none() {
             return new;

@@ -11,7 +11,7 @@ use super::progress::Progress;
 use super::reads::UnconfirmedRead;
 use crate::replicated::MemberId;
 
-/// The state of one term as leader.
+/// The state that a leader keeps for one term.
 #[derive(Debug)]
 pub(super) struct Leadership {
     /// The index of the no-op that starts this term.
@@ -21,7 +21,7 @@ pub(super) struct Leadership {
     pub(super) progress: BTreeMap<MemberId, Progress>,
     /// The current heartbeat round. Rounds are numbered from 1.
     pub(super) round: u64,
-    /// The start time of each heartbeat round, from the last round that a quorum has answered onwards.
+    /// The start times of the last heartbeat round that a quorum has answered and of all later rounds.
     pub(super) rounds: VecDeque<(u64, Time)>,
     pub(super) unconfirmed_reads: Vec<UnconfirmedRead>,
     /// The next expected record number of each session that has proposed in this term.

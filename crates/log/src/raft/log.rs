@@ -8,10 +8,10 @@ use ovid_agent::{Entry, Index, Term};
 /// The log. Entry 0 is a sentinel with term 0.
 #[derive(Clone, Debug)]
 pub(super) struct Log {
-    /// The index just before the first readable entry. Only its term is known.
+    /// The index just before the first readable entry. Of the entry at this index, only the term is known.
     base: Index,
-    /// Each run of entries with the same term, as its first index and the term, in ascending order. The first
-    /// run starts at `base`.
+    /// The runs of entries with the same term, in ascending order. Each is stored as its first index and its
+    /// term. The first run starts at `base`.
     runs: Vec<(Index, Term)>,
     last: Index,
     cache: VecDeque<Entry>,
@@ -66,7 +66,7 @@ impl Log {
         Index(self.last.0 + 1 - self.cache.len() as u64)
     }
 
-    /// Returns the first index of each known term.
+    /// Returns each known term with the index of its first entry.
     pub(super) fn runs(&self) -> &[(Index, Term)] {
         &self.runs
     }
@@ -85,7 +85,8 @@ impl Log {
         self.runs.iter().rev().find(|(from, _)| *from <= index).map_or(self.base, |(from, _)| *from)
     }
 
-    /// Returns the last index up to `index` whose term is at most `term`, or the base if there is none.
+    /// Returns the highest index that is at most `index` and whose entry's term is at most `term`, or the
+    /// base if there is none.
     pub(super) fn last_up_to_term(&self, index: Index, term: Term) -> Index {
         let mut upto = index.min(self.last);
         for (from, of) in self.runs.iter().rev() {
@@ -151,8 +152,8 @@ impl Log {
         self.cache.range(skip..)
     }
 
-    /// Returns the cached entries in `from..=upto`, limited to `bytes_max` bytes of records but at least one
-    /// entry. Returns `None` if `from` is not cached.
+    /// Returns the cached entries in `from..=upto`, up to a total record size of `bytes_max`. The first entry
+    /// is included even if it exceeds that limit. Returns `None` if `from` is not cached.
     pub(super) fn cached(&self, from: Index, upto: Index, bytes_max: usize) -> Option<Vec<Entry>> {
         let skip = usize::try_from(from.0.checked_sub(self.cache_first().0)?).ok()?;
         let mut bytes = 0;

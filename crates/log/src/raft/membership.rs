@@ -161,8 +161,8 @@ impl Memberships {
     }
 
     /// Drops the memberships at or after `from`, and returns whether any were dropped. If that would leave
-    /// none, the oldest is kept: a stale list of peers to contact is better than none, and a member that has
-    /// lost its committed entries does not participate until it is repaired.
+    /// none, the oldest is kept, because a stale list of peers to contact is better than none. This is safe,
+    /// because a member that has lost committed entries does not participate until it is repaired.
     pub(super) fn truncate(&mut self, from: Index) -> bool {
         let before = self.history.len();
         let oldest = self.history[0].clone();
@@ -174,7 +174,7 @@ impl Memberships {
         self.history.len() != before
     }
 
-    /// Drops the memberships that were superseded at or before the committed index `index`.
+    /// Drops the memberships that were superseded at or before `index`, which must be committed.
     pub(super) fn commit(&mut self, index: Index) {
         let keep = self.history.iter().rposition(|(from, _)| *from <= index).unwrap_or(0);
         self.history.drain(..keep);

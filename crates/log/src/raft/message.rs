@@ -8,8 +8,7 @@ use super::codec::{Encoded, Encoding, Fixed, Reader, encoded};
 use super::membership::Membership;
 use crate::replicated::{Change, ChangeError};
 
-/// A message between two members. It carries the sender's term, unless its meaning is independent of the
-/// term.
+/// A message between two members. A message carries the sender's term, unless the term is irrelevant to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// Asks whether the receiver would vote for the sender in `term`, without changing any term (thesis,
@@ -106,8 +105,8 @@ pub enum Message {
     TimeoutNow {
         term: Term,
     },
-    /// Reports that the sender's log is damaged, and asks how much it must recover before it participates
-    /// again.
+    /// Reports that the sender's log is damaged, and asks how much of the log the sender must recover before
+    /// it participates again.
     Repair {
         nonce: u64,
     },
@@ -121,8 +120,8 @@ pub enum Message {
     },
     /// The handshake, which identifies the sender's log.
     Founding(Founding),
-    /// A handshake that also carries the initial membership. It is sent to a member that is waiting to join a
-    /// log whose voters follow a configuration.
+    /// A handshake that also carries the initial membership. If a configuration determines the log's voters,
+    /// this is sent to a member that is waiting to join.
     Joining {
         founding: Founding,
         members: Membership,
@@ -198,8 +197,8 @@ pub struct Founding {
     pub begun: bool,
     /// The member's disk ID.
     pub disk: u64,
-    /// The members that bootstrapped the log. Each element is a hash of a member ID and a disk ID, to keep
-    /// the hard state small.
+    /// The members that bootstrapped the log. To keep the hard state small, each is stored as a hash of its
+    /// member ID and disk ID.
     pub founders: Vec<u32>,
 }
 
@@ -344,5 +343,5 @@ impl Encoding<String> for Single {
     }
 }
 
-/// Bytes reserved for the length of a record. Enough in most cases; the buffer grows otherwise.
+/// The number of bytes to reserve for a record's length prefix. If that is not enough, the buffer grows.
 const LENGTH_BYTES: usize = 5;

@@ -24,8 +24,8 @@ pub struct LaterRecords {
 /// Extracts the records from `entries`, which follow the snapshot. `member` is the member's name, and `state`
 /// is its encoded hard state (term, vote and membership).
 ///
-/// An entry is committed once a majority has it, so the records are known to be committed only if this member
-/// is the sole voter.
+/// An entry is committed once a majority has it, and one member's disk does not show what the others have. So
+/// the records are known to be committed only if this member is the sole voter.
 pub fn later_records(
     member: &str,
     state: Option<&Bytes>,

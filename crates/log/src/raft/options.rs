@@ -27,11 +27,11 @@ pub struct Options {
     pub pending_bytes_max: usize,
     /// The maximum number of this member's uncommitted proposals.
     pub pending_records_max: usize,
-    /// The compaction threshold. When the entries that are both in the log and covered by the snapshot add up
-    /// to this many bytes, the older half of them may be removed from the log.
+    /// The compaction threshold. Once the log holds this many bytes of entries that the snapshot already
+    /// covers, the older half of those entries may be removed.
     pub compact_bytes: u64,
-    /// The delay between applying a record and asking the service for the changes to its snapshot. The
-    /// service is asked earlier if 4 MiB of records have been applied.
+    /// How long after applying a record the member asks the service for the changes to its snapshot. The
+    /// member asks earlier if 4 MiB of records have been applied.
     pub keep_after: Duration,
     /// The maximum size of a snapshot chunk.
     pub part_bytes_max: usize,
@@ -75,7 +75,7 @@ impl Default for Options {
 /// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OptionsError {
-    /// Followers would start elections while the leader is alive.
+    /// The heartbeat interval is so long that followers would start elections while the leader is alive.
     #[error(
         "the heartbeat interval ({heartbeat:?}) must be at most half of the election timeout ({election:?})"
     )]

@@ -17,21 +17,21 @@ pub(super) struct Progress {
     pub(super) flow: Flow,
     /// The last index of each unacknowledged message.
     pub(super) inflight: VecDeque<Index>,
-    /// The match index, but ignoring reports that the member sent while its damaged log was under repair.
-    /// Only this index counts towards a quorum.
+    /// Like `matched`, but ignores the reports that the member sent while its log was under repair. Only this
+    /// index counts towards a quorum.
     pub(super) counted: Index,
-    /// When the member last replied. `round` is the last heartbeat round that it answered. Neither advances
-    /// while the member is under repair.
+    /// The time of the member's last reply. `round` is the last heartbeat round that it answered. Neither
+    /// advances while the member is under repair.
     pub(super) last_contact: Time,
     pub(super) round: u64,
     /// The last commit index that was sent to the member.
     pub(super) commit_sent: Index,
-    /// An unanswered heartbeat round, and the value of `next` when it was sent. Comparing the reply with that
-    /// value reveals whether an earlier message was lost. Later rounds do not overwrite this, because a reply
-    /// may take longer than the heartbeat interval.
+    /// An unanswered heartbeat round, and the value of `next` when that heartbeat was sent. Comparing the
+    /// reply with that value reveals whether an earlier message was lost. Later rounds do not overwrite the
+    /// mark, because a reply may take longer than the heartbeat interval.
     pub(super) mark: Option<(u64, Index)>,
-    /// When the member was removed. The leader keeps replicating to it briefly, so that it learns of its
-    /// removal.
+    /// The time at which the member was removed. The leader keeps replicating to the member briefly, so that
+    /// the member learns of its removal.
     pub(super) removed_at: Option<Time>,
 }
 
@@ -45,7 +45,7 @@ pub(super) enum Flow {
     },
     /// The logs match, so messages are pipelined.
     Replicate,
-    /// The entries that the member needs have been compacted.
+    /// The entries that the member needs have been compacted, so the leader sends a snapshot.
     Snapshot(Box<SnapshotTransfer>),
 }
 

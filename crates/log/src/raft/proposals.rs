@@ -1,6 +1,6 @@
 //! Proposals. A member keeps its own service's proposals until they are applied, and resends them if
-//! necessary. The leader also handles the proposals that followers forward. Each member numbers its records
-//! within a client session, so that resent records can be deduplicated.
+//! necessary. The leader also handles the proposals that followers forward. Each member has a client session
+//! in which it numbers its records, so that resent records can be deduplicated.
 
 use std::collections::VecDeque;
 
@@ -35,7 +35,8 @@ pub(super) struct Proposals {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Session {
-    /// No session yet. `nonce` identifies the request, and `asked` is the term in which it was sent.
+    /// No session yet. `nonce` identifies the request for one, and `asked` is the term in which that request
+    /// was sent.
     Wanted {
         nonce: u64,
         asked: Option<Term>,
@@ -278,7 +279,8 @@ impl Raft {
             && (proposals.first..sent_upto).contains(&next)
             && proposals.resent_from != Some(next)
         {
-            // The leader reports the gap for every later message, but one retransmission is enough.
+            // The leader reports the same gap in reply to every later message, but one retransmission is
+            // enough.
             proposals.resent_from = Some(next);
             proposals.sent = usize::try_from(next - proposals.first).unwrap_or(0);
             self.counters.repeated += 1;

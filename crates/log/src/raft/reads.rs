@@ -28,7 +28,7 @@ pub(super) struct PendingReads {
 pub(super) struct UnconfirmedRead {
     from: MemberId,
     id: u64,
-    /// The commit index when the request arrived.
+    /// The commit index at the time the request arrived.
     index: Index,
     /// The first heartbeat round after the request.
     round: u64,
@@ -79,8 +79,8 @@ impl Raft {
         }
     }
 
-    /// Resends the unanswered requests with their original IDs, because the first reply may still arrive. A
-    /// leader's own requests just wait for the next heartbeat round.
+    /// Resends the unanswered requests. They keep their IDs, so that a late reply to the original is still
+    /// accepted. A leader resends nothing: its own requests just wait for the next heartbeat round.
     pub(super) fn resend_reads(&mut self) {
         let Some(leader) = self.follower.leader.filter(|leader| self.up.contains(leader)) else { return };
         for id in self.pending_reads.sent.keys().copied().collect::<Vec<_>>() {
@@ -140,8 +140,8 @@ impl Raft {
         self.members.latest().quorum_value(answered).unwrap_or(0)
     }
 
-    /// Answers the reads that arrived before the start of the last heartbeat round that a quorum has
-    /// answered.
+    /// Answers the reads that a quorum has confirmed. A read is confirmed once a quorum has answered a
+    /// heartbeat round that started after the read arrived.
     pub(super) fn confirm_reads(&mut self) {
         let confirmed = self.confirmed_round();
         let Some(leadership) = &mut self.leadership else { return };

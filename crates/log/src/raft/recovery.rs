@@ -1,4 +1,4 @@
-//! Crash recovery: examines the disk at startup, and repairs locally whatever it can.
+//! Crash recovery: examines the disk at startup, and repairs whatever can be repaired without other members.
 
 use ovid_agent::{Index, Recovered, Term, Write};
 
@@ -61,8 +61,8 @@ impl Raft {
         // The hard state may be stale or lost, so start from the last term in the snapshot or the log.
         self.term = applied.term.max(recovered.terms.last().map_or(Term(0), |(_, term)| *term));
         self.restore_term_and_vote(&state);
-        // If the hard state is lost and the disk is otherwise empty, the log may not be bootstrapped yet. The
-        // other members know whether it is.
+        // If the hard state is lost and the disk is otherwise empty, this member cannot tell whether the log
+        // has been bootstrapped. It learns that from the other members.
         let is_old = recovered.last > Index(0)
             || recovered.state.is_some()
             || plan.restore_service
@@ -119,8 +119,8 @@ impl Raft {
         } else if before == Index(0) {
             runs.insert(0, (before, Term(0)));
         } else {
-            // The term before the first entry is unknown, so the first entry becomes the log's base (the
-            // position before the first readable entry), and only its term is used.
+            // The term of the entry before the first one is unknown. So the first entry itself becomes the
+            // log's base (the position before the first readable entry), and only its term is used.
             runs[0] = (begin.max(first), first_term);
         }
         self.log = Log::recovered(runs, last, cache_bytes_max);
@@ -132,8 +132,8 @@ impl Raft {
     fn examine_damage(&mut self, recovered: &Recovered, plan: &mut RecoveryPlan) {
         let applied = recovered.applied.index;
         if recovered.damaged.iter().any(|(first, last)| *first <= applied && *last > applied) {
-            // The damage spans the end of the snapshot. So restart the log at the snapshot's last entry, the
-            // only one whose term is known for certain.
+            // The damage includes the snapshot's last entry and extends beyond it. Restart the log at that
+            // entry, the only one whose term is known for certain.
             self.log = Log::new(applied, recovered.applied.term, self.options.cache_bytes_max);
             self.disk = Disk::new(applied);
             (plan.truncate_from, plan.compact_upto) = (Some(Index(applied.0 + 1)), Some(applied));
@@ -205,7 +205,7 @@ impl Raft {
         self.set_election_timer();
         let members = self.members.latest();
         if members.voters.len() == 1 && members.has_quorum(|id| id == self.id) {
-            // A single voter does not have to wait for a leader.
+            // A sole voter can elect itself at once, without waiting to hear from a leader.
             self.election.deadline = Some(self.now);
         }
         self.greet_all();

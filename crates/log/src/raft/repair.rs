@@ -8,10 +8,10 @@
 //! **Rule.** The damaged member contacts the leader, which appends a no-op for it. The no-op is committed
 //! without counting members under repair. The member may vote again once it has the log up to the no-op.
 //!
-//! **Why this is safe.** Every entry that was committed with a lost acknowledgement precedes the no-op,
+//! **Why this is safe.** Every committed entry that the member acknowledged and then lost precedes the no-op,
 //! because the majority that elected the leader had that entry. A candidate that received the forgotten vote
 //! can no longer win. It got the vote before the no-op existed, so its log lacks the no-op, and every
-//! majority includes a member that has the no-op and will not vote for it.
+//! majority includes a member that has the no-op and will not vote for that candidate.
 
 use ovid_agent::{Index, Term};
 
@@ -103,15 +103,16 @@ impl Raft {
         }
         repair.target = Some(target);
         if repair.members_lost {
-            // Keep the memberships from entries after the target.
+            // Adopt the leader's memberships up to the target, but keep those that later entries have set.
             let later = self.members.history().iter().filter(|(index, _)| *index > target);
             let known = members.iter().chain(later).cloned().collect();
             if let Some(known) = Memberships::from_history(known) {
                 self.members = known;
             }
         }
-        // Count this term's vote as given to this leader. If the forgotten vote actually went to another
-        // candidate, that candidate can no longer win this term.
+        // Record this term's vote as given to this leader, so that this member cannot vote again in the term.
+        // If the forgotten vote actually went to another candidate, no harm is done: that candidate can no
+        // longer win this term.
         self.voted_for.get_or_insert(from);
         self.persist();
         self.check_repaired();
@@ -130,7 +131,7 @@ impl Raft {
         }
     }
 
-    /// Called when this member learns of a new leader. Handles the requests that were waiting for one.
+    /// Called when this member learns of a new leader. Handles the requests that were waiting for a leader.
     pub(super) fn on_new_leader(&mut self, leader: MemberId) {
         self.request_repair();
         self.resolve_changes(leader);

@@ -1,7 +1,7 @@
 //! The leader's side of log replication (Raft, section 5.3), and the commit rule (section 5.4.2).
 //!
 //! The leader replicates entries in parallel with writing them to its own disk. It counts itself towards a
-//! quorum only once they are durable (Ongaro's thesis, section 10.2.1).
+//! quorum only once its own copies are durable (Ongaro's thesis, section 10.2.1).
 
 use bytes::Bytes;
 use ovid_agent::{Entry, Index, Read, Term};
@@ -267,7 +267,7 @@ impl Raft {
     }
 
     /// Handles an unreadable entry. If the snapshot covers it, the entry is not needed. Otherwise this member
-    /// stops, and recovery determines the extent of the damage at the next start.
+    /// stops. At the next start, recovery determines the extent of the damage.
     fn entry_is_lost(&mut self, index: Index) {
         if index <= self.applying.rows.kept() {
             self.log.compact(self.applying.rows.kept());
@@ -336,7 +336,7 @@ impl Raft {
         let next = self.next_after(rejection);
         let Some(progress) = self.progress_of(from, rejection.term) else { return };
         if rejection.repairing {
-            // Only a damaged log can be shorter than what was acknowledged.
+            // Lower the match index. Only a damaged log can be shorter than what the member has acknowledged.
             progress.matched = progress.matched.min(Index(next.0 - 1));
         } else {
             progress.last_contact = now;
@@ -377,8 +377,8 @@ impl Raft {
             progress.probe_from(progress.next.min(Index(progress.matched.0 + 1)));
             self.batch.is_due = true;
         } else if agreed.0 + 1 < next.0 {
-            // A message sent before that round is missing, so resend it. If it was merely reordered, the
-            // duplicate entries are harmless.
+            // A message that was sent before this heartbeat round has not arrived, so resend its entries. If
+            // the message was merely reordered, the duplicate entries are harmless.
             progress.next = Index(agreed.0 + 1);
             progress.inflight.clear();
             self.batch.is_due = true;

@@ -32,8 +32,8 @@ pub fn found_restored(last: Index, term: Term, voters: &[&str], number: u64) -> 
     [Write::Append { entry: Entry { index, term, record } }, Write::State { state: state.to_bytes() }]
 }
 
-/// Converts a local log into a replicated log whose only voter is `member`. Record indexes stay the same for
-/// the service.
+/// Converts a local log into a replicated log whose only voter is `member`. The service sees the same record
+/// indexes as before.
 #[derive(Debug)]
 pub struct FromLocal<'a> {
     pub member: &'a str,
@@ -42,8 +42,8 @@ pub struct FromLocal<'a> {
 }
 
 impl FromLocal<'_> {
-    /// Returns the writes that go after the snapshot and before the records that follow it. They open the
-    /// session to which all those records belong.
+    /// Returns the writes that go between the snapshot and the remaining records. These writes open one
+    /// session for all the remaining records.
     pub fn begin(&self) -> Vec<Write> {
         let (index, members) = (self.covered, Membership::of_voters([self.member]));
         let meta = Meta { records: index, members_index: index, members, sessions: Sessions::default() };

@@ -1,6 +1,5 @@
-//! Local snapshots and log compaction. A service's snapshot consists of key-value pairs, called rows. The log
-//! periodically requests the changed rows, stores them with the last applied index, and compacts the entries
-//! that they cover.
+//! Local snapshots and log compaction. The log periodically asks its service for the rows that have changed,
+//! stores them with the last applied index, and compacts the entries that the stored rows cover.
 
 use std::collections::VecDeque;
 
@@ -20,14 +19,14 @@ use crate::replicated::LogOutput;
 const APPLIED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The token for reading the member's own snapshot. Transfers to other members use higher tokens.
 pub(super) const OWN_TOKEN: u64 = 0;
-/// The number of spans per `compact_bytes`. A span is a run of consecutive entries. Tracking the log's size
-/// in spans tells compaction where the older half of the log ends.
+/// The number of spans that make up `compact_bytes`. A span is a run of consecutive entries. Compaction
+/// counts spans to find where the older half of the log ends.
 pub(super) const SPANS: u64 = 16;
 
 /// The state of the snapshot on disk.
 #[derive(Debug, Default)]
 pub(super) struct Rows {
-    /// The record bytes applied since rows were last requested. `request_at` is when they are requested next.
+    /// The record bytes applied since rows were last requested. `request_at` is the time of the next request.
     applied_bytes: usize,
     request_at: Option<Time>,
     /// Whether a request is outstanding. A service that keeps no rows never responds, so it is asked only

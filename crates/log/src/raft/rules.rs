@@ -13,7 +13,7 @@ pub struct RuleSwitches {
     /// A leader commits an entry by counting its replicas only if the entry is from its own term (Raft,
     /// section 5.4.2).
     pub commit_needs_current_term: bool,
-    /// A vote goes only to a candidate whose log is at least as up to date (section 5.4.1).
+    /// A member votes only for a candidate whose log is at least as up to date as its own (section 5.4.1).
     pub vote_checks_log: bool,
     /// A member votes at most once per term (section 5.2).
     pub one_vote_a_term: bool,

@@ -29,13 +29,13 @@ impl Sessions {
         self.known.get(&session).map(|session| session.next)
     }
 
-    /// Opens a session whose ID is `index`. If that exceeds `sessions_max`, evicts the least recently used
-    /// session.
+    /// Opens a session whose ID is `index`. If there are then more than `sessions_max` sessions, evicts the
+    /// least recently used one.
     pub(super) fn open(&mut self, index: Index, sessions_max: usize) {
         self.known.insert(index.0, Session { next: 1, used: index });
         while self.known.len() > sessions_max {
-            // A linear search is fine here, because sessions are rarely opened. It needs no LRU list, which
-            // keeps the per-record path cheap.
+            // A linear search is fine here, because sessions are rarely opened. An LRU list would have to be
+            // updated for every record.
             let oldest = self.known.iter().min_by_key(|(_, session)| session.used).map(|(id, _)| *id);
             if let Some(oldest) = oldest {
                 self.known.remove(&oldest);
@@ -43,8 +43,8 @@ impl Sessions {
         }
     }
 
-    /// Accepts record `number` of a session if it is the next expected one, and returns whether it was.
-    /// `index` is the index of the record's entry.
+    /// Accepts record `number` of a session if it is the next expected one. Returns whether the record was
+    /// accepted. `index` is the index of the record's entry.
     pub(super) fn take(&mut self, session: u64, number: u64, index: Index) -> bool {
         match self.known.get_mut(&session) {
             Some(known) if known.next == number => {

@@ -98,8 +98,8 @@ struct Parameters {
     voters: u32,
     /// Whether the set of voters changes.
     changes: bool,
-    /// Whether voters may be removed. This is disabled if disks can be damaged, because too few intact voters
-    /// might remain.
+    /// Whether `log remove` commands are sent. They are not if disks can be damaged, because too few intact
+    /// voters might remain.
     removals: bool,
     options: Options,
     carrier: Carrier,
@@ -118,8 +118,8 @@ struct Parameters {
 const USER: Session = Session(1);
 /// The session for the final commands, which are sent after all faults have ended.
 const USER_LAST: Session = Session(2);
-/// The maximum clock drift, in parts per million. It keeps any two clocks within the 5% that leases allow
-/// for.
+/// The maximum clock drift, in parts per million. Any two clock rates then differ by less than the 5% that
+/// leases allow for.
 const DRIFT_PPM_MAX: u64 = 24_000;
 
 impl Parameters {

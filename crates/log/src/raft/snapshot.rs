@@ -20,8 +20,8 @@ pub(super) struct Incoming {
     next: u64,
 }
 
-/// A token identifies one transfer. This many low bits hold the transfer's sequence number, and the high bits
-/// hold the term.
+/// The number of low bits of a token that hold the sequence number of a transfer. The high bits hold the
+/// term, so a token identifies one transfer.
 const TOKEN_BITS: u32 = 24;
 
 /// A special value of `next` in a reply: the member already has everything that the snapshot covers.
@@ -163,7 +163,7 @@ impl Raft {
         let Some(incoming) =
             self.applying.incoming.as_mut().filter(|known| known.from == from && known.token == token)
         else {
-            // The earlier chunks are missing because this member has restarted.
+            // This member has restarted and lost the earlier chunks.
             return self.send_when_durable(from, Message::SnapshotReply { term, token, next: 0 });
         };
         if part < incoming.next {
@@ -222,8 +222,8 @@ impl Raft {
     /// Drops this member's proposals that the snapshot covers.
     fn skip_proposals(&mut self) {
         let Some(session) = self.proposals.session() else {
-            // The snapshot may cover the entry that answered the old session request, so request a new
-            // session.
+            // The entry that opens the requested session may be covered by the snapshot, and would then never
+            // be applied here. So request a new session.
             return self.proposals.lose_session(&mut self.rng);
         };
         if let Some(next) = self.applying.sessions.next(session) {

@@ -27,15 +27,15 @@ pub(super) struct Node {
     pub(super) name: String,
     pub(super) raft: Raft,
     pub(super) is_alive: bool,
-    /// The disk including unsynced writes. `durable` has only the synced writes.
+    /// The contents of the disk, including unsynced writes. `durable` has only the synced writes.
     pub(super) seen: Image,
     pub(super) durable: Image,
     unsynced: VecDeque<Write>,
     synced: Lsn,
     /// Whether `settle` makes writes durable.
     pub(super) syncs: bool,
-    /// Whether the service takes snapshots. If so, it stores each record as a row (a key-value pair of the
-    /// snapshot), keyed by its index.
+    /// Whether the service takes snapshots. If so, it stores each record as a row, keyed by the record's
+    /// index.
     pub(super) keeps_rows: bool,
     /// The rows that changed since the last request for rows.
     fresh: Vec<Row>,
@@ -238,7 +238,7 @@ impl Cluster {
         self.raft_of(name).status()
     }
 
-    /// Passes an input to a member and executes the outputs. Syncs, reads and messages are only queued.
+    /// Passes an input to a member and executes the outputs. Syncs, reads and messages are queued for later.
     pub(super) fn input(&mut self, to: MemberId, input: LogInput<'_, Message>) {
         let now = self.now;
         let node = self.nodes.get_mut(&to).expect("known");
@@ -424,7 +424,7 @@ impl Cluster {
         });
     }
 
-    /// Makes this server the leader.
+    /// Makes the server `name` the leader.
     pub(super) fn elect(&mut self, name: &str) {
         self.campaign(name);
         self.settle();
@@ -450,7 +450,7 @@ impl Cluster {
         self.cut.insert((id(other), id(one)));
     }
 
-    /// Cuts the links of a server to all others.
+    /// Cuts all links of a server.
     pub(super) fn isolate(&mut self, name: &str) {
         for other in self.nodes.values().map(|node| node.name.clone()).collect::<Vec<_>>() {
             self.partition(name, &other);

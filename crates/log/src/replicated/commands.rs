@@ -1,5 +1,6 @@
 //! The `log` commands, with which an operator inspects a replicated log and changes its members. Each reply
-//! is one line: `ok` with any result, or `error` followed by a one-word error code and a description.
+//! is one line: `ok` followed by the result, if there is one, or `error` followed by a one-word error code
+//! and a description.
 
 use std::fmt::Write as _;
 
@@ -25,7 +26,7 @@ pub(super) fn is_for_log(line: &[u8]) -> bool {
     line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty()) == Some(b"log")
 }
 
-/// Parses a `log` command. `number` is the log's ID. If the command is invalid, the error is the reply to
+/// Parses a `log` command. `number` is the log's ID. If the command is invalid, `Err` holds the reply to
 /// send.
 pub(super) fn parse(
     line: &str,

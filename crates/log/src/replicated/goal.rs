@@ -16,9 +16,9 @@ impl Goal {
         self.voters.iter().any(|voter| voter == name)
     }
 
-    /// Encodes the goal as a list of fake route names. A running agent only learns of a new configuration
-    /// through [`Input::Rerouted`](ovid_agent::Input::Rerouted), so the server that runs the agent adds these
-    /// names to that input.
+    /// Encodes the goal as a list of fake route names. The server adds them to
+    /// [`Input::Rerouted`](ovid_agent::Input::Rerouted), because that input is the only way in which a
+    /// running agent learns of a new configuration.
     pub fn routes(&self) -> impl Iterator<Item = String> {
         let voters = self.voters.iter().map(|name| format!("{VOTER}{name}"));
         let standbys = self.standbys.iter().map(|name| format!("{STANDBY}{name}"));

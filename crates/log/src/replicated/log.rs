@@ -32,8 +32,8 @@ pub trait ReplicatedLog {
     /// Handles one input and appends the outputs to `out`.
     fn handle(&mut self, now: Time, input: LogInput<'_, Self::Msg>, out: &mut LogOutbox<Self::Msg>);
 
-    /// Offers a network event or a computation result to a log that uses external servers. Returns whether
-    /// the event results from one of the log's own [`HostRequest`]s. If not, the event goes to the service.
+    /// Offers a network event or a computation result to the log. Returns whether the event results from one
+    /// of the log's own [`HostRequest`]s. If not, the event goes to the service.
     fn handle_host_event(
         &mut self,
         _now: Time,
@@ -43,7 +43,7 @@ pub trait ReplicatedLog {
         false
     }
 
-    /// Returns the next request of a log that uses external servers. The host drains these after every input
+    /// Returns the log's next request to the host, if any. The host drains these requests after every input
     /// and event.
     fn next_host_request(&mut self) -> Option<HostRequest> {
         None
@@ -68,8 +68,8 @@ pub trait ReplicatedLog {
     fn counters(&self) -> Vec<(&'static str, u64)>;
 }
 
-/// A request to the host from a log that uses external servers, such as NATS. Its tokens must not collide
-/// with the tokens of the service that runs on the log.
+/// A request that a log makes to its host in order to use external servers, such as NATS. The log's tokens
+/// must not collide with the tokens of the service that runs on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HostRequest {
@@ -91,7 +91,7 @@ pub enum HostEvent<'a> {
 pub struct MemberId(pub u64);
 
 impl MemberId {
-    /// Returns the ID of the member `name`, which is its 64-bit FNV-1a hash. A configuration in which two
+    /// Returns the ID of the member `name`: the 64-bit FNV-1a hash of the name. A configuration in which two
     /// members of a log have the same ID is rejected.
     pub fn of(name: &str) -> Self {
         Self(fnv(name))
@@ -136,10 +136,10 @@ pub enum LogInput<'a, M> {
         token: u64,
         change: Change,
     },
-    /// The response to [`LogOutput::WantsRows`]: the rows (key-value pairs) of the service's snapshot that
-    /// have changed since the last request. They reflect exactly the records applied so far. The host passes
-    /// this input after executing all outputs of the input that caused the request, and before any other
-    /// input that applies records. A service that keeps no rows never responds.
+    /// The response to [`LogOutput::WantsRows`]: the service's rows that have changed since the last request.
+    /// They reflect exactly the records applied so far. The host passes this input after executing
+    /// `WantsRows` and the outputs that came with it, and before any other input that applies records. A
+    /// service that keeps no rows never responds.
     StoreRows {
         /// The changed rows. Each key appears at most once.
         rows: Vec<Row>,
@@ -196,7 +196,7 @@ pub enum LogOutput<M> {
         rows: Vec<Row>,
         /// Whether this is the first chunk.
         first: bool,
-        /// Set in the last chunk, to the index of the last record that the snapshot covers.
+        /// The index of the last record that the snapshot covers. Set only in the last chunk.
         last: Option<Index>,
     },
     /// The result of a [`LogInput::Change`].
@@ -205,7 +205,8 @@ pub enum LogOutput<M> {
         token: u64,
         result: Result<(), ChangeError>,
     },
-    /// This server is no longer a member, because the log's [`Goal`] excludes it. Its data can be deleted.
+    /// This server is no longer a member, because the log's [`Goal`] excludes it. The server's copy of the
+    /// log can be deleted.
     Left,
     /// A note for the trace.
     Note(String),
@@ -257,9 +258,9 @@ pub enum Change {
     Remove(String),
     /// Transfers leadership to this voter.
     Transfer(String),
-    /// Disaster recovery for when a majority of the disks is lost: the named member continues as the only
-    /// member, with its own data. This must be requested at that member. Records that only the other members
-    /// had are lost.
+    /// Disaster recovery after a majority of the disks is lost: the named member continues as the only
+    /// member, with its own data. The request must be sent to that member. Records that only the other
+    /// members had are lost.
     ContinueAlone(String),
 }
 

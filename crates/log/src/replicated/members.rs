@@ -123,14 +123,13 @@ impl Members {
         }
     }
 
-    /// Updates the tables for a `member` found at `peer`, where that peer was previously unknown or had a
-    /// different member.
+    /// Records that `member` runs at `peer`, a peer that was unknown or belonged to a different member.
     fn found_at(&mut self, now: Time, peer: Peer, member: MemberId, life: Option<u64>) -> Change {
         let replaced = self.known.insert(peer, PeerState { member, life, up: true });
         if let Some(replaced) = &replaced {
             self.peers.remove(&replaced.member);
-            // The change may be a false one, caused by a delayed message. So resume sending `Hello` to find
-            // the displaced member.
+            // A delayed message may have displaced the member that really runs at `peer`. So resume sending
+            // `Hello` to find that member again.
             self.greet_at = self.own.greets.map(|(every, _)| now + every);
         }
         let moved = self.peers.insert(member, peer).and_then(|before| self.known.remove(&before));
@@ -148,7 +147,7 @@ impl Members {
         self.peer(member).and_then(|peer| self.known.get(&peer)).is_some_and(|known| known.up)
     }
 
-    /// Whether `name` is this server's own name or the name of a server that has sent it a `Hello`.
+    /// Whether `name` is the name of this server, or of a server from which a `Hello` has arrived.
     pub(super) fn knows(&self, name: &str) -> bool {
         self.names.contains(name)
     }

@@ -190,9 +190,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         }
     }
 
-    /// Passes all of the service's queued requests to the log. If the log wants the service's changed rows
-    /// (the key-value pairs of its snapshot), those go first, so that they reflect exactly the records
-    /// applied so far.
+    /// Passes all of the service's queued requests to the log. If the log wants the service's changed rows,
+    /// they are passed first, so that they reflect exactly the records applied so far.
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         loop {
             if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {

@@ -1,6 +1,6 @@
-//! Preferred leaders. A member that should lead requests a leadership transfer whenever another member leads.
-//! When several logs run on the same boxes (server processes), this keeps their leaders spread evenly, even
-//! after a box has been down.
+//! Preferred leaders. A log's preferred leader requests a leadership transfer whenever another member leads.
+//! When several logs run on the same boxes, this keeps their leaders spread evenly, even after a box has been
+//! down.
 
 use std::time::Duration;
 
@@ -22,8 +22,8 @@ impl Default for Preference {
 }
 
 impl Preference {
-    /// Returns the transfer to request now, if one is due. The log accepts no records during a transfer, so
-    /// failed attempts back off exponentially.
+    /// Returns the transfer to request now, if one is due. Failed attempts back off exponentially, because
+    /// the log accepts no records during each attempt.
     pub(super) fn change(&mut self, now: Time, name: &str, status: &Status) -> Option<Change> {
         if now < self.at {
             return None;

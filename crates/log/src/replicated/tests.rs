@@ -9,11 +9,12 @@ use super::*;
 const REQUEST: Request = Request { session: Session(1), number: 7 };
 const BOB: Peer = Peer(2);
 
-/// A fake log that applies a proposal as soon as it is stored, and answers barriers and scans immediately. It
-/// requests the service's rows (the key-value pairs of its snapshot) after every record.
+/// A fake log that applies a proposal as soon as it is stored, and answers barriers immediately. It also
+/// answers scans immediately, except that it holds back those with a start key. It requests the service's
+/// rows after every record.
 ///
 /// Tests control it with text messages: `lead` and `follow` change the leadership, `first` and `last` deliver
-/// the first and last chunk of a snapshot, and `late` answers the delayed scans.
+/// the first and last chunk of a snapshot, and `late` answers the scans that were held back.
 #[derive(Debug, Default)]
 struct FakeLog {
     last: u64,

@@ -1,6 +1,6 @@
-//! Checks that backups of the shards' logs are mutually consistent. All backups are cut off at the same time,
-//! but each shard's time is measured by a different clock. So in the backups, one shard may have deleted keys
-//! that another has not yet received.
+//! Checks that backups of the shards' logs are mutually consistent. All backups are cut off at the same
+//! timestamp, but the shards' clocks differ. So in the backups, one shard may have deleted keys that another
+//! has not yet received.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use thiserror::Error;
 use super::message::{MARK, Record, unmarked};
 use super::ownership::Ownership;
 
-/// The history of moves (migrations of keys to new shards) in one shard's log. It can be read without the
-/// service.
+/// The history of moves (migrations of keys to new shards) in one shard's log. It can be built without
+/// running the service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MoveHistory {
     /// The shard counts `(to, from)` of the last move that this shard has started.
     pub(super) last: Option<(u32, u32)>,
     /// Whether the shard has deleted any batch in that move.
     pub(super) has_advanced: bool,
-    /// The last batch that the shard has deleted, in any move.
+    /// The number of the last batch that the shard has deleted, in any move.
     pub(super) removed: u64,
-    /// The last batch imported from each other shard.
+    /// The number of the last batch imported from each other shard.
     pub(super) imported: BTreeMap<u32, u64>,
 }
 
@@ -43,7 +43,7 @@ impl MoveHistory {
         }
     }
 
-    /// Processes a record that follows the snapshot. Any step may appear in the log more than once.
+    /// Processes a record that follows the snapshot. Any step of a move may appear in the log more than once.
     pub fn add_record(&mut self, record: &[u8]) {
         match unmarked(record) {
             Some(Ok(Record::Begin { from, to, .. }))

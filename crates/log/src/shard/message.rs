@@ -1,6 +1,6 @@
-//! The control messages between shards and [fronts](crate::front) (the proxies between clients and shards),
-//! and the log records of a move (a migration of keys to new shards). They are interleaved with the service's
-//! own messages and records, and are distinguished by the prefix [`MARK`].
+//! The control messages between shards and [fronts](crate::front), and the log records of a move. A front is
+//! a proxy between clients and shards, and a move is a migration of keys to new shards. The prefix [`MARK`]
+//! distinguishes these messages and records from the service's own.
 
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
@@ -16,8 +16,8 @@ pub enum ShardMessage<M> {
 /// A message between a shard and a front. Shards are numbered from 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Control {
-    /// Subscribes a front to `Status` messages. A leader replies immediately, and every member reports later
-    /// changes.
+    /// Subscribes a front to `Status` messages. Only the leader replies immediately, but every member reports
+    /// later changes.
     Probe,
     Status {
         shard: u32,
@@ -30,7 +30,7 @@ pub enum Control {
         key: Key,
         shard: u32,
     },
-    /// Starts a move from `from` to `to` shards. All earlier moves have finished.
+    /// Starts a move from `from` to `to` shards. Sent only after all earlier moves have finished.
     Begin {
         from: u32,
         to: u32,
@@ -111,8 +111,8 @@ encoded! { struct Parcel { source, target, batch, exported } }
 encoded! { struct BatchSize { keys, bytes } }
 
 impl Progress {
-    /// Whether this shard may start a move from `from` to `to` shards, meaning that it is idle and the move
-    /// is new.
+    /// Whether this shard may start a move from `from` to `to` shards: its last move has finished, and this
+    /// move is new.
     pub(crate) fn may_begin(self, from: u32, to: u32) -> bool {
         self.finished && self.to <= from && from < to
     }

@@ -15,7 +15,7 @@ pub struct Ownership {
     /// The number of the last batch that was frozen.
     batches: u64,
     keys_moved: u64,
-    /// The last batch imported from each other shard.
+    /// The number of the last batch imported from each other shard.
     imported: BTreeMap<u32, u64>,
 }
 
@@ -71,8 +71,8 @@ impl Ownership {
     pub(super) fn find(&self, key: &str, own: u32, progress: Progress) -> KeyLocation {
         let before = Key::of(key).shard(progress.from);
         match &self.last {
-            // Only the shard that owned the key before the move knows whether it has handed the key over, so
-            // send the request there.
+            // An earlier move gave the key to shard `before`. Only that shard knows whether it has handed the
+            // key on in this move, so send the request there.
             _ if before > own => KeyLocation::Shard(before),
             Some(last) if last.moves(key) && is_before(key, last.first.as_deref()) => {
                 KeyLocation::Shard(Key::of(key).shard(last.to))

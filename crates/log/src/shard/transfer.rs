@@ -31,8 +31,8 @@ impl<A: Divisible> Shard<A> {
         self.send_unconfirmed(out);
     }
 
-    /// Retransmits the unacknowledged parcels once the timeout has expired. Parcels are relayed by fronts
-    /// (the service's proxies), and each retransmission uses the next front.
+    /// Retransmits the unacknowledged parcels once the timeout has expired. Each retransmission is relayed by
+    /// the next front (proxy) in turn.
     pub(super) fn retransmit(&mut self, now: Time, out: &mut Out<A>) {
         if let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.retransmit_at <= now) {
             transfer.retransmit_at = now + RETRANSMIT_TIMEOUT;

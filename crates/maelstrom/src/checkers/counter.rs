@@ -8,8 +8,7 @@ use serde_json::Value;
 use super::{MAELSTROM_ACCEPTS, Report, list};
 use crate::history::{CounterCall, Finding, Operation, Outcome, Verdict};
 
-/// The largest difference between the highest and the lowest possible sum for which the checker enumerates
-/// the sums.
+/// The checker enumerates the possible sums only if the highest and the lowest differ by at most this much.
 const SPREAD_MAX: u64 = 1 << 27;
 
 /// Checks the final reads. Each must equal the sum of all acknowledged additions plus some subset of the
@@ -104,10 +103,10 @@ impl Sums {
         let words = usize::try_from(spread / 64 + 1).expect("below the limit");
         let mut possible = vec![0; words];
         possible[0] = 1;
-        // The set starts at the lowest sum, which includes all negative additions. Omitting one of those
-        // raises the sum just as including a positive one does, so only the magnitudes matter. To save work,
-        // a delta that occurs 13 times, for example, is applied in batches of 1, 2, 4 and 6, whose subsets
-        // yield every count up to 13.
+        // The set initially holds only the lowest sum, which includes all negative additions. Omitting a
+        // negative addition raises the sum just as including a positive one does, so only the magnitudes
+        // matter. To save work, equal deltas are applied in batches. For example, 13 of them form batches of
+        // 1, 2, 4 and 6, whose subsets yield every count up to 13.
         for (delta, count) in indeterminate {
             let (mut left, mut batch) = (*count, 1);
             while left > 0 {

@@ -1,10 +1,10 @@
-//! The checker for the `kafka` workload, which has one append-only log per key in which each message has an
-//! offset.
+//! The checker for the `kafka` workload. The workload has one append-only log per key, and each message has
+//! an offset in its log.
 //!
 //! A message is *known* at an offset if a send was acknowledged with that offset, or if a poll returned the
 //! message there. Offsets may have gaps, so a poll counts as a skip only if it jumps over the offset of a
-//! known message. That holds even if the message became known only after the poll, because a client continues
-//! after the last message it polled and never goes back.
+//! known message. It counts as a skip even if the message became known only after the poll, because a client
+//! continues after the last message it polled and never goes back.
 
 mod commits;
 
@@ -18,7 +18,8 @@ use crate::history::{Finding, KafkaAnswer, KafkaCall, Operation, Outcome, Verdic
 type KafkaOperation = Operation<KafkaCall, KafkaAnswer>;
 
 /// Checks that every acknowledged message is eventually returned by a poll and appears at only one offset,
-/// that no poll skips a message or moves backwards, and that committed offsets do not move backwards.
+/// that no poll skips a message or moves backwards, and that committed offsets are consistent with the
+/// clients' commits.
 pub fn kafka(history: &[KafkaOperation]) -> Verdict {
     let mut report = Report::default();
     let mut logs: BTreeMap<&str, Log> = BTreeMap::new();
@@ -87,7 +88,7 @@ struct Log {
 /// A message whose offset is known.
 struct Known {
     message: OrderedValue,
-    /// The first operation that observed the message.
+    /// The history index of the first operation that observed the message.
     by: usize,
     polled_by: Option<usize>,
 }

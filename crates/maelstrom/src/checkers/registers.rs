@@ -1,7 +1,7 @@
 //! The checker for the `lin-kv` workload: the operations on each key must be linearizable.
 //!
-//! The search for a valid order of the operations, in [`ovid_sim::linear`], is bounded. If the search for one
-//! key exceeds the bound, the result is unknown.
+//! [`ovid_sim::linear`] searches for a valid order of the operations. If the search for one key exceeds its
+//! budget, the result is unknown.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +54,8 @@ fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, index
             Outcome::Unsure(_) | Outcome::Failed(_) => {}
         }
     }
-    // On equal timestamps, requests sort before replies. The calls then overlap, so either order is valid.
+    // On equal timestamps, requests sort before replies. Two calls that meet at one timestamp thus count as
+    // overlapping, and may take effect in either order.
     events.sort_unstable();
     let mut calls = History::<KeyModel>::default();
     let mut asked = Vec::new();
@@ -125,7 +126,8 @@ fn effect(operation: &RegisterOperation) -> (ReadResult, Option<i64>) {
     }
 }
 
-/// Describes a reply that cannot be linearized: the value it observed and the operations that contradict it.
+/// Describes an operation that cannot be linearized: the value it observed, and the operations that
+/// contradict that value.
 fn describe_nonlinearizable(
     history: &[RegisterOperation],
     key: u64,

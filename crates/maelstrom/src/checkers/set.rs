@@ -66,12 +66,12 @@ impl<'a> Read<'a> {
     }
 }
 
-/// A value that a client asked to add.
+/// A value that a client asked to add. `add` is the history index of that request.
 struct Element {
     add: usize,
     /// The time at which the value became known, and the operation that made it known.
     known: Option<(u64, usize)>,
-    /// The last read that returned the value.
+    /// The history index of the last read that returned the value.
     seen_by: Option<usize>,
     is_lost: bool,
 }
@@ -86,8 +86,8 @@ impl Element {
 struct Elements<'a> {
     history: &'a [SetOperation],
     all: Vec<Element>,
-    /// A direct index for the elements that are small integers. There are many long reads, so map lookups
-    /// would dominate the running time.
+    /// For each value that is a small integer, its position in `all`. This is a vector because there are many
+    /// long reads, and map lookups would dominate the running time.
     small: Vec<Option<usize>>,
     others: BTreeMap<OrderedValue, usize>,
 }
@@ -165,8 +165,8 @@ impl<'a> Elements<'a> {
         let is_seen = |element: &usize| self.all[*element].seen_by.is_some();
         let mut left: Vec<usize> = (0..self.all.len()).filter(is_seen).collect();
         // Scan the reads backwards, so that the first read found to miss an element determines its latency.
-        // The cost of each read is thus bounded by its length plus the number of elements whose latency is
-        // still undetermined.
+        // The element is then dropped from `left`, so each read costs only its length plus the number of
+        // elements whose latency is still undetermined.
         for read in reads.iter().rev() {
             for found in read.values.iter().filter_map(|value| self.find(value)) {
                 present[found] = read.index;
@@ -223,8 +223,8 @@ impl<'a> Elements<'a> {
                 format!(" The read lacks {count} known values in total; the others are {}.", list(&others))
             }
         };
-        // Maelstrom's own checker looks only at the read that started last, whichever node served it, so it
-        // misses a loss on any other node.
+        // Maelstrom's own checker looks only at the read that started last, so it misses a loss on any node
+        // other than the one that served that read.
         let elsewhere = match element.seen_by {
             Some(seen) if seen > read.index => {
                 format!(" A later read from another node has it. {MAELSTROM_ACCEPTS}")

@@ -1,14 +1,14 @@
 //! The checker for the `txn-rw-register` and `txn-list-append` workloads: transactions must satisfy an
 //! isolation level.
 //!
-//! Each value is written at most once per key, so a read identifies the transaction that it depends on.
+//! Each value is written at most once per key, so the value that a read returns identifies its writer.
 //! [`lists`] and [`registers`] infer the version order of each key, which yields the dependency [`graph`] of
 //! the transactions. An isolation level forbids certain [`cycles`] in that graph, as well as anomalies that
 //! are visible in a single read ([`reads`]).
 //!
-//! An indeterminate transaction (one whose outcome the client never learned) counts as committed if another
-//! transaction read one of its writes. This does not apply to `read-uncommitted`, where a transaction whose
-//! write was read may still have been rolled back.
+//! A transaction is indeterminate if the client never learned its outcome. It counts as committed if another
+//! transaction read one of its writes, except under `read-uncommitted`, where it may still have been rolled
+//! back.
 //!
 //! Sources: Adya, "Weak Consistency" (1999), defines the anomalies G0 to G2 and the levels that forbid them.
 //! Kingsbury and Alvaro, "Elle: Inferring Isolation Anomalies from Experimental Observations" (VLDB 2020),
@@ -80,7 +80,7 @@ struct Check<'a, F> {
     transactions: &'a [Transaction<F>],
     /// The dependency graph under construction.
     order: Builder,
-    /// Counts of the anomalies that occurred but that the model allows, by name.
+    /// The number of occurrences of each anomaly that the model allows, by name.
     allowed: BTreeMap<&'static str, u64>,
 }
 

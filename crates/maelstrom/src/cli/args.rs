@@ -266,8 +266,8 @@ impl TestArgs {
         }
     }
 
-    /// Warnings for flags that were pasted with typographic dashes instead of hyphens. As in Maelstrom, such
-    /// flags are not recognized and are passed to the nodes as arguments.
+    /// Returns warnings about flags that were pasted with typographic dashes instead of hyphens. As in
+    /// Maelstrom, such flags are not recognized and are passed to the nodes as arguments.
     pub(super) fn typographic_dash_warnings(&self) -> impl Iterator<Item = String> {
         let words = self.arguments.iter().map(|word| word.to_string_lossy());
         let odd = words.filter(|word| word.starts_with(['–', '—']));

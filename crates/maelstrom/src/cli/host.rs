@@ -41,7 +41,7 @@ impl<'a> Host<'a> {
         Time::since_start(self.started.elapsed())
     }
 
-    /// Runs until the workload finishes, the run fails, or `stop` is set, and then kills all nodes.
+    /// Runs the test until the workload finishes, the run fails, or `stop` is set. Then kills all nodes.
     pub(super) fn run(
         &mut self,
         run: &mut Run,
@@ -107,7 +107,7 @@ impl<'a> Host<'a> {
         pipe: Pipe,
         observer: &mut dyn Observer,
     ) -> anyhow::Result<()> {
-        // Handling an earlier line may have killed the node.
+        // The node may have been killed while an earlier line of output was handled.
         let Some(process) = self.processes.get_mut(&node) else { return Ok(()) };
         if pipe == Pipe::Errors {
             return Ok(process.copy_errors(&mut self.buffer)?);

@@ -16,7 +16,8 @@ use rustix::process::{Pid, Signal, kill_process_group};
 pub(super) struct Launch {
     pub(super) program: PathBuf,
     pub(super) arguments: Vec<OsString>,
-    /// The parent of the nodes' working directories. A node's directory survives when the node is killed.
+    /// The parent of the nodes' working directories. A node keeps its directory when it is killed and
+    /// restarted.
     pub(super) folders: PathBuf,
     pub(super) logs: PathBuf,
     /// Whether standard error is printed as well as logged.
@@ -30,7 +31,8 @@ pub(super) struct Process {
     pub(super) node: u32,
     pub(super) input: ChildStdin,
     pub(super) output: ChildStdout,
-    /// Present only if standard error is printed. Otherwise the node writes directly to its log file.
+    /// The pipe for standard error. It exists only if `Launch::shows_errors` is set. Otherwise the node
+    /// writes directly to its log file.
     pub(super) errors: Option<ChildStderr>,
     log: File,
     log_path: PathBuf,
@@ -118,7 +120,8 @@ impl Process {
                     }
                     return Ok(());
                 }
-                // The node has closed its input. If it has exited, reading its output will detect that.
+                // The node has closed its input. If the node has exited, the next read of its output detects
+                // the exit.
                 Err(_) => break,
             }
         }
@@ -222,15 +225,15 @@ fn last_lines(log: &mut File) -> io::Result<String> {
     let text = ovid_agent::text::printable_bytes(&end, "\n");
     let lines: Vec<&str> = text.trim_end().lines().collect();
     // Some languages print the error above a long stack trace, and others print it below. So start at the
-    // last line that begins such a trace, and show the end of the log if there is none.
+    // last line that looks like an error above a trace. If there is no such line, show the end of the log.
     let is_head =
         |line: &&str| ["panic:", "fatal error:", "thread '"].iter().any(|head| line.starts_with(head));
     let first = lines.iter().rposition(is_head).unwrap_or(lines.len().saturating_sub(LOG_LINES_SHOWN));
     Ok(lines[first..].iter().take(LOG_LINES_SHOWN).copied().collect::<Vec<_>>().join("\n"))
 }
 
-/// Resolves a program to an absolute path. A bare name that is not a local file is left for the `PATH`
-/// search.
+/// Resolves a program to an absolute path. A bare name that is not a local file is returned unchanged, to be
+/// looked up in `PATH`.
 pub(super) fn find(program: &Path) -> anyhow::Result<PathBuf> {
     match fs::canonicalize(program) {
         Ok(path) => Ok(path),

@@ -1,5 +1,5 @@
-//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. [`Store`]
-//! receives all events of the run anyway, so it also draws the progress bar.
+//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. [`Store`] also
+//! draws the progress bar, since it already receives all events of the run.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};

@@ -13,13 +13,13 @@ use crate::workload::{Answered, Asking, Client, Reply, Request};
 
 pub(super) struct Clients {
     slots: Vec<Slot>,
-    /// The client that initializes the nodes.
+    /// The number of the client that initializes the nodes.
     pub(super) first: u32,
     next_name: u32,
     next_msg_id: u64,
     /// The mean time between requests.
     interval: Option<Duration>,
-    /// When the next request is due.
+    /// The time at which the next request is due.
     next: Time,
 }
 
@@ -46,7 +46,7 @@ enum State {
 
 impl Slot {
     /// Whether the client can send a request: it must be idle and its node must be running. Clients of a
-    /// killed node therefore wait until it has restarted.
+    /// killed node therefore wait until the node has restarted.
     fn can_send(&self, nodes: &Nodes) -> bool {
         matches!(self.state, State::Free { .. }) && nodes.is_running(self.client.node)
     }
@@ -100,7 +100,8 @@ impl Clients {
         self.slots.iter().all(|slot| slot.state == State::Finished)
     }
 
-    /// The time of the next request or client timeout. `asks` says whether the current phase sends requests.
+    /// The time at which the next request is due or times out. `asks` says whether clients send requests in
+    /// the current phase.
     pub(super) fn next_due(&self, nodes: &Nodes, asking: Asking, asks: bool) -> Option<Time> {
         let request = match (asking, self.interval) {
             (Asking::Usual, Some(_)) if asks && self.slots.iter().any(|slot| slot.can_send(nodes)) => {
@@ -241,8 +242,7 @@ impl Run {
         }
     }
 
-    /// Replaces a slot's client with one that has a new name, because the previous client's last request may
-    /// still be answered.
+    /// Gives a slot's client a new name, because the last request under the old name may still be answered.
     fn replace(&mut self, place: usize) {
         let name = self.clients.next_name();
         self.clients.slots[place].client.name = name;

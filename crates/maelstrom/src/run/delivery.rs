@@ -77,9 +77,9 @@ impl Run {
             if !self.nodes.is_running(node) {
                 return self.note_loss(now, &message, "the node does not run");
             }
-            // Hold messages back until the node is initialized, since its peers may have started earlier. The
-            // exceptions are the setup requests themselves and replies from services, because a node may wait
-            // for such a reply before it answers `init`.
+            // Other nodes may have started earlier, so hold messages back until this node is initialized.
+            // Setup requests are delivered anyway. So are replies from services, because a node may wait for
+            // such a reply before it answers `init`.
             let is_awaited = matches!(message.from, Party::Service(_))
                 || message.from == Party::Client(self.clients.first);
             if self.nodes.is_uninitialized(node) && !is_awaited {

@@ -112,8 +112,8 @@ impl Run {
         self.send(now, Party::Client(self.clients.first), Party::Node(node), body);
     }
 
-    /// The timeout for setup requests. It matches Maelstrom's timeout for `init_ok`, and grows when many
-    /// nodes start on one machine.
+    /// The timeout for setup requests. It is 10 s, like Maelstrom's timeout for `init_ok`, or one second per
+    /// node if that is longer, because all nodes start on one machine.
     pub(super) fn setup_timeout(&self) -> Duration {
         Duration::from_secs(10.max(self.nodes.0.len() as u64))
     }

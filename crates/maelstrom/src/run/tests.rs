@@ -101,7 +101,7 @@ impl World {
     }
 }
 
-/// Builds the reply to a request, adding the fields of `more`.
+/// Builds the reply to a request. The fields of `more` are added to the reply.
 fn reply(message: &Value, more: Value) -> (String, Value) {
     let kind = message["body"]["type"].as_str().expect("a type");
     let mut reply = body(more);

@@ -55,5 +55,5 @@ impl Sequential {
     }
 }
 
-/// The number of old states to retain, as in Maelstrom.
+/// The number of old states to retain. Maelstrom uses the same number.
 const OLD_STATES_MAX: usize = 31;

@@ -39,7 +39,7 @@ impl Topology {
     }
 }
 
-/// Selects the workload. The two differ in their message and field names.
+/// Selects `broadcast` or `g-set`. The two workloads differ in their message and field names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dialect {
     Broadcast(Topology),

@@ -12,7 +12,7 @@ use crate::message::{Body, body};
 
 pub struct Kafka {
     writes_per_key: u64,
-    /// The active keys (those that clients currently write to), each with the next message to send to it.
+    /// The keys that clients currently write to (the active keys), each with the next message to send to it.
     keys: Vec<(u64, u64)>,
     next_key: u64,
     consumers: BTreeMap<u32, Consumer>,
@@ -36,7 +36,8 @@ impl Kafka {
         Self { writes_per_key, keys, next_key, consumers: BTreeMap::new(), known: BTreeMap::new() }
     }
 
-    /// Assigns the client a random subset of the active keys, replacing any previous assignment.
+    /// Starts assigning the client a random subset of the active keys: returns the request for their
+    /// committed offsets. The reply replaces any previous assignment.
     fn assign(&mut self, rng: &mut Rng) -> KafkaCall {
         let mut keys: Vec<String> = self.keys.iter().map(|(key, _)| key.to_string()).collect();
         rng.shuffle(&mut keys);
@@ -135,8 +136,8 @@ impl Workload for Kafka {
         // Poll only known keys, because nodes may reject a poll of a key that was never written.
         let unread: Vec<&String> =
             self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
-        // Some nodes take a long time for each key in a poll, so each client polls a different small batch of
-        // keys.
+        // Some nodes take a long time for each key in a poll, so poll only a few keys at a time. Different
+        // clients poll different keys.
         let turn = client.place as usize + consumer.last_polls;
         let first = (turn * LAST_KEYS).checked_rem(unread.len())?;
         let keys = unread.iter().cycle().skip(first).take(LAST_KEYS.min(unread.len()));

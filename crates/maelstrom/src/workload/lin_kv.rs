@@ -31,9 +31,9 @@ impl LinKv {
 
     fn key(&mut self, client: Client) -> u64 {
         let group = self.groups.entry(client.place / (2 * self.node_count)).or_default();
-        // After a request whose outcome is unknown, a client is replaced by a new one. That request may still
-        // take effect at any time, and a few such requests make a key useless for checking. The group
-        // therefore moves to a new key once too many clients have used the current one.
+        // A request whose outcome is unknown may still take effect at any time, and a few such requests make
+        // a key useless for checking. Each of them causes its client to be replaced, so the group moves to a
+        // new key once too many clients have used the current one.
         let is_full = group.1.len() >= CLIENTS_PER_KEY.max(2 * self.node_count as usize);
         if group.1.is_empty() || is_full && !group.1.contains(&client.name) {
             *group = (self.next_key, BTreeSet::new());

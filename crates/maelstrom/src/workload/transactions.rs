@@ -10,7 +10,7 @@ use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The number of active keys, meaning the keys that are in use at a time.
+    /// The number of keys in use at a time (the active keys).
     pub keys: usize,
     /// The maximum number of steps per transaction.
     pub steps_max: u64,
@@ -96,7 +96,7 @@ fn written(step: &Step) -> Value {
     }
 }
 
-/// Parses the reply to the step `asked`. It may differ from the request only in the result of a read.
+/// Parses the reply to the step `asked`. The reply may differ from the request only in the result of a read.
 fn filled_in(asked: &Step, answered: &Value) -> Result<Step, String> {
     let step = match (asked, answered.get(2)) {
         (Step::Read { key, .. }, Some(found)) => Step::Read { key: *key, found: found.clone() },

@@ -27,13 +27,14 @@ pub enum BroadcastMessage<I> {
         /// so it does not need them.
         age_max: Duration,
     },
-    /// The reply to `Ask`: the earliest requested messages that are in the responder's cache. A gap in the
-    /// list means that the responder lacks those messages. An empty list means that it has none of them.
+    /// The reply to `Ask`: the requested messages that are in the responder's cache, or only the earliest
+    /// ones if there are many. A gap in the list means that the responder lacks those messages. An empty list
+    /// means that it has none of the requested messages.
     Answer {
         /// The first requested message.
         first: MessageId<I>,
-        /// Whether the responder has seen the whole requested range: either it is the source, or it has
-        /// delivered every message in the range.
+        /// Whether the responder has seen the whole requested range. That is the case if it is the source, or
+        /// if it joined no later than the requester and has delivered every message in the range.
         whole: bool,
         /// The messages, in ascending order of sequence number.
         messages: Box<[CachedMessage]>,
@@ -160,7 +161,7 @@ fn cached_message(bytes: &mut &[u8]) -> Result<CachedMessage, WireError> {
     Ok(CachedMessage { seq, age, contents: Bytes::copy_from_slice(contents) })
 }
 
-/// Appends a duration as four bytes of milliseconds. Saturates at about seven weeks.
+/// Appends a duration as a four-byte number of milliseconds. Saturates at about seven weeks.
 pub(crate) fn encode_ms(duration: Duration, bytes: &mut Vec<u8>) {
     bytes.extend(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).to_be_bytes());
 }

@@ -12,7 +12,7 @@ pub struct BroadcastOptions {
     /// How long Plumtree gets to fill a gap in a source's sequence of messages. After that, the missing
     /// messages are requested from neighbours.
     pub repair_delay: Duration,
-    /// How long to wait for the reply to such a request before trying the next neighbour.
+    /// How long to wait for a neighbour's reply to a repair request before trying the next neighbour.
     pub ask_timeout: Duration,
     /// How long to wait before skipping a gap.
     pub gap_timeout: Duration,

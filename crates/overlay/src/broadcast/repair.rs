@@ -18,9 +18,9 @@ impl<I: Id> Broadcast<I> {
         } else if (1..INCARNATION_STEP_MAX)
             .contains(&watermark.id.incarnation.saturating_sub(self.own.incarnation))
         {
-            // Another node remembers a later incarnation of this node. Incarnations come from the clock, so
-            // the clock must have been set back. Move past that incarnation, or the other nodes would ignore
-            // our messages.
+            // Another node remembers a higher incarnation of this node. Incarnations come from the clock, so
+            // this node's clock must have been set back. Move past that incarnation, or the other nodes would
+            // ignore this node's messages.
             let incarnation = watermark.id.incarnation + 1;
             self.own = MessageId { incarnation, seq: 0, ..self.own };
             self.tree.begin_incarnation(incarnation);
@@ -159,8 +159,8 @@ impl<I: Id> Broadcast<I> {
 /// The maximum payload bytes in a reply. The first message is always included, even if it is larger.
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
-/// A reported incarnation of this node that is at least this far ahead of the real one is ignored as
-/// implausible: no clock is set back that far.
+/// A report that this node once had a higher incarnation is ignored if the difference is at least this large,
+/// because no clock is set back that far.
 const INCARNATION_STEP_MAX: u64 = 1 << 40;
 
 /// How long watermarks are batched before they are sent.

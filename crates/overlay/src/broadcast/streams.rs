@@ -43,7 +43,7 @@ pub(super) struct Stream<I> {
     fresh: bool,
     /// The arrival time of the last delivered message.
     delivered_at: Time,
-    /// When the last message or watermark arrived.
+    /// The time at which the last message or watermark arrived.
     active_at: Time,
     timer: Option<Time>,
     pub(super) repair: Option<Repair<I>>,
@@ -52,7 +52,7 @@ pub(super) struct Stream<I> {
 /// The state of a gap repair in progress.
 #[derive(Debug)]
 pub(super) struct Repair<I> {
-    /// When to give up and skip the gap.
+    /// The time at which to give up and skip the gap.
     pub(super) give_up: Time,
     /// The neighbours already queried.
     pub(super) tried: Vec<I>,
@@ -60,12 +60,12 @@ pub(super) struct Repair<I> {
     pub(super) hint: I,
 }
 
-/// When and from which neighbour a message or watermark arrived.
+/// The time at which a message or watermark arrived, and the neighbour that sent it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Context<I> {
     pub(super) now: Time,
     pub(super) from: I,
-    /// When this node's first link came up. Older messages are ignored.
+    /// The time at which this node's first link came up. Older messages are ignored.
     pub(super) since: Time,
 }
 
@@ -161,7 +161,7 @@ impl<I: Id> Streams<I> {
         Some(source)
     }
 
-    /// When the next repair timer expires.
+    /// The time at which the next repair timer expires.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.timers.first().map(|timer| timer.0)
     }
@@ -184,11 +184,12 @@ impl<I: Id> Streams<I> {
         self.sources.keys().filter_map(move |source| self.watermark(now, *source))
     }
 
-    /// The watermark of a source (its latest message that has arrived here), or `None` if none has arrived.
+    /// Returns the watermark of a source: the latest of its messages that has arrived here. Returns `None` if
+    /// none has arrived.
     ///
-    /// Buffered out-of-order messages count too, so a neighbour that receives the watermark also requests the
-    /// messages in the gap before them. Otherwise the neighbour could miss those messages, because it is not
-    /// notified when this node fills the gap.
+    /// The watermark includes buffered out-of-order messages, so that a neighbour also requests the messages
+    /// in the gap before them. Otherwise the neighbour could miss those messages, because it is not notified
+    /// when this node fills the gap.
     pub(super) fn watermark(&self, now: Time, source: I) -> Option<Watermark<I>> {
         let stream = self.sources.get(&source)?;
         let delivered = (stream.next - 1, stream.delivered_at);
@@ -204,7 +205,8 @@ impl<I: Id> Streams<I> {
         stream.is_some_and(|stream| stream.incarnation == first.incarnation && stream.next > last)
     }
 
-    /// The first id and the last sequence number of the first gap in the source's stream.
+    /// Returns the first gap in the source's stream, as the id of its first message and the sequence number
+    /// of its last.
     pub(super) fn gap(&self, source: I) -> Option<(MessageId<I>, u64)> {
         let stream = self.sources.get(&source)?;
         let first = MessageId { source, incarnation: stream.incarnation, seq: stream.next };
@@ -217,9 +219,9 @@ impl<I: Id> Streams<I> {
         self.sources.get(&source).is_some_and(|stream| stream.fresh)
     }
 
-    /// Skips a gap. If a later message is buffered, delivery continues from there. Otherwise the missing
-    /// messages are known only from watermarks, and they are marked as abandoned. When a later message
-    /// arrives, it is then delivered without waiting for them again.
+    /// Skips a gap. If a later message is buffered, delivery continues from there. If not, the gap is known
+    /// only from watermarks, and its messages are marked as abandoned, so that a later message does not wait
+    /// for them again.
     pub(super) fn skip(&mut self, context: Context<I>, source: I, options: &BroadcastOptions) {
         let Some(stream) = self.sources.get_mut(&source) else { return };
         stream.repair = None;
@@ -293,9 +295,9 @@ impl<I: Id> Streams<I> {
         }
     }
 
-    /// Evicts sources that have been idle for so long that no cache can still hold their messages. Therefore
-    /// no message is delivered twice, even if such a source becomes active again. Returns whether there is
-    /// room for a new source.
+    /// Evicts idle sources, and returns whether there is room for a new one. A source is evicted only when no
+    /// cache can still hold its messages, so none of them is delivered twice if the source becomes active
+    /// again.
     fn sweep(&mut self, now: Time, options: &BroadcastOptions) -> bool {
         if now < self.next_sweep {
             return false;

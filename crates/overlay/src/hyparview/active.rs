@@ -9,8 +9,8 @@ use smallvec::SmallVec;
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Active<I> {
-    /// The neighbours' ids. Up to five are stored inline, which is the active view size in the `HyParView`
-    /// paper.
+    /// The neighbours' ids. Up to five are stored inline, because the `HyParView` paper uses an active view
+    /// of that size.
     peers: SmallVec<[I; 5]>,
     states: Vec<NeighbourState>,
 }
@@ -19,9 +19,9 @@ pub(super) struct Active<I> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NeighbourState {
     pub(super) epoch: Epoch,
-    /// When a message was last sent to the neighbour. Updated only if keep-alives are enabled.
+    /// The time of the last message to the neighbour. Updated only if keep-alives are enabled.
     pub(super) last_sent: Time,
-    /// When a message was last received from the neighbour. Updated only if keep-alives are enabled.
+    /// The time of the last message from the neighbour. Updated only if keep-alives are enabled.
     pub(super) last_received: Time,
     /// The round-trip time, or zero if it has not been measured.
     pub(super) rtt_us: u32,

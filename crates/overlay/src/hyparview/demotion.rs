@@ -42,8 +42,8 @@ impl<I: Id> HyParView<I> {
         self.neighbour_lost(now);
     }
 
-    /// Removes a neighbour whose link failed or that went silent. It may be dead or merely unreachable, so it
-    /// goes into the memory and is not retried until the next round of neighbour requests.
+    /// Removes a neighbour that went silent or whose link failed. The node may be dead or merely unreachable,
+    /// so it goes into the memory and is not retried until the next round of neighbour requests.
     pub(super) fn lose(&mut self, now: Time, index: usize, reason: Reason) {
         let (peer, epoch) = self.active.remove(index);
         self.counts.lost = self.counts.lost.wrapping_add(1);

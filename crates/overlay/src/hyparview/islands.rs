@@ -1,17 +1,17 @@
 //! Reconnects an overlay that has split into *islands* (disconnected components). In the `HyParView` paper, a
 //! split is permanent.
 //!
-//! Each island has a name, which spreads to all its nodes in `KEEPALIVE` messages. The name consists of the
-//! *root*, which is the island's node with the smallest id, and the *beat*, a heartbeat counter that the root
+//! Each island has a name, which spreads to all its nodes in `KEEPALIVE` messages. The name has two parts.
+//! The *root* is the island's node with the smallest id. The *beat* is a heartbeat counter that the root
 //! increments. A name expires when its beat stops advancing.
 //!
 //! Periodically a node sends its island name in a `PROBE` to a known node that is not a neighbour. If the
 //! receiver is in another island, it makes the sender its neighbour, which merges the two islands.
 //!
-//! Two islands can have the same root. An island whose root has died or become unreachable keeps its name
-//! until the name expires, and a restarted root starts a new name. Such names can be told apart by their
-//! beats, because beats within one island are almost equal. To make the beats of two islands differ, a root
-//! starts its beat at a random value.
+//! Two islands can have the same root in their names: an island keeps its name for a while after its root has
+//! died or become unreachable, and meanwhile that root may restart and name a new island. The beats tell such
+//! names apart. Within one island they are almost equal, whereas a restarted root starts its beat at a random
+//! value.
 //!
 //! A wrong name does little harm: however many probes a node receives, it sends at most one merge request per
 //! keep-alive period.
@@ -29,9 +29,9 @@ use crate::{Control, Effect, Id, Island};
 #[derive(Debug)]
 pub(super) struct Islands<I> {
     name: Island<I>,
-    /// When the name last changed, not counting normal advances of the beat.
+    /// The time at which the name last changed, not counting normal advances of the beat.
     since: Time,
-    /// When the name was last renewed by a higher beat.
+    /// The time at which the name was last renewed by a higher beat.
     renewed: Time,
     /// The last beat that this node issued as a root.
     own_beat: u64,
@@ -55,8 +55,8 @@ impl<I: Id> Islands<I> {
         island.root < self.name.root || (island.root == self.name.root && island.beat > self.name.beat)
     }
 
-    /// Whether `island` is a delayed copy of an expired name. If its beat is far below that of the expired
-    /// name, it is not such a copy, but comes from a restarted root.
+    /// Whether `island` is a delayed copy of an expired name. A name whose beat is far below the expired
+    /// name's beat is not a copy: it comes from a restarted root.
     fn is_stale(&self, now: Time, island: Island<I>) -> bool {
         let is_echo = |stale: &Island<I>| {
             stale.root == island.root
@@ -98,8 +98,8 @@ impl<I: Id> HyParView<I> {
             if islands.stale.len() >= STALE_MAX {
                 islands.stale.remove(0);
             }
-            // Remember the expired name in order to ignore it, because nodes on which it has not expired yet
-            // will keep repeating it for a while.
+            // Nodes on which the name has not expired yet will keep repeating it for a while. Remember the
+            // name, so that those copies are ignored.
             islands.stale.push((islands.name, now + period * STALE_PERIODS));
             islands.name = Island { root: self.me, beat: islands.own_beat };
             islands.since = now;
@@ -118,12 +118,12 @@ impl<I: Id> HyParView<I> {
         Some(name)
     }
 
-    /// Handles the island name sent by a neighbour, which by definition is in the same island.
+    /// Handles an island name sent by a neighbour. A neighbour is by definition in the same island.
     pub(super) fn on_island_name(&mut self, now: Time, island: Island<I>) {
         let Some(islands) = &mut self.islands else { return };
         if island.root == self.me {
-            // This node issued the name before it restarted. Continue from the higher beat, because other
-            // nodes ignore lower beats.
+            // The name has this node as its root, so a higher beat must date from before this node restarted.
+            // Continue from that beat, because other nodes ignore lower ones.
             if island.beat - islands.own_beat.min(island.beat) < BEATS_AHEAD_MAX {
                 islands.own_beat = islands.own_beat.max(island.beat);
             }
@@ -150,9 +150,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Sends a `PROBE` to a random node from the passive view or from the memory (the ids evicted from that
-    /// view). The root also probes one of the contacts that it joined through. Other nodes probe a contact
-    /// only rarely, because many nodes share the same contacts.
+    /// Sends a `PROBE` to a random node from the passive view or the memory. The root also probes one of the
+    /// contacts through which it joined the overlay. Other nodes probe a contact only rarely, because many
+    /// nodes share the same contacts.
     fn probe(&mut self, now: Time) {
         let Some(island) = self.settled_island(now) else { return };
         if self.active.is_empty() {
@@ -206,9 +206,9 @@ impl<I: Id> HyParView<I> {
 /// hop.
 const NAME_EXPIRY_PERIODS: u32 = 20;
 
-/// When a restarted root hears a beat that it issued earlier, it resumes from there only if that beat exceeds
-/// its current one by less than this. No root can have run long enough to get further ahead, so a higher beat
-/// must be forged. Accepting it could exhaust the counter.
+/// A restarted root that hears one of its earlier beats resumes from that beat, unless the beat is at least
+/// this far ahead of its current one. No root can have run long enough to get that far, so such a beat must
+/// be forged. Accepting it could exhaust the counter.
 const BEATS_AHEAD_MAX: u64 = 1 << 32;
 
 /// The number of periods for which an expired name is ignored.

@@ -8,7 +8,8 @@ use crate::{Control, Id};
 
 impl<I: Id> HyParView<I> {
     /// Joins the overlay through `contact`. Each call adds a contact, and the contacts are tried in turn
-    /// until one replies. They are kept until the node leaves, so that it can rejoin if it becomes isolated.
+    /// until one replies. The node keeps its contacts until it leaves, so that it can rejoin if it becomes
+    /// isolated.
     pub fn join(&mut self, now: Time, contact: I) {
         self.start(now);
         if contact == self.me {
@@ -37,8 +38,8 @@ impl<I: Id> HyParView<I> {
         self.refill(now);
     }
 
-    /// Removes a node that is known to have stopped from the passive view and from the memory (the ids
-    /// evicted from that view). If `contact` is true, also removes it from the contacts.
+    /// Forgets a node that is known to have stopped: removes it from the passive view and the memory and, if
+    /// `contact` is true, from the contacts.
     pub fn forget(&mut self, peer: I, contact: bool) {
         self.passive.remove(peer);
         self.memory.peers().remove(peer);
@@ -99,8 +100,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Acknowledges a request that is always accepted (`JOIN` or `JOINREPLY`). Sends nothing when using the
-    /// wire protocol of `gen_hypar`, an Erlang implementation, which has no such acknowledgement.
+    /// Acknowledges a request that is always accepted (`JOIN` or `JOINREPLY`). The wire protocol of
+    /// `gen_hypar`, an Erlang implementation, has no such acknowledgement, so nothing is sent in that
+    /// dialect.
     pub(super) fn acknowledge(&mut self, peer: I) {
         if self.own_dialect() {
             self.send(peer, Control::NeighbourReply { accept: true });

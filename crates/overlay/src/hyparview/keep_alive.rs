@@ -24,14 +24,15 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Brings the next round of keep-alives forward. The short delay lets further changes be batched into it.
+    /// Schedules the next round of keep-alives to run soon. The short delay lets further changes go out in
+    /// the same round.
     pub(super) fn send_keep_alives_soon(&mut self, now: Time) {
         self.keep_alive_at = self.keep_alive_at.min(now + self.options.keep_alive / 16);
     }
 
-    /// If this node has not run for a while, for example because its process was suspended, extends all
-    /// timeouts by that time. Otherwise its neighbours would seem silent, although their messages may just be
-    /// waiting to be read.
+    /// Extends all timeouts by the time for which this node did not run, for example because its process was
+    /// suspended. Otherwise its neighbours would seem silent, although their messages may just be waiting to
+    /// be read.
     pub(super) fn extend_deadlines_after_pause(&mut self, now: Time) {
         let late = self.deadline().map_or(Duration::ZERO, |deadline| now.since(deadline));
         let tolerance = self.options.timeout / 16;
@@ -65,10 +66,9 @@ impl<I: Id> HyParView<I> {
             self.lose(now, index, Reason::Silent);
         }
         let island = self.renew_island_name(now);
-        // With the `gen_hypar` protocol, each neighbour gets at least one `KEEPALIVE`, although there is no
-        // island name to announce (see `islands.rs`). It tells the neighbour that this node sends
-        // keep-alives, so that silence can be treated as a failure. On a link that is never idle, the
-        // neighbour would otherwise never learn this.
+        // The `gen_hypar` protocol has no island name to announce (see `islands.rs`), but each neighbour
+        // still gets at least one `KEEPALIVE`, even if its link is never idle. That message tells the
+        // neighbour that this node sends keep-alives, so that the neighbour can treat silence as a failure.
         let has_update = island.is_some() || !all_send_keep_alives;
         for index in 0..self.active.len() {
             let peer = self.active.peers()[index];
@@ -83,5 +83,5 @@ impl<I: Id> HyParView<I> {
     }
 }
 
-/// The number of silent periods after which a neighbour is removed.
+/// A neighbour is removed after this many keep-alive periods of silence.
 const SILENT_PERIODS: u32 = 3;

@@ -38,7 +38,7 @@ pub(super) struct Link<I> {
     /// is connecting.
     pub(super) epoch: Epoch,
     pub(super) stage: Stage,
-    /// When the link times out.
+    /// The time at which the link times out.
     pub(super) deadline: Time,
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Stage {
     /// (X-BOT).
     Promised,
     /// The peer is a former neighbour that has been sent `DISCONNECT`. Its messages still reach the upper
-    /// layer (such as the broadcast protocol), which is notified when the link closes.
+    /// layer, such as the broadcast protocol. That layer learns of the removal when the link closes.
     Draining,
     /// No more messages are expected. Either the peer is about to close the link, or this node has closed it.
     Closing,
@@ -160,8 +160,8 @@ impl<I: Id> HyParView<I> {
         let link = self.links.remove(index);
         match link.stage {
             Stage::Draining => self.effects.push_back(Effect::Down(link.peer, Reason::Demoted)),
-            // If two nodes connect to each other simultaneously, one of the two links is closed. If that link
-            // carried our request, resend the request on the other link.
+            // If two nodes connect to each other simultaneously, one of the two links is closed. If the
+            // closed link carried this node's request, resend the request on the other link.
             Stage::Requested(kind) if why == Why::Closed && kind != RequestKind::Exchange => {
                 let deadline = now + self.options.timeout / 16;
                 self.links.push(Link { stage: Stage::Connecting(kind), deadline, ..link });
@@ -204,5 +204,5 @@ impl<I: Id> HyParView<I> {
 /// The maximum number of idle links.
 pub(super) const LINKS_IDLE_MAX: usize = 128;
 
-/// The largest capacity that an empty list keeps allocated.
+/// An empty list of links keeps its allocation if the capacity is at most this.
 const LINKS_KEPT: usize = 4;

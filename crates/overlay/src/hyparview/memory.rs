@@ -12,8 +12,8 @@ use super::views::PeerSet;
 #[derive(Debug)]
 #[repr(C)]
 pub(super) struct Memory<I> {
-    /// Buffered ids, each with the index of the entry that it will replace. The index is drawn immediately,
-    /// so that the result does not depend on when the buffer is flushed.
+    /// Buffered ids, each with the index of the entry that it will replace. The index is drawn when the id is
+    /// buffered, so that the result does not depend on when the buffer is flushed.
     buffer: Vec<(u32, I)>,
     peers: PeerSet<I>,
 }

@@ -6,7 +6,7 @@
 //! An *exchange* replaces two links with two others among the same four nodes, so every node keeps its
 //! degree. The *initiator* `i` knows a *candidate* `c` that is closer (has a lower latency) than its *old*
 //! neighbour `o`. The candidate's active view is full, so it drops one of its neighbours, the *displaced*
-//! node `d`. That node gets `o` as a neighbour instead:
+//! node `d`. Then `d` and `o` become neighbours:
 //!
 //! ```text
 //!   i ---- o           i      o
@@ -96,8 +96,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// The second slowest neighbour and its round-trip time. Returns `None` unless the active view is full
-    /// and every neighbour has been measured.
+    /// The second slowest neighbour and its round-trip time. The slowest is never replaced. Returns `None`
+    /// unless the active view is full and every neighbour has been measured.
     fn slow_neighbour(&self) -> Option<(I, u32)> {
         if self.active.len() < self.options.active_size {
             return None;
@@ -194,8 +194,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles `SWITCH`: the sender offers to take the place of our neighbour `initiator`, which is about to
-    /// drop this node.
+    /// Handles `SWITCH`: this node's neighbour `initiator` is about to drop it, and the sender offers to take
+    /// the place of `initiator`.
     pub(super) fn on_switch(&mut self, now: Time, index: usize, initiator: I) {
         let instead = self.links[index].peer;
         if !self.can_exchange() || !self.is_active(initiator) {
@@ -236,8 +236,8 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Handles the reply to `OPTIMISE` or `SWITCH`. Also handles a later acceptance on the same link, which
-    /// confirms that the peer has completed its swap.
+    /// Handles the reply to `OPTIMISE` or `SWITCH`. Also handles the later accepting `NeighbourReply` on the
+    /// same link, with which the peer confirms that it has completed its swap.
     pub(super) fn on_exchange_reply(&mut self, now: Time, index: usize, accept: bool) {
         let peer = self.links[index].peer;
         match self.exchange_with(peer) {

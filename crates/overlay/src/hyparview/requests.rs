@@ -98,8 +98,8 @@ impl<I: Id> HyParView<I> {
     pub(super) fn on_neighbour_request(&mut self, now: Time, index: usize, high: bool) {
         let link = self.links[index];
         let also_requested = link.reserves_slot();
-        // Each of this node's pending requests reserves a slot, so that the slot is still free when the reply
-        // arrives.
+        // Each of this node's pending requests reserves a slot in the active view, so that the slot is still
+        // free when the reply arrives.
         let promised = self.links.iter().filter(|link| link.reserves_slot()).count();
         let accept = high || also_requested || self.active.len() + promised < self.options.active_size;
         if accept {
@@ -127,8 +127,8 @@ impl<I: Id> HyParView<I> {
         }
         self.counts.accepted = self.counts.accepted.wrapping_add(1);
         if kind.fills() && self.active.len() >= self.options.active_size {
-            // While this request was pending, high-priority requests and joins, which cannot be declined,
-            // filled the active view. So drop the peer again.
+            // While this request was pending, the active view filled up with high-priority requests and
+            // joins, which cannot be declined. So drop the peer again.
             self.send(peer, Control::Disconnect);
             self.links[index].stage = Stage::Closing;
             self.links[index].deadline = now + self.options.timeout;
@@ -146,8 +146,8 @@ impl<I: Id> HyParView<I> {
             && self.passive.remove(peer)
             && (why != Why::Unreachable || self.active.is_empty())
         {
-            // If an isolated node cannot reach a peer, the fault may be on its own side, so keep the peer in
-            // the memory (the reserve of ids beyond the passive view).
+            // If an isolated node cannot reach a peer, the isolated node itself may be at fault. So keep the
+            // peer in the memory, the reserve of ids beyond the passive view.
             self.remember_lost(peer);
         }
         if kind == RequestKind::Neighbour || kind == RequestKind::Join {
@@ -155,7 +155,7 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Adds the peer on this link to the active view, evicting a neighbour if the view is full.
+    /// Adds the peer of the link at `index` to the active view, evicting a neighbour if the view is full.
     pub(super) fn admit(&mut self, now: Time, index: usize) {
         let Link { peer, epoch, .. } = self.links.remove(index);
         self.cancel_exchange(now, peer);
@@ -229,9 +229,9 @@ impl<I: Id> HyParView<I> {
         }
     }
 
-    /// Picks the next node to try. The passive view comes first. Next is the memory (the ids evicted from
-    /// that view), but only if this node is isolated or its passive view is not full, for example after a
-    /// mass failure. An isolated node finally falls back on its contacts.
+    /// Picks the next node to try. The passive view comes first. The memory comes next, but only if this node
+    /// is isolated or its passive view is not full, for example after a mass failure. An isolated node
+    /// finally falls back on its contacts.
     fn candidate(&mut self) -> Option<(I, RequestKind)> {
         while let Some(id) = self.passive.take_fresh(&mut self.rng) {
             if self.links.find(id).is_none() {

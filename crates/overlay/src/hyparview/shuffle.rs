@@ -14,8 +14,8 @@ use crate::{Control, Effect, Id};
 #[derive(Debug)]
 pub(super) struct Shuffling<I> {
     number: u32,
-    /// The number of shuffles so far. It may saturate, because it is needed only to give the first few
-    /// shuffles their shorter intervals.
+    /// The number of shuffles so far. Saturation is harmless, because the count only serves to shorten the
+    /// first few intervals.
     times: u8,
     /// Whether a reply is pending. Only a reply to the latest shuffle is accepted.
     awaiting_reply: bool,

@@ -61,8 +61,8 @@ impl<I: Copy + PartialEq> PeerSet<I> {
 
     /// Adds an id. If the set is full, evicts and returns a random id.
     ///
-    /// This does not check for duplicates. For the passive view, the caller must check. For the memory, the
-    /// caller need not, because an occasional duplicate is cheaper than a search.
+    /// This does not check for duplicates. Callers must check before they add to the passive view. They need
+    /// not check for the memory, where an occasional duplicate is cheaper than a search.
     pub(super) fn insert(&mut self, id: I, fresh: bool, rng: &mut Rng) -> Option<I> {
         if self.size == 0 {
             return Some(id);

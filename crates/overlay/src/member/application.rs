@@ -21,7 +21,7 @@ pub trait Application {
         None
     }
 
-    /// When to call [`Application::on_timeout`] next.
+    /// The time at which to call [`Application::on_timeout`] next.
     fn deadline(&self) -> Option<Time> {
         None
     }
@@ -53,14 +53,14 @@ impl<A: Application> Participant<A> {
         &self.member
     }
 
-    /// The overlay member, for sending or joining. The resulting network requests go out only when the agent
-    /// handles its next input, so give it an input, such as a timeout, afterwards.
+    /// The overlay member, for sending or joining. Afterwards, give the agent an input such as a timeout,
+    /// because the member's network requests go out only when the agent handles an input.
     pub fn member_mut(&mut self) -> &mut Member {
         &mut self.member
     }
 
-    /// Passes a line of user input to the application and returns the reply. Any resulting messages are sent
-    /// only when the agent handles its next input, so give it an input afterwards.
+    /// Passes a line of user input to the application and returns the reply. Afterwards, give the agent an
+    /// input, because any resulting messages are sent only when the agent handles one.
     pub fn on_line(&mut self, now: Time, line: &str) -> String {
         self.application.on_line(now, line, &mut self.member)
     }

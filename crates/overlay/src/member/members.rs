@@ -36,7 +36,7 @@ pub struct Members {
     /// The members that may have pending events, and the members that may have pending requests.
     with_events: BTreeSet<Place>,
     with_requests: BTreeSet<Place>,
-    /// Connections whose member no longer exists. They are about to be closed.
+    /// The connections that are waiting to be closed because their member no longer exists.
     orphans: VecDeque<Conn>,
 }
 
@@ -147,7 +147,7 @@ impl Members {
         }
     }
 
-    /// When to call [`Members::timeout`] next.
+    /// The time at which to call [`Members::timeout`] next.
     pub fn deadline(&self) -> Option<Time> {
         self.deadlines.first().map(|(at, _)| *at)
     }

@@ -35,8 +35,8 @@ impl<M: Wire> Mesh<M> {
             (Role::Greeting(peer, _), Greeting::Link { from, life }) if peer == from => {
                 self.come_up(conn, from, life, true);
             }
-            // The dialled node identifies itself by a different address from the one that was dialled. Report
-            // that address, so that this node can join through it instead.
+            // The dialled node advertises an address other than the one that was dialled. Report the
+            // advertised address, so that this node can join through it instead.
             (Role::Greeting(..), Greeting::Link { from, .. }) => {
                 self.events.push_back(LinkEvent::Found(from));
                 self.refuse(conn, &format!("the dialled node advertises a different address, {from}"));

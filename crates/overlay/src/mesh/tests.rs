@@ -1,5 +1,5 @@
-//! A property test of two meshes (the link managers of two nodes) whose traffic is interleaved arbitrarily,
-//! in both wire formats.
+//! A property test that interleaves the traffic of two meshes arbitrarily, in both wire formats. A mesh
+//! manages the links of one node.
 
 use std::collections::VecDeque;
 
@@ -21,8 +21,8 @@ struct Pair {
     dials: Vec<(usize, u64)>,
     /// The items in flight to each end of each connection. A closed end has `None`.
     ends: Vec<[Option<VecDeque<Item>>; 2]>,
-    /// For each connection, the side that will accept it. This is cleared when the first bytes arrive, which
-    /// is when that side learns of the connection.
+    /// For each connection, the side that will accept it. That side learns of the connection when the first
+    /// bytes arrive, and the entry is then cleared.
     accepting: Vec<Option<usize>>,
     /// The number of messages that each side has received.
     received: [u32; 2],
@@ -41,8 +41,8 @@ fn address(side: usize) -> BoxAddress {
     BoxAddress::new(([10, 0, 0, 1], 1000 + u16::try_from(side).expect("0 or 1")).into())
 }
 
-/// How many bytes at the start of a connection never reach the mesh. They name the service on a shared port,
-/// and a real server consumes them itself.
+/// The number of bytes at the start of a connection that never reach the mesh. They name the service on a
+/// shared port, and a real server consumes them itself.
 fn name_bytes(dialect: Dialect) -> usize {
     if dialect == Dialect::Own { 8 } else { 0 }
 }

@@ -29,7 +29,8 @@ pub(super) struct Cached<I, P> {
     pub(super) payload: P,
     /// The round number (hop count) to use when forwarding the message.
     pub(super) round: u16,
-    /// The neighbour that delivered the message, or `None` for this node's own messages.
+    /// The neighbour that delivered the message. `None` for this node's own messages, and for messages
+    /// fetched to fill a gap.
     pub(super) from: Option<I>,
     /// The arrival time at this node or, if the message was fetched to fill a gap, at the node that supplied
     /// it.

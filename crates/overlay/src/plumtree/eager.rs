@@ -8,12 +8,12 @@ use super::{Neighbour, Out, Plumtree, PlumtreeMessage, Run};
 use crate::{Id, MessageId, Payload};
 
 impl<I: Id, P: Payload> Plumtree<I, P> {
-    /// Algorithm 1: prunes the link to the neighbour that sent a duplicate, which makes the link lazy (it
-    /// then carries only announcements).
+    /// Algorithm 1: prunes the link on which a duplicate arrived. The link becomes lazy, and then carries
+    /// only announcements.
     ///
-    /// Nothing is pruned if the link that delivered the first copy has since become lazy. After a prune, the
-    /// link of the first copy is protected from pruning for a while. Without this, two concurrent messages
-    /// that arrive first on different links would cause both links to be pruned.
+    /// Two concurrent messages that arrive first on different links could cause both links to be pruned. To
+    /// prevent that, nothing is pruned if the link that delivered the first copy has since become lazy, and
+    /// after a prune that link is protected from pruning for a while.
     pub(super) fn on_duplicate(&mut self, now: Time, id: &MessageId<I>, from: I, out: &mut Out<I, P>) {
         let first = self.cache.get(now, id).and_then(|cached| cached.from);
         let first = first.filter(|first| *first != from).and_then(|first| self.position_of(first));
@@ -27,8 +27,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Records a message from `source`, and returns whether that source's messages may change the tree. They
-    /// may unless a source with a smaller id has sent a message within `shaper_hold`.
+    /// Records a message from `source`, and returns whether that source's messages may change the tree. The
+    /// answer is no if a source with a smaller id has sent a message within `shaper_hold`.
     pub(super) fn shapes_tree(&mut self, now: Time, source: I) -> bool {
         let hold = self.options.shaper_hold;
         let other = self.shaper.is_some_and(|(shaper, until)| shaper < source && until > now);
@@ -39,7 +39,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 
     /// Runs `optimise` for an announcement that arrives after its message, as batched announcements do. The
-    /// announcer's link replaces the current one if its path from the source is much shorter.
+    /// announcer's link replaces the link that delivered the message if the path through the announcer is
+    /// much shorter.
     pub(super) fn optimise_late(
         &mut self,
         now: Time,
@@ -58,8 +59,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
         }
     }
 
-    /// Replaces the link that delivered a message with a link whose path is at least `threshold` hops shorter
-    /// (Algorithm 3, Section 3.8).
+    /// Replaces the link that delivered a message with a link whose path is at least `optimisation_threshold`
+    /// hops shorter (Algorithm 3, Section 3.8).
     pub(super) fn optimise(
         &mut self,
         now: Time,

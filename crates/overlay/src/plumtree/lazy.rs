@@ -50,7 +50,7 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
 
     /// Algorithm 2, timer expiry: requests each missing message from one of its announcers.
     ///
-    /// Messages that go missing together need only one new eager (tree) link, so only one neighbour gets a
+    /// One new tree link is enough for all messages that go missing together, so only one neighbour gets a
     /// `GRAFT`. Messages that this neighbour did not announce are fetched from others without a `GRAFT`.
     /// Another neighbour gets a `GRAFT` only if the first fails to answer.
     pub(super) fn request_missing(&mut self, now: Time, out: &mut Out<I, P>) {
@@ -97,8 +97,8 @@ impl<I: Id, P: Payload> Plumtree<I, P> {
     }
 }
 
-/// Adds a broadcast to a list of runs (ranges of consecutive broadcasts). Extends the last run if its key
-/// matches and the broadcast is next in sequence. Otherwise starts a new run.
+/// Adds a broadcast to a list of runs (ranges of consecutive broadcasts). Extends the last run if that run
+/// has the same `key` and the broadcast is next in sequence. Otherwise starts a new run.
 pub(super) fn add_to_runs<K: PartialEq, I: Id>(
     runs: &mut Vec<(K, Run<I>)>,
     key: K,

@@ -5,9 +5,9 @@ use ovid_agent::{Port, Wire, WireError};
 use super::super::id::take;
 use super::super::{Id, MessageId, Payload};
 
-/// The Plumtree messages, named as in "Epidemic Broadcast Trees" (SRDS 2007). They do not name their sender,
-/// because it is the node at the other end of the link. An *eager* link carries payloads, and a *lazy* link
-/// only announcements.
+/// The Plumtree messages, named as in "Epidemic Broadcast Trees" (SRDS 2007). A message does not name its
+/// sender, because the sender is always the node at the other end of the link. An *eager* link carries
+/// payloads, and a *lazy* link only announcements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PlumtreeMessage<I, P> {
     /// `GOSSIP`: a broadcast.

@@ -67,7 +67,7 @@ impl<I: Id> Missing<I> {
         Ok(())
     }
 
-    /// Removes a message that has arrived. Returns its announcers that were not tried.
+    /// Removes a message that has arrived. Returns those of its announcers that were not tried.
     pub(super) fn take(&mut self, id: &MessageId<I>) -> Vec<Announcer<I>> {
         if self.entries.is_empty() {
             return Vec::new();
@@ -125,7 +125,7 @@ impl<I: Id> Missing<I> {
         Some(announcer)
     }
 
-    /// When the next timer expires.
+    /// The time at which the next timer expires.
     pub(super) fn deadline(&self) -> Option<Time> {
         match (self.first.front(), self.second.front()) {
             (Some(one), Some(other)) => Some(one.0.min(other.0)),
@@ -151,7 +151,7 @@ impl<I: Id> Missing<I> {
         }
     }
 
-    /// Drops all stale timers if timers far outnumber entries.
+    /// Drops all stale timers if there are far more timers than `entries_max`.
     fn sweep(&mut self) {
         if self.first.len() + self.second.len() > 2 * self.entries_max + 16 {
             let first = std::mem::take(&mut self.first);

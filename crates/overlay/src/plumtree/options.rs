@@ -23,16 +23,16 @@ pub struct PlumtreeOptions {
     /// How many hops shorter another path must be in order to replace the current one. The paper uses 3 for a
     /// single sender and 7 for multiple senders. `None` disables this path optimisation.
     pub optimisation_threshold: Option<u16>,
-    /// A link is replaced only after this many consecutive messages have arrived on it by too long a path.
-    /// The range is 1 to 255. The paper uses 1. With that value and many senders, each sender optimises the
-    /// tree for itself and lengthens the paths of the others.
+    /// A link is replaced only after this many consecutive messages on it have taken too long a path. The
+    /// range is 1 to 255. The paper uses 1, but if there are many senders, each then optimises the tree for
+    /// itself and lengthens the paths of the others.
     pub optimisation_patience: u8,
     /// How long a source remains the *shaper* after its last message. Not in the paper.
     ///
     /// The shaper is the source with the smallest id among those that have sent a message within this time.
-    /// Only its messages prune links or trigger the optimisation. Without this rule, two messages travelling
-    /// around a cycle in opposite directions would each cut it at a different link and disconnect a subtree.
-    /// Zero lets every source change the tree, as in the paper.
+    /// Only its messages prune links or trigger the path optimisation. Without this rule, two messages
+    /// travelling around a cycle in opposite directions would cut the cycle at two different links and so
+    /// disconnect a subtree. Zero lets every source change the tree, as in the paper.
     pub shaper_hold: Duration,
     /// How long a link is left unchanged after a `GRAFT` or `PRUNE`. Must exceed a round trip.
     pub backoff: Duration,

@@ -1,5 +1,5 @@
 //! Single-node tests, one for each rule of the Plumtree paper ("Epidemic Broadcast Trees", SRDS 2007). Tests
-//! on whole networks are in `networks`.
+//! with many nodes are in `networks`.
 
 mod networks;
 

@@ -18,7 +18,7 @@ pub struct ServerEntry {
     /// The time since the state was confirmed. It includes the time that the entry spent in each server that
     /// forwarded it, but not the time in transit.
     pub age: Duration,
-    /// The maximum time from that confirmation to the server's next refresh (periodic heartbeat).
+    /// The maximum time from the state's confirmation to the server's next refresh (periodic heartbeat).
     pub refresh: Duration,
 }
 

@@ -30,7 +30,8 @@ fn are_neighbours(world: &World<Member>, one: Peer, other: Peer) -> bool {
 /// Safety: the views are bounded, disjoint and free of duplicates, and never contain the server itself.
 #[derive(Default)]
 pub(super) struct Views {
-    /// Reused to avoid allocations, since this check runs after every event.
+    /// A scratch list of a server and the peers in its views. It is reused to avoid allocations, since this
+    /// check runs after every event.
     known: Vec<Peer>,
 }
 
@@ -85,8 +86,8 @@ impl Checker<Member> for LayerContract {
     }
 }
 
-/// Safety: each broadcast is delivered at most once, in FIFO order, and never to its source. None of the
-/// periodic broadcasts, which are sent after all faults have healed, is skipped.
+/// Safety: each broadcast is delivered at most once, in FIFO order, and never to its source. In addition, no
+/// server skips any of the periodic broadcasts that are sent after all faults have healed.
 #[derive(Default)]
 pub(super) struct Order {
     logs: BTreeMap<Peer, DeliveryLog>,
@@ -154,8 +155,8 @@ pub(super) struct Links {
     stray: BTreeMap<(Peer, Peer, Epoch), Time>,
 }
 
-/// How long a link may exist without its ends being neighbours. This is longer than a neighbour request can
-/// take.
+/// How long a link may exist between two servers that are not neighbours. It exceeds the maximum duration of
+/// a neighbour request.
 const STRAY_LINK_AGE_MAX: Duration = Duration::from_secs(3);
 
 impl Checker<Member> for Links {

@@ -3,7 +3,7 @@
 //!
 //! An [`Experiment`] consists of independent [`Unit`]s, which can run in any order and in parallel. Each unit
 //! produces [`Sample`]s, and the samples of all units are combined into a [`Report`]. This module reads no
-//! clock and starts no threads. The command-line tool does both, and also measures the resource usage.
+//! clock and starts no threads. That is left to the command-line tool, which also measures resource usage.
 
 mod churn;
 mod graph;

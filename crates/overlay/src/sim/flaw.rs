@@ -28,7 +28,7 @@ pub(super) enum Flaw {
     Picky,
     /// The server sends no broadcasts.
     Mute,
-    /// The server does not deliver the second periodic broadcast of any source.
+    /// The server sends no broadcasts.
     Skips,
     /// The server announces a wrong server number.
     Pretends,

@@ -14,9 +14,9 @@ type OverlayMessage = Message<Peer, ServiceMessage<Peer>>;
 #[derive(Debug)]
 pub(super) struct Member {
     node: Node<Peer, Monitor>,
-    /// The contacts to join through at startup.
+    /// The servers through which this server joins at startup.
     contacts: Vec<Peer>,
-    /// When the node started, by the simulated world's clock. The node's own clock reads zero at that moment,
+    /// The node's start time on the simulated world's clock. The node's own clock reads zero at that moment,
     /// as on a real server.
     started_at: Option<Time>,
     flaw: Option<Flaw>,
@@ -78,12 +78,12 @@ impl Member {
         passive
     }
 
-    /// When a broadcast from `source` was last delivered, in the world's clock.
+    /// The time on the world's clock at which a broadcast from `source` was last delivered.
     pub(super) fn last_delivery_at(&self, source: Peer) -> Option<Time> {
         self.layer().last_delivery_at(source).map(|at| self.world_time(at))
     }
 
-    /// When this server sent its second-to-last periodic broadcast, in the world's clock.
+    /// The time on the world's clock at which this server sent its second-to-last periodic broadcast.
     pub(super) fn previous_broadcast_at(&self) -> Option<Time> {
         self.layer().previous_broadcast_at().map(|at| self.world_time(at))
     }

@@ -11,7 +11,8 @@ use crate::{Delivered, Layer, LayerInput, MessageId, OverlayEvent, Sends, Servic
 
 type Out = Sends<Peer, ServiceMessage<Peer>>;
 
-/// A broadcast service with this instrumentation. The command `speak` starts periodic broadcasts.
+/// A broadcast service whose inputs are validated and whose deliveries are recorded. The command `speak`
+/// starts periodic broadcasts.
 #[derive(Debug)]
 pub(super) struct Monitor {
     inner: Service<Peer>,

@@ -41,8 +41,8 @@ impl Overlay {
 
     fn make_member(&mut self, me: Peer, seed: u64, contacts: Vec<Peer>) -> Member {
         let incarnation = self.incarnations.entry(me).or_default();
-        // A server also increments its incarnation each time that it refutes a false report of its death. The
-        // large step keeps the resulting values below the incarnation of the next restart.
+        // Within one run of a server, its incarnation also grows by one for each refuted report of its death.
+        // The large step keeps those values below the incarnation that it gets at its next restart.
         *incarnation += 1_000_000;
         let options = Options { optimise_period: self.optimise_period, ..options() };
         Member::new(me, *incarnation, seed, options, contacts, self.flaw)
@@ -132,8 +132,8 @@ impl Service for Overlay {
         Delay::uniform_ms(0, 60)
     }
 
-    /// Lengthens the faults, so that some outlast the keep-alive timeout and the time that it takes to
-    /// declare a server unreachable.
+    /// Lengthens the faults, so that some outlast both the keep-alive timeout and the delay before a server
+    /// is declared unreachable.
     fn severity(&self, plan: &Plan) -> Severity {
         let usual = Severity::of(plan);
         Severity { longest: usual.longest * 5, ..usual }
@@ -164,5 +164,6 @@ pub(super) const DISTANCE: Delay = Delay::uniform_ms(0, 40);
 /// The number of servers that send periodic broadcasts.
 const SPEAKERS: usize = 5;
 const USER: Session = Session(0);
-/// An arbitrary constant that separates this generator's seed from the world's.
+/// An arbitrary constant that is mixed into the seed of `Overlay::rng`, so that it differs from the world's
+/// seed.
 const OVERLAY: u64 = 0x6F76_6572_6C61_7973;

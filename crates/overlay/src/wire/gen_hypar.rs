@@ -7,7 +7,7 @@
 //! whereas our `Shuffle` has the origin only in a separate field.
 //!
 //! Only the dialling side identifies itself. An outgoing link is therefore up as soon as it is connected, and
-//! an incoming link is up with its first frame, which identifies the peer.
+//! an incoming link is up once its first frame, which identifies the peer, has arrived.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
@@ -143,9 +143,9 @@ impl<M: Plain> Channel<M> for Connection {
         None
     }
 
-    /// Explicitly declines the peer's pending neighbour request. Otherwise the Erlang node could end up with
-    /// this node as its neighbour twice, once for each side's request, and would crash when it lost one of
-    /// the two.
+    /// Explicitly declines the peer's pending neighbour request. Otherwise, if both sides have sent a
+    /// request, the Erlang node could list this node as its neighbour twice, and would then crash on losing
+    /// either link.
     fn refusal(&mut self) -> Option<Bytes> {
         (self.turn == Turn::Answer).then(|| bytes_of(&HyparFrame::Answer { accept: false }))
     }
@@ -206,8 +206,8 @@ fn bytes_of(frame: &HyparFrame<'_>) -> Bytes {
     bytes.into()
 }
 
-/// A message of the layer above the membership protocol. Some such messages consist only of raw bytes for one
-/// neighbour. These are called *plain*, and are the only payloads that `gen_hypar` supports.
+/// A message of the layer above the membership protocol. A message is *plain* if it consists only of raw
+/// bytes for one neighbour. Plain messages are the only payloads that `gen_hypar` supports.
 pub trait Plain: Sized {
     /// The raw bytes, or `None` if the message is not a plain payload.
     fn plain(&self) -> Option<&[u8]>;
@@ -331,7 +331,7 @@ mod tests {
 
     type Msg = Message<BoxAddress, Letters>;
 
-    /// A test message that is plain only if it consists of letters.
+    /// A test message that counts as plain (see `Plain`) only if it consists of letters.
     #[derive(Debug, PartialEq, Eq)]
     struct Letters(Vec<u8>);
 

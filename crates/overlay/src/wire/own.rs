@@ -163,8 +163,7 @@ fn one_shot_frame(message: &OneShot<'_>) -> Bytes {
     }
 }
 
-/// The payload type for encoding one-shot membership messages. It is empty, because they never carry a
-/// payload.
+/// The payload type for encoding one-shot membership messages, which never carry a payload.
 type NoPayload = ovid_agent::NoMessage;
 
 fn frame(kind: Kind, write: impl FnOnce(&mut Vec<u8>)) -> Bytes {

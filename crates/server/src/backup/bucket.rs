@@ -25,7 +25,7 @@ pub struct Bucket {
     runtime: Runtime,
     /// Whether the store lists objects in lexicographic order.
     is_sorted: bool,
-    /// Secrets to redact from errors, because stores echo parts of the request.
+    /// Secrets to redact from errors, because a store's error response may echo parts of the request.
     secrets: Vec<String>,
     /// Fault injection: how many more writes and deletions will succeed.
     #[cfg(test)]
@@ -107,8 +107,8 @@ impl Bucket {
         Ok(found.common_prefixes.iter().map(ToString::to_string).collect())
     }
 
-    /// Lists the objects in `folder` whose names lie between `after` and `before`. Maps each name and size
-    /// with `parse`, and sorts the results.
+    /// Lists the objects in `folder` whose names lie between `after` and `before`. Passes each object's name
+    /// and size to `parse`, and sorts the results.
     pub(super) fn list<T: Ord>(
         &self,
         folder: &str,

@@ -39,8 +39,8 @@ impl CommitTimes {
     /// of each step.
     fn downsample(&mut self) {
         let older: Vec<_> = self.marks.drain(..MARKS_MAX / 2).collect();
-        // Sum the intervals instead of subtracting the first time from the last, because the clock may have
-        // been set back.
+        // To get the time span, sum the intervals between marks. Subtracting the first time from the last
+        // would be wrong if the clock has been set back.
         let span_ms: u64 = older.windows(2).map(|pair| pair[1].1.since(pair[0].1)).sum();
         let step_ms = (span_ms / (MARKS_MAX as u64 / 4) + 1).next_power_of_two();
         let steps = older.chunk_by(|(_, one), (_, next)| one.0 / step_ms == next.0 / step_ms);

@@ -53,7 +53,7 @@ pub(super) struct Chunk {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Snapshot {
     pub(super) index: u64,
-    /// Distinguishes uploads of the same index, so that their parts are never mixed.
+    /// Distinguishes snapshots with the same index, so that their parts are never mixed.
     pub(super) nonce: u64,
     pub(super) parts: u64,
     /// The earliest time that can be restored from this snapshot.
@@ -147,7 +147,7 @@ impl History {
     /// Lists one history. If `recent` is set, skips the chunks before the newest snapshot, which can be
     /// numerous.
     pub(super) fn list(bucket: &Bucket, id: HistoryId, recent: bool) -> anyhow::Result<Self> {
-        // List the kinds of object in the reverse of the order in which an upload writes them, so that a
+        // An upload writes the kinds of object in a fixed order. List them in the reverse order, so that a
         // concurrent upload does not look like a gap.
         let head = objects::decode(&id.head(), bucket.get(&id.head())?).unwrap_or_default();
         let snapshots = bucket.list(&format!("{id}/snapshots"), (None, None), |name, _| {

@@ -27,7 +27,7 @@ pub(super) struct TimedEntry {
     pub(super) record: Bytes,
 }
 
-/// One part of a snapshot. `keys[i]` belongs to `values[i]`.
+/// One part of a snapshot. `values[i]` is the value of `keys[i]`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Rows {
     #[prost(bytes = "bytes", repeated, tag = "1")]

@@ -94,9 +94,8 @@ impl Restore<'_> {
         let (bucket, history) = (self.bucket, self.history);
         let chunks: Vec<_> = history.chunks_after(last.index.0).collect();
         let names: Vec<String> = chunks.iter().map(|chunk| history.id.chunk(chunk)).collect();
-        // A restore stops only when it has read the first entry after the requested time. So the error
-        // suggests a time early enough that this first entry lies in a chunk before the missing or damaged
-        // object.
+        // The error suggests an earlier time for `--at`. A restore reads up to the first entry after the
+        // requested time, so that entry too must lie in a chunk before the missing or damaged object.
         let advice = |last: Restored| {
             let intact = history.chunks.iter().rfind(|chunk| chunk.last <= last.index.0);
             let before = intact.map(|chunk| Moment(chunk.at.0.saturating_sub(1)));

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use super::history::{HistoryId, Snapshot};
 use super::{Bucket, History, Moment};
 
-/// Deletes expired objects, keeping every time since `from` restorable. `current` is the history that the
-/// caller is writing. Its newest snapshot must be complete.
+/// Deletes expired objects, but keeps what is needed to restore to `from` or any later time. `current` is the
+/// history that the caller is writing. Its newest snapshot must be complete.
 pub(super) fn expire(bucket: &Bucket, current: &History, from: Moment) -> anyhow::Result<()> {
     let base =
         current.snapshots.iter().rposition(|snapshot| snapshot.at <= from && current.has_parts(snapshot));

@@ -1,5 +1,5 @@
-//! Uploads a log from real files to an in-memory object store, and compares restored records with committed
-//! ones.
+//! Tests that upload a log from real files to an in-memory object store, and compare the restored records
+//! with the committed ones.
 
 use std::cell::RefCell;
 use std::sync::Arc;

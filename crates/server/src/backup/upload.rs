@@ -39,11 +39,11 @@ pub(crate) struct Position {
 
 #[derive(Clone, Debug)]
 pub(crate) struct UploadSettings {
-    /// The name of the log, for log output.
+    /// The log's name, for diagnostic messages.
     pub(crate) log: String,
     pub(crate) log_type: LogType,
     pub(crate) keep_ms: u64,
-    /// The interval between head updates while the log is idle.
+    /// The interval between updates of the `head` object while the log is idle.
     pub(crate) head_every_ms: u64,
     /// The target object size. An object exceeds it only if a single record or row does.
     pub(crate) object_bytes: usize,
@@ -54,8 +54,8 @@ pub(crate) struct UploadSettings {
 pub(crate) struct Upload {
     settings: UploadSettings,
     rng: Rng,
-    /// The index of the log's last entry at the time when this server became leader. A new history becomes
-    /// restorable only once it includes that entry, because until then an older history may be more complete.
+    /// The index of the log's last entry when this server became leader. A new history becomes restorable
+    /// only once it includes that entry, because until then an older history may be more complete.
     inherited: u64,
     current: Option<CurrentHistory>,
     snapshot_upload: Option<SnapshotUpload>,
@@ -75,7 +75,7 @@ struct CurrentHistory {
     /// The cost, in bytes, of replaying the entries after that snapshot.
     replay_bytes: u64,
     head: Head,
-    /// When the history was last compared with the log.
+    /// The time at which the history was last compared with the log.
     checked: Moment,
 }
 
@@ -162,9 +162,9 @@ impl Upload {
         let history = History::list(bucket, id, true)?;
         let uploaded = history.last();
         if uploaded > position.committed {
-            // The backup is ahead of this server's log, perhaps because this leader has been deposed. Return
-            // an error the first few times, so that a deposed leader has time to find out and does not start
-            // a history from its stale log.
+            // The backup is ahead of this server's log, perhaps because this leader has been deposed. Fail
+            // the first few times, which gives a deposed leader time to step down before it would start a
+            // history from its stale log.
             self.times_ahead += 1;
             ensure!(self.times_ahead > TIMES_AHEAD_MAX, "the backup has more entries than this server");
             return begin(self, Some("the log has gone back to an earlier state"));
@@ -245,8 +245,8 @@ impl Upload {
         let has_more_rows =
             self.snapshot_upload.as_ref().is_some_and(|snapshot_upload| !snapshot_upload.has_all_parts);
         // `has_gap` means that the disk no longer has the next entry, so a new history is needed. Finish the
-        // current snapshot first, so that an object store that is too slow to keep up with the log still
-        // receives snapshots.
+        // current snapshot first. Otherwise an object store that cannot keep up with the log would never
+        // receive a complete snapshot.
         if has_gap && !has_more_rows {
             let next = current.uploaded + 1;
             ensure!(rows_index(source)? >= next, "entry {next} is damaged on the disk of this server");
@@ -286,8 +286,8 @@ impl Upload {
         source: &impl Source,
     ) -> anyhow::Result<()> {
         if let Some((parts, _)) = self.abandoned.take() {
-            // Delete the parts of the abandoned snapshot, so that repeated failures at a damaged row do not
-            // fill the store. If this deletion fails, the parts expire later.
+            // Delete the parts of the abandoned snapshot, so that an upload that keeps failing at a damaged
+            // row does not fill the store. If this deletion fails, the parts expire later.
             let _ = bucket.delete(parts);
         }
         let part = self.snapshot_upload.as_ref().map_or(0, |snapshot_upload| snapshot_upload.snapshot.parts);
@@ -371,8 +371,8 @@ impl Upload {
     }
 }
 
-/// Whether the last entries of the history match the log. A data folder that was replaced by an older copy
-/// keeps the log's identity, but may have diverged since.
+/// Whether the last entries of the history match the log. Comparing identities is not enough: a data folder
+/// that was replaced by an older copy keeps the log's identity, but may have diverged since.
 fn tail_matches(history: &History, bucket: &Bucket, source: &impl Source) -> anyhow::Result<bool> {
     let Some(chunk) = history.chunks.iter().max_by_key(|chunk| chunk.last) else { return Ok(true) };
     let name = history.id.chunk(chunk);

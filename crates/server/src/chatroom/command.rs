@@ -1,4 +1,4 @@
-//! The commands that a master (the lab's test driver) sends to a server of the chat room lab.
+//! The commands that the master sends to a server of the chat room lab.
 
 use ovid_agent::wire::is_utf8;
 

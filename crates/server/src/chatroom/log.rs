@@ -101,7 +101,7 @@ impl MessageLog {
         Ok(())
     }
 
-    /// All messages joined with commas, in consecutive parts.
+    /// All messages joined with commas, as a sequence of buffers.
     pub fn joined(&self) -> impl Iterator<Item = Bytes> {
         let growing = Bytes::copy_from_slice(&self.growing.as_ref()[self.growing_skipped..]);
         let parts = self.frozen.len() + usize::from(!growing.is_empty());
@@ -178,7 +178,8 @@ impl MessageLog {
                 part.first.at = (part.first.at - skipped).min(part.bytes.len());
                 self.frozen_bytes += part.bytes.len();
                 self.frozen.push_back(part);
-                // The next message cannot begin before the current one ends, so its offset is still unknown.
+                // The new chunk's first message begins where the current message ends, and that offset is not
+                // known yet.
                 self.growing_first = FirstMessage { at: usize::MAX, before: self.appended + 1 };
             }
             let (fitting, rest) = bytes.split_at(bytes.len().min(self.growing.room()));
@@ -190,8 +191,8 @@ impl MessageLog {
 
 /// A fixed-size buffer that is filled from the front.
 ///
-/// Its pages are pre-faulted when it is mapped. The kernel then zeroes them all at once, which is much
-/// cheaper than one page fault per page (those faults take about 15 % of all work with 200-byte messages).
+/// Its pages are pre-faulted when it is mapped, so the kernel zeroes them all at once. Otherwise each page
+/// would cause a page fault, and with 200-byte messages those faults would be about 15 % of all work.
 #[derive(Debug)]
 struct Chunk {
     memory: MmapMut,

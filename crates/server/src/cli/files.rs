@@ -7,10 +7,9 @@ use crate::server::Settings;
 
 /// Raises the open file limit and lowers the limits in `settings` to fit it.
 ///
-/// Descriptors are reserved first for the links to the other servers; `servers` is the number of servers.
-/// This way, idle masters (clients that send commands) and connections that have not identified themselves
-/// cannot starve the links. Masters and unidentified connections each get up to half of the remaining
-/// descriptors. Whatever is left goes to the agents' own connections.
+/// First, one descriptor is reserved for the link to each of the `servers` servers, so that idle masters and
+/// unidentified connections cannot starve the links. Masters and unidentified connections then each get up to
+/// half of the remaining descriptors. Whatever is left goes to the agents' own connections.
 pub fn fit_limit(mut settings: Settings, servers: usize) -> anyhow::Result<Settings> {
     let Some(limit) = raise_limit().and_then(|limit| usize::try_from(limit).ok()) else {
         return Ok(settings);

@@ -18,7 +18,7 @@ pub(crate) fn parse_address(text: &str) -> Result<SocketAddr, String> {
     hosts::socket_of(text).ok_or_else(|| format!("expected HOST:PORT, not {text:?}"))
 }
 
-/// Returns the IP address and port on which a server must listen if its peers know it as `address`. Blocks
+/// Given the `address` by which peers know this server, returns the IP address and port to listen on. Blocks
 /// and retries until the host name resolves.
 pub fn resolve_own_address(address: SocketAddr) -> SocketAddr {
     let Some(name) = hosts::name_of(address.ip()) else { return address };

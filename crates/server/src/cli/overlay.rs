@@ -26,8 +26,8 @@ impl From<Wire> for Dialect {
     }
 }
 
-// The names follow the HyParView paper. (A `///` comment here would replace the description of the command
-// that flattens these options.)
+// The option names follow the `HyParView` paper. (This is not a doc comment, because clap would use one as
+// the description of any command that includes these options.)
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Overlay options, which must be the same on all servers")]
 pub struct OverlayOptions {

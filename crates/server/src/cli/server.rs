@@ -132,8 +132,8 @@ pub fn run(args: &ServerArgs, labs: &'static [Lab], registry: &Registry) -> anyh
         anyhow::Ok((setup, agent))
     });
     let lab = lab.transpose()?;
-    // Reserve file descriptors for the links to other servers, except in an overlay, where those links count
-    // against the limit for agents' connections.
+    // Reserve file descriptors for the links to other servers. An overlay needs no reservation, because its
+    // links count against the limit for agents' connections.
     let linked = if args.overlay { 0 } else { usize::from(args.n) };
     let settings = super::files::fit_limit(settings, linked)?;
     let log_bytes_max = usize::try_from(args.log_bytes_max).context("--log-bytes-max")?;
@@ -244,8 +244,8 @@ fn overlay(
              --peer and --join"
         );
     }
-    // An overlay server has no full mesh of links, and the membership protocol sends its own heartbeats. So
-    // leave the link manager without peers and almost without timers.
+    // An overlay server does not link to all other servers, and its membership protocol sends its own
+    // heartbeats. So give the link manager no peers and very long timer periods.
     settings.links.roster = Roster::of_box(address);
     settings.links.heartbeat = OVERLAY_PERIOD;
     settings.links.silence_max = OVERLAY_PERIOD * 2;
@@ -254,8 +254,8 @@ fn overlay(
 }
 
 /// The address that other servers of an overlay use to reach this one. If no address is given and the server
-/// listens on a wildcard address, this is the local address from which it would send to its first reachable
-/// contact.
+/// listens on a wildcard address, the result is the local address that it would use to send to its first
+/// reachable contact.
 fn advertised(args: &ServerArgs, given: Option<SocketAddr>, grid: Grid) -> anyhow::Result<SocketAddr> {
     let port = grid.link_port(grid.id());
     let advertised =

@@ -121,8 +121,8 @@ impl Entry {
         }
         let name = match &self.log {
             LogChoice::Local => id.as_str(),
-            // Name the backup after the first member, without the part after its last dash: `store-1` and
-            // `store-2` both yield `store`. The name then stays the same if a member leaves.
+            // Name the backup after the first member's id up to its last dash: `store-1` and `store-2` both
+            // yield `store`. The name then stays the same if the first member leaves.
             LogChoice::Replicated(_) => {
                 let first = self.first_member(id).as_str();
                 first.rsplit_once('-').map(|(stem, _)| stem).filter(|stem| !stem.is_empty()).unwrap_or(first)

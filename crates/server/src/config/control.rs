@@ -1,5 +1,4 @@
-//! The address of the control port on which a box (server process) accepts administrative commands, and the
-//! detection of conflicts between the ports of boxes.
+//! The address of a box's control port, and the detection of conflicts between the ports of boxes.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,8 +8,8 @@ use ovid_agent::grid::{BoxAddress, hosts};
 use super::{BoxSettings, Configuration};
 
 impl BoxSettings {
-    /// The address at which clients reach the control port of the box `on`. A wildcard address is replaced by
-    /// the box's own address.
+    /// The address at which clients reach the control port of the box at `on`. A wildcard IP address is
+    /// replaced by the box's own.
     pub fn control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
         let control = self.control?;
         let ip = if control.ip().is_unspecified() { on.ip() } else { control.ip() };
@@ -18,7 +17,7 @@ impl BoxSettings {
     }
 }
 
-/// A port of a box whose address is already in use.
+/// A control or HTTP port whose address is already taken by another port in the configuration.
 pub(super) struct Conflict {
     pub(super) on: BoxAddress,
     /// The setting that names the port: `control` or `http`.
@@ -27,7 +26,7 @@ pub(super) struct Conflict {
     pub(super) what: String,
 }
 
-/// Finds all control and HTTP ports whose address is already in use.
+/// Finds all control and HTTP ports whose address is already taken by another port in the configuration.
 pub(super) fn conflicts(
     configuration: &Configuration,
     boxes: impl Iterator<Item = BoxAddress>,

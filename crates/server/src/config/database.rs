@@ -23,8 +23,8 @@ pub fn check(url: &str) -> Result<Database, &'static str> {
     settings(&database).map(|_| database)
 }
 
-/// Extracts the driver's settings and the TLS verification mode. The `postgres` crate leaves certificates to
-/// its caller and rejects the related parameters, so those parameters are removed from the URL first.
+/// Extracts the driver's settings and the TLS verification mode. The `postgres` crate leaves certificate
+/// verification to its caller and rejects the URL parameters for it, so they are removed first.
 pub(crate) fn settings(database: &Database) -> Result<(Config, Verification), &'static str> {
     let url = database.url();
     let (base, query) = url.split_once('?').unwrap_or((url, ""));

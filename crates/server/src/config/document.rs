@@ -1,5 +1,5 @@
-//! A JSON or TOML document without a schema. Given the path of a field, this module finds the field's
-//! position for an error message. Used for file formats that other programs define.
+//! A JSON or TOML document without a schema, used for file formats that other programs define. Given the path
+//! of a field, this module finds the field's position for an error message.
 
 use super::finding::{Finding, LineIndex};
 use super::tree::{Node, Value};

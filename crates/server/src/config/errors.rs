@@ -50,7 +50,7 @@ impl<'a> ErrorList<'a> {
         self.report(at, &field, mistake.what.clone());
     }
 
-    /// Reports the members (fields) of a table whose names are not in `known`.
+    /// Reports each field of a table whose name is not in `known`.
     pub(super) fn report_unknown_fields(&mut self, members: &[Member], field: &[&str], known: &[&str]) {
         for member in members.iter().filter(|member| !known.contains(&member.name.as_str())) {
             let suggestion = self.suggestion(&member.name, known.iter().copied());
@@ -89,8 +89,8 @@ impl<'a> ErrorList<'a> {
     }
 }
 
-/// Only this many errors get a suggestion. Each suggestion compares all names, and with so many errors
-/// suggestions no longer help.
+/// Only this many errors get a suggestion. Each suggestion requires a comparison with every known name, and
+/// is of little use once there are so many errors.
 const SUGGESTIONS_MAX: usize = 200;
-/// The total budget of name comparisons. In a very large configuration, some errors get no suggestion.
+/// The total budget of name comparisons. Once it is spent, further errors get no suggestion.
 const COMPARED_MAX: usize = 200_000;

@@ -39,7 +39,7 @@ pub(super) struct LineIndex<'a> {
     /// The offset at which each line begins.
     lines: Vec<usize>,
     /// The number of characters before each block of [`BLOCK_BYTES`], so that computing a column does not
-    /// scan all of a long line.
+    /// have to scan a long line from its start.
     characters: Vec<usize>,
 }
 

@@ -1,5 +1,4 @@
-//! The `http` setting of a box (server process). It configures the port for the box's status page and
-//! metrics.
+//! The `http` setting of a box. It configures the port for the box's status page and metrics.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,7 +14,7 @@ use super::{BoxSettings, Configuration};
 /// The HTTP port of a box, for its status page and its metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpPort {
-    /// The address to listen on. If it is given as a host name, that must be the box's own name.
+    /// The address to listen on. A host name is allowed only if it is the box's own name or `localhost`.
     pub at: SocketAddr,
     /// Whether connections are encrypted, with the box's certificate.
     pub tls: bool,
@@ -27,7 +26,7 @@ const NAMES: [&str; 5] = ["at", "users", "tokens", "origins", "tls"];
 const EXPECTED: &str = "expected an address and a port such as \"127.0.0.1:8080\"";
 
 impl BoxSettings {
-    /// The URL of the status page of the box `on`.
+    /// The URL of the status page of the box at `on`.
     pub fn page_of(&self, on: BoxAddress) -> Option<String> {
         let http = self.http.as_ref()?;
         let scheme = if http.tls { "https" } else { "http" };
@@ -43,8 +42,8 @@ impl Configuration {
 }
 
 impl HttpPort {
-    /// The address at which clients reach the box `on`. A wildcard address is replaced by the box's own
-    /// address.
+    /// The address at which clients reach this port of the box at `on`. A wildcard IP address is replaced by
+    /// the box's own.
     pub(super) fn reached_at(&self, on: BoxAddress) -> SocketAddr {
         let ip = if self.at.ip().is_unspecified() { on.ip() } else { self.at.ip() };
         SocketAddr::new(ip, self.at.port())
@@ -63,7 +62,8 @@ impl HttpPort {
     }
 }
 
-/// Parses the `http` setting in the entry `id` for the box `on`. Returns `None` if it is invalid.
+/// Parses the `http` setting of the entry `id`, which configures the box at `on`. Returns `None` if the
+/// setting is invalid.
 pub(super) fn read(errors: &mut ErrorList<'_>, id: &str, on: BoxAddress, node: &Node) -> Option<HttpPort> {
     let path = [id, "attrs", "http"];
     let mut port = HttpPort { at: on.socket(), tls: false, access: HttpAccess::default() };

@@ -64,8 +64,8 @@ pub(super) fn to_strict_json(text: &str) -> String {
     String::from_utf8(plain).expect("whole characters were replaced")
 }
 
-/// The length of the string at the beginning of `text`, with its quotes. An unterminated string ends with its
-/// line.
+/// The length of the JSON string at the beginning of `text`, including its quotes. An unterminated string
+/// ends at the end of the line.
 fn string_bytes(text: &[u8]) -> usize {
     let mut at = 1;
     while let Some(byte) = text.get(at) {

@@ -15,7 +15,7 @@ use super::errors::ErrorList;
 use super::tree::{Member, Node};
 use super::{AgentId, Configuration, Entry, LOG_ATTR, PART_ATTR, RouteTargets};
 
-/// The kind of log to which an agent appends (proposes) its records.
+/// The kind of log to which an agent proposes its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogChoice {
     /// No log: the agent cannot propose anything.
@@ -35,7 +35,7 @@ pub struct SharedLog {
     pub members: BTreeSet<AgentId>,
     /// The initial voters. After bootstrap, the log itself stores its voters.
     pub voters: BTreeSet<AgentId>,
-    /// The options of the protocol.
+    /// The options of the replication protocol.
     pub options: Options,
 }
 
@@ -69,8 +69,7 @@ impl LogChoice {
 
 impl Entry {
     /// Whether a running agent can switch from this entry to `new` without a restart. Compares the type, the
-    /// box (server process) and the attributes. The lists of log members may differ, since they only affect
-    /// routes.
+    /// box and the attributes. The lists of log members may differ, since they only affect routes.
     pub fn can_become(&self, new: &Self) -> bool {
         (self.on, &self.kind) == (new.on, &new.kind) && static_attrs(&self.attrs) == static_attrs(&new.attrs)
     }
@@ -93,8 +92,8 @@ impl Entry {
     }
 }
 
-/// The attributes without the parts that may change at run time: the log's members, preferred leader and
-/// backup.
+/// The attributes, excluding those that may change at run time: the log's members, its preferred leader and
+/// its backup.
 fn static_attrs(attrs: &Attrs) -> Attrs {
     let mut attrs = attrs.clone();
     attrs.0.remove(super::BACKUP_ATTR);
@@ -250,7 +249,7 @@ fn shared_by(entry: &Entry) -> Option<&SharedLog> {
     }
 }
 
-/// Reports an explicit route that has the name of the implicit route between members.
+/// Reports a route in the file whose name is reserved for the implicit route between a log's members.
 fn check_route(errors: &mut ErrorList<'_>, member: &Member, id: &AgentId) {
     if let Some(route) = member.node.member("routes").and_then(|routes| routes.node.member(LOG_ROUTE)) {
         let what = "is generated automatically for the members of a replicated log; remove it";

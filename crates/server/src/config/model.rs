@@ -1,5 +1,5 @@
-//! A parsed and validated configuration: the agents, the box (server process) that hosts each agent, and the
-//! routes between agents.
+//! A parsed and validated configuration: the agents, the box that hosts each agent, and the routes between
+//! agents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -18,8 +18,8 @@ use super::{HttpPort, LogChoice};
 /// The maximum length of an agent id, in bytes.
 const ID_BYTES_MAX: usize = 64;
 
-/// The name of an agent, unique in its configuration: 1 to 64 bytes, letters, digits and `-_.@/` only, so
-/// that it fits into the header line of a frame.
+/// The name of an agent, unique in its configuration. It is 1 to 64 bytes long and contains only letters,
+/// digits and `-_.@/`, so that it fits into the header line of a frame.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AgentId(Arc<str>);
 
@@ -107,14 +107,15 @@ pub struct TlsSettings {
     pub authority: String,
     /// Whether links to other boxes are encrypted. Must be the same on all boxes.
     pub links: bool,
-    /// For each peer address, the names that the peer's certificate may contain instead of that address.
+    /// For each peer IP address, the host names that the peer's certificate may be issued for instead of that
+    /// address.
     pub names: BTreeMap<IpAddr, BTreeSet<String>>,
 }
 
 impl BoxSettings {
     /// The defaults: no fault injection, and data in `ovid-data`. A box on loopback accepts control
-    /// connections on its own port plus 10,000. Other boxes accept none, since access to that port means full
-    /// control of the box.
+    /// connections on its own port plus 10,000. Other boxes have no control port by default, since access to
+    /// it gives full control of the box.
     pub fn default_of(address: BoxAddress) -> Self {
         let ip = match hosts::name_of(address.ip()) {
             Some(name) if hosts::is_localhost(&name) => Ipv4Addr::LOCALHOST.into(),
@@ -135,7 +136,8 @@ impl BoxSettings {
         }
     }
 
-    /// The folder of the box `on` inside the data folder: the box's name, or its address if it has no name.
+    /// The name of the box's folder inside the data folder: the box's name or, if it has none, its address
+    /// `on`.
     pub fn folder_of(&self, on: BoxAddress) -> String {
         self.name.clone().unwrap_or_else(|| file_name_of(&on.to_string()))
     }

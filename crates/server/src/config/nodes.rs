@@ -54,7 +54,7 @@ pub struct Nodes {
     /// The secret shared with clients and other clusters. Without it, the cluster has no peer clusters and
     /// cannot be discovered.
     pub secret: Option<String>,
-    /// A secret shared with other clusters only, if clients must not know it.
+    /// A secret that is shared with other clusters but not with clients.
     pub cluster_secret: Option<String>,
     /// The UDP port on which the leader answers clients' discovery requests. These datagrams are unencrypted
     /// and contain the secret, so a cluster with TLS must enable discovery explicitly.
@@ -74,7 +74,8 @@ pub struct NodesFile {
     nodes: Nodes,
     /// The URL of the archive, which may contain a password.
     archive: Option<String>,
-    /// The options of the servers' log. They are validated as part of the generated configuration.
+    /// The options of the servers' replicated log. They are validated later, as part of the configuration
+    /// that is generated from this file.
     log: Map<String, serde_json::Value>,
     backup: Option<serde_json::Value>,
 }
@@ -99,7 +100,7 @@ pub fn read_nodes(text: &str, format: Format) -> Result<Nodes, Vec<Finding>> {
     read_nodes_file(text, format).map(|file| file.nodes)
 }
 
-/// Like [`read_nodes`], with all settings of the file.
+/// Like [`read_nodes`], but also returns the archive, log and backup settings.
 pub fn read_nodes_file(text: &str, format: Format) -> Result<NodesFile, Vec<Finding>> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let line_index = LineIndex::new(text);
@@ -162,8 +163,9 @@ impl Nodes {
         format!("chat-{id}")
     }
 
-    /// A name for the server `id` that does not depend on its address; its data folder is named after it.
-    /// Clusters with different tags can share a data folder.
+    /// A name for the server `id` that does not depend on its address. The server's folder is named after it.
+    /// The name includes the group tag, so clusters with different tags can keep their servers' folders in
+    /// one data folder.
     pub fn name_of(&self, id: &str) -> String {
         let mut name = String::new();
         for character in format!("{}-{id}", self.group_tag).chars() {
@@ -239,8 +241,8 @@ impl Nodes {
             if !ask.is_empty() {
                 attrs["ask"] = json!(ask);
             }
-            // Advertise the host name, because that is what the certificate contains. Verifying the IP
-            // address would fail.
+            // Advertise the host name, because the certificate is issued for it. A client that connected to
+            // the IP address could not verify the certificate.
             if node.tls.is_some() && strip_brackets(&node.host).parse::<IpAddr>().is_err() {
                 attrs["advertise"] = json!(format!("{}:{}", node.host, node.client_port));
             }
@@ -261,7 +263,7 @@ impl Nodes {
     }
 }
 
-/// Removes the brackets around an IPv6 address that is followed by a port.
+/// Removes the brackets, if any, around an IPv6 address.
 fn strip_brackets(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
@@ -329,7 +331,8 @@ mod tests {
                 let settings = configuration.settings_of(on.parse().expect("an address"));
                 let tls = settings.tls.expect("it is encrypted");
                 assert_eq!((tls.certificate.as_str(), tls.links), (certificate, true));
-                // A server with a host name may have a certificate for that name, and clients get the name.
+                // If a server has a host name, its certificate may be issued for that name, and the name is
+                // advertised to clients.
                 let names = BTreeSet::from(["localhost".to_owned()]);
                 assert_eq!(tls.names, BTreeMap::from([(IpAddr::from([127, 0, 0, 1]), names)]));
             }

@@ -16,7 +16,7 @@ use super::OVERLAY_ATTR;
 /// The overlay that an agent joins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OverlayChoice {
-    /// The settings of the agent's overlay member.
+    /// The settings with which the agent joins the overlay.
     pub settings: MemberSettings,
     /// The routes that broadcast to all other agents on the overlay, each with its destination port.
     pub routes: BTreeMap<String, Port>,
@@ -34,8 +34,8 @@ struct OverlayUser {
 }
 
 impl OverlayPorts {
-    /// Registers the overlay of an agent on the box `on`. Fails if it conflicts with another overlay at the
-    /// same address.
+    /// Registers the overlay of an agent that runs on the box at `on`. Fails if it conflicts with another
+    /// overlay at the same address.
     pub(super) fn add(&mut self, agent: &str, on: BoxAddress, choice: &OverlayChoice) -> Result<(), Mistake> {
         let MemberSettings { at, overlay, tls, .. } = &choice.settings;
         if at.port() == 0 {

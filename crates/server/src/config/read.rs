@@ -1,5 +1,5 @@
 //! Parses and validates a configuration file, collecting all errors. The file has one entry for each agent,
-//! and may have entries with the settings of boxes (server processes).
+//! and may have entries with the settings of boxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -175,7 +175,7 @@ impl<'a> Reader<'a> {
         let routes = self.routes(member, agents);
         let (Some(kind), Some(attrs), Some(routes)) = (kind, attrs, routes) else { return };
         let log = LogChoice::of(&attrs);
-        // If the log is invalid, assume a replicated one to avoid follow-on errors.
+        // If the `log` attribute is invalid, assume a replicated log to avoid follow-on errors.
         let keeper = log.as_ref().map_or(LogKeeper::Members, LogChoice::keeper);
         let log = log.unwrap_or_else(|mistake| {
             self.errors.report_in(member, &mistake, true);
@@ -295,7 +295,8 @@ impl<'a> Reader<'a> {
         Some(routes)
     }
 
-    /// Reads the agents of one route.
+    /// Reads the agents that one route leads to. `agents` says for each entry name whether the entry is an
+    /// agent.
     fn targets(&mut self, route: &Member, field: &[&str; 3], agents: &BTreeMap<&str, bool>) -> RouteTargets {
         let mut targets = RouteTargets::default();
         let Some(members) = route.node.members() else {
@@ -346,7 +347,8 @@ impl<'a> Reader<'a> {
                     let what = format!("expected a port, a whole number from 0 to 65535, found {found}");
                     self.errors.report(target.node.at, &field, what);
                 }
-                // The agent does not exist, or its invalid id has been reported.
+                // The target's id is invalid, which has already been reported here or at the target's own
+                // entry.
                 (Err(_), Some(_)) => {}
             }
         }

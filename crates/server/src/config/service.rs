@@ -1,5 +1,5 @@
 //! Services: configuration entries with `replicas`, `shards` or `boxes`. Each such entry expands into several
-//! agents, which are spread over the listed boxes (server processes).
+//! agents, which are spread over the listed boxes.
 //!
 //! Expansion happens before any other validation. Later stages never see service entries, and running boxes
 //! receive only ordinary agents. For a service named `store`:
@@ -8,8 +8,8 @@
 //!   shard. Members are named after their box's position in the list, so a removed box leaves a `null` as a
 //!   placeholder.
 //! - With `replicas`, every box has an agent for every shard, but only `replicas` of them vote. The
-//!   non-voting agents are **standbys** and hold no data. The voters of any earlier configuration therefore
-//!   still run, and can hand their log over to the new voters.
+//!   non-voting agents are **standbys** and hold no data. When a new configuration changes the voters, the
+//!   old ones keep running as standbys, so they can hand their log over to the new ones.
 //! - `store@2` is the **front** on the second box: a proxy that forwards each request to the right shard
 //!   ([`ovid_log::front`]). Every box with an agent that sends to the service gets a front, and that agent's
 //!   route is redirected to it.
@@ -70,7 +70,8 @@ impl Part {
     }
 }
 
-/// The id of a shard's member on the box at `position` in `boxes`. Both numbers start at 1.
+/// The id of the member of `shard` on the box at `position` in the service's `boxes` list. Both numbers start
+/// at 1.
 pub fn member_name(service: &str, shard: usize, position: usize) -> String {
     if shard == 1 { format!("{service}-{position}") } else { format!("{service}-{position}.s{shard}") }
 }
@@ -102,8 +103,8 @@ impl Entry {
 }
 
 impl Configuration {
-    /// The agents that serve users of `service`: its fronts, or the members of its shards if it has no
-    /// fronts.
+    /// The agents that handle requests to `service`: its fronts or, if it has none, the members of its
+    /// shards.
     pub fn parts_of(&self, service: &str) -> Vec<(&AgentId, &Entry)> {
         let part = |entry: &Entry| entry.part().filter(|part| part.service == service);
         let parts = self.agents.iter().filter_map(|(id, entry)| Some((id, entry, part(entry)?)));
@@ -192,8 +193,8 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
     let members = replicas.map_or(1, |(_, count)| count as usize);
     let shards = shards.map_or(1, |(_, count)| count);
     if replicas.is_none() && boxes.len() != shards as usize {
-        // Require one box per shard: if adding a box moved a shard with a local log, the shard would lose its
-        // records.
+        // Require exactly one box per shard. Otherwise adding a box could move a shard, which would lose the
+        // records in its local log.
         let what = format!(
             "{shards} shards need {shards} boxes, but \"boxes\" has {}; without \"replicas\", \
              each shard needs its own box",
@@ -267,7 +268,7 @@ fn read_boxes(errors: &mut ErrorList<'_>, entry: &Member) -> Option<Vec<Option<B
     };
     let mut boxes = Vec::new();
     for node in nodes {
-        // TOML has no null.
+        // An empty string counts as `null`, because TOML has no null.
         let read = text(node).filter(|text| !text.is_empty()).map(BoxAddress::read);
         match read {
             Some(Ok(on)) if boxes.contains(&Some(on)) => {

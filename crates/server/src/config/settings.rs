@@ -1,4 +1,4 @@
-//! Parses the settings of a box (server process) from the attributes of its entry in the configuration.
+//! Parses the settings of a box from the attributes of its entry in the configuration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +16,7 @@ const DELAY_MS_MAX: u64 = 3_600_000;
 
 const NAMES: [&str; 10] =
     ["control", "data", "loss", "duplicate", "delay_ms", "seed", "tls", "plain", "http", "name"];
-/// The maximum length of a box name, slightly below the limit of file systems.
+/// The maximum length of a box name, slightly below the usual limit for file names.
 const NAME_BYTES_MAX: usize = 240;
 const TLS_NAMES: [&str; 5] = ["certificate", "key", "authority", "links", "names"];
 
@@ -107,8 +107,8 @@ fn tls(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> Option<TlsSettings>
     Some(TlsSettings { certificate: certificate?, key: key?, authority: authority?, links, names })
 }
 
-/// Parses `tls.names`, which maps a peer's IP address to the host names that its certificate may contain
-/// instead of that address.
+/// Parses `tls.names`, which maps a peer's IP address to the host names that its certificate may be issued
+/// for instead of that address.
 fn names(errors: &mut ErrorList<'_>, id: &str, node: &Node) -> BTreeMap<IpAddr, BTreeSet<String>> {
     let mut names = BTreeMap::new();
     let path = [id, "attrs", "tls", "names"];

@@ -1,4 +1,4 @@
-//! Reads and writes whole configurations.
+//! Tests that read and write whole configurations.
 
 mod chat;
 mod service;
@@ -57,7 +57,7 @@ fn error_in_fields(fields: &str) -> String {
     found_errors[0].split_once(": ").expect("a position").1.to_owned()
 }
 
-/// Returns the only error for a box (server process) whose settings are `attrs`.
+/// Returns the only error for a box whose settings are `attrs`.
 fn error_in_settings(attrs: &str) -> String {
     let text =
         format!("{{\"s\": {{\"type\": \"box\", \"box\": \"127.0.0.1:4000\", \"attrs\": {{{attrs}}}}}}}");

@@ -14,7 +14,8 @@ pub(super) fn parse(text: &str, line_index: &LineIndex<'_>) -> Result<Node, Vec<
     if errors.is_empty() {
         return Ok(Node::new(0, members(table.get_ref())));
     }
-    // Search each line only once for Unicode look-alikes of ASCII characters, however many errors it has.
+    // Cache each line's hint about Unicode look-alikes of ASCII characters, so that a line with many errors
+    // is searched only once.
     let mut look_alikes = BTreeMap::new();
     let finding = |error: &toml::de::Error| {
         let at = error.span().map_or(text.len(), |span| span.start);

@@ -9,8 +9,8 @@ use super::finding::{Finding, LineIndex};
 pub(super) struct Node {
     pub(super) at: usize,
     pub(super) value: Value,
-    /// The indexes of the members of a large table, sorted by name; empty for a small table, which is
-    /// searched linearly.
+    /// For a large table, the indexes of its members, sorted by member name. Empty for a small table, which
+    /// is searched linearly.
     by_name: Vec<usize>,
 }
 

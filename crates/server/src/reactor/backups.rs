@@ -42,20 +42,20 @@ pub(super) struct Backups {
 struct Watched {
     shared: Arc<Mutex<Shared>>,
     thread: Option<UploadThread>,
-    /// Whether the server listed this log in the current turn.
+    /// Whether `Server::visit_backups` visited this log in the current turn.
     is_listed: bool,
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     position: Position,
-    /// The commit index, which may be ahead of this server's disk.
+    /// The commit index, which may be ahead of the last entry on this server's disk.
     committed: u64,
     /// Followers record commit times too, because a follower that becomes leader uploads whatever the
     /// previous leader did not.
     times: CommitTimes,
-    /// When the upload thread started. As long as the backup's last entry is unknown, lag is measured from
-    /// this time.
+    /// The time at which the upload thread started. As long as the backup's last entry is unknown, lag is
+    /// measured from this time.
     started: Moment,
     status: BackupStatus,
 }
@@ -72,13 +72,14 @@ struct UploadThread {
 }
 
 impl Backups {
-    /// The maximum poll timeout. The upload threads learn the time only from the loop's turns.
+    /// The maximum poll timeout. It is short during backups, because the upload threads get the current time
+    /// only from the event loop's turns.
     pub(super) fn sleep_max(&self) -> Duration {
         if self.logs.is_empty() { Duration::MAX } else { Duration::from_millis(100) }
     }
 
-    /// Records the commits of the turn that began at `now`. If a commit causes a commit in another log, that
-    /// happens in a later turn, so the timestamps preserve causal order.
+    /// Records the commits of the turn that began at `now`. If a commit causes a commit in another log, the
+    /// second one happens in a later turn, so the timestamps preserve causal order.
     pub(super) fn watch(&mut self, server: &mut Server, disk: &Disk, now: Moment) {
         server.visit_backups(|log, indexes| {
             self.logs.entry(log.log).or_default().watch(log, indexes, disk, now)
@@ -119,9 +120,8 @@ impl Watched {
         let is_current = |thread: &UploadThread| {
             thread.finish.is_some() && Some(thread.term) == indexes.leads && thread.of == *log
         };
-        // Only one upload thread per log may run at a time. Two threads would interfere, because they would
-        // share the log's snapshot reader, and the marker that keeps entries from being compacted before they
-        // are uploaded.
+        // Only one upload thread per log may run at a time, because the log has only one snapshot reader for
+        // backups, and only one marker that protects entries from compaction until they are uploaded.
         let may_start = !self.thread.as_ref().is_some_and(is_current) && self.end_thread();
         let mut shared = lock(&self.shared);
         shared.times.note(indexes.committed, now);
@@ -208,8 +208,8 @@ impl Uploader {
             log: backup.log(),
             log_type: LogType { agent: kind.clone(), is_replicated: *is_replicated },
             keep_ms: backup.keep.as_secs() * 1000,
-            // Shards are restored to the latest time that all their backups cover. So even an idle shard must
-            // keep updating its `head` object, which says how recent its backup is.
+            // A sharded service is restored to the latest time that the backups of all its shards cover. So
+            // even an idle shard must keep updating its `head` object, which says how recent its backup is.
             head_every_ms: if *is_shard { 1 } else { 60_000 },
             object_bytes: OBJECT_BYTES,
         };

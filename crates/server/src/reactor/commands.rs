@@ -3,8 +3,8 @@
 //! commands are queued.
 //!
 //! **Invariants.** Every command has exactly one result. A command occupies one of a fixed number of slots
-//! until its process is reaped. A process that survives SIGKILL, for example because it is blocked on a hung
-//! disk, is reported as timed out immediately but keeps its slot, so that such processes cannot pile up.
+//! until its process is reaped. A process may survive SIGKILL, for example if it is blocked on a hung disk.
+//! Its command is reported as timed out anyway, but keeps its slot, so that such processes cannot pile up.
 
 mod process;
 

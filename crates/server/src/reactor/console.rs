@@ -54,8 +54,8 @@ impl Console {
         self.input.try_recv().ok()
     }
 
-    /// Passes the front of `queue` to the writing thread. Returns its length, or `None` if the queue is empty
-    /// or the channel is full.
+    /// Passes the first buffer of `queue` to the writing thread. Returns that buffer's length, or `None` if
+    /// the queue is empty or the channel is full.
     pub(super) fn write(&mut self, queue: &OutQueue) -> Option<usize> {
         let part = queue.front()?;
         let count = part.len();

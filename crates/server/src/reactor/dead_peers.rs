@@ -4,8 +4,8 @@
 //!
 //! `TCP_USER_TIMEOUT` would shorten the wait, but it also closes connections to live processes that do not
 //! read (tcp(7): "or buffered data may remain untransmitted (due to zero window size)"). A suspended process
-//! must still get its data, and can be told from a dead peer because its kernel still sends acknowledgements.
-//! So this module queries the connection's TCP state instead: when the peer last responded, and how many
+//! must still get its data. Unlike a dead peer, it has a kernel that still sends acknowledgements. So this
+//! module queries the connection's TCP state instead: when the peer last responded, and how many
 //! retransmissions have happened since. Linux provides this through `sock_diag(7)`. On other systems, only
 //! the kernel's own timeout applies.
 
@@ -22,8 +22,8 @@ use crate::server::{ConnId, Server};
 /// A peer is dead if its kernel has not responded for this long, despite several retransmissions.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of unanswered retransmissions or window probes before a peer counts as dead. One is not enough:
-/// a single probe may be lost, and probes to a peer with a full buffer back off to intervals of up to two
-/// minutes.
+/// if the peer's buffer is full, probes are up to two minutes apart, so a single lost probe would make a live
+/// peer look dead.
 #[cfg(target_os = "linux")]
 const PROBES_MIN: u8 = 3;
 /// How often connections are checked.
@@ -230,7 +230,7 @@ mod tests {
             (response(0, [0, 0], 900_000), PeerHealth::CaughtUp),
             (response(10, [9, 0], 59_000), PeerHealth::IsBehind),
             (response(10, [9, 0], 60_000), PeerHealth::Dead),
-            // Few probes over a long time are normal for a peer with a full buffer.
+            // For a peer with a full buffer, it is normal that only a few probes are sent over a long time.
             (response(10, [0, 1], 110_000), PeerHealth::IsBehind),
             (response(10, [0, 3], 360_000), PeerHealth::Dead),
         ];

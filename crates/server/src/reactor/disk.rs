@@ -2,9 +2,9 @@
 //! that one shard does not wait for another shard's sync.
 //!
 //! The requests from one iteration of the event loop are sent to each thread as one batch, through a bounded
-//! channel. The loop never blocks on a channel, so the threads can always deliver their responses. A folder
-//! is always served by the same thread, which ensures that a log is closed before the next log opens the same
-//! folder.
+//! channel. The loop never blocks on a channel, so a thread that is waiting to deliver a response cannot
+//! deadlock with it. A folder is always served by the same thread, which ensures that a log is closed before
+//! the next log opens the same folder.
 
 mod logs;
 
@@ -33,8 +33,8 @@ const THREADS_MAX: usize = 8;
 /// A request to the thread of a log.
 #[derive(Debug)]
 pub(super) enum Request {
-    /// Opens a log's folder, importing the single-file log of older versions from `former`. The response is
-    /// `Opened`.
+    /// Opens a log's folder. If an older version of ovid left a single-file log at `former`, imports it. The
+    /// response is `Opened`.
     Open { log: LogId, path: PathBuf, former: Option<PathBuf> },
     /// Writes to a log. Writes are numbered from 1 each time the log is opened.
     Write { log: LogId, write: Write },
@@ -153,8 +153,8 @@ impl Disk {
     }
 
     /// Sends each thread its requests as one batch, so that they share one sync. If a thread's channel is
-    /// full, its batch waits for the next call. The thread's next response wakes the event loop and so
-    /// triggers that call.
+    /// full, its batch waits for the next call to `flush`, which follows as soon as the thread's next
+    /// response wakes the event loop.
     pub(super) fn flush(&mut self) {
         for thread in self.threads.iter_mut().filter(|thread| !thread.backlog.is_empty()) {
             match thread.requests.try_send(std::mem::take(&mut thread.backlog)) {

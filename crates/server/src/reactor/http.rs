@@ -1,4 +1,4 @@
-//! HTTP for agents: the ports on which they serve it, and their outgoing requests ([`fetch`]).
+//! HTTP for agents: the HTTP ports that they serve, and their outgoing requests ([`fetch`]).
 //!
 //! The event loop opens the ports and accepts connections, then hands each connection to the HTTP thread
 //! ([`thread`]). That thread starts when an agent first opens an HTTP port, so servers without HTTP use no
@@ -10,8 +10,8 @@
 //!
 //! **Invariants.**
 //! - The loop never waits for the HTTP thread, except briefly at shutdown.
-//! - The thread reports at most two events per request. Each port limits its open requests, and its channel
-//!   has room for the events of all of them, so no event is lost.
+//! - No event is lost: the thread reports at most two events per request, each port limits its open requests,
+//!   and the port's channel has room for that many events.
 //! - An agent is notified if its response was not sent completely.
 
 mod client;
@@ -50,16 +50,16 @@ use crate::server::{Action, ListenerId, Server};
 
 /// The maximum number of events handled per port in one iteration of the event loop.
 const EVENTS_PER_TURN: usize = 256;
-/// The limit on buffered bytes across all responses. The total is only computed when a single response has
-/// more than `HELD_BYTES_SLOW` buffered.
+/// The limit on buffered bytes across all responses. It is checked only when some response has buffered more
+/// than `HELD_BYTES_SLOW`.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 const HELD_BYTES_SLOW: usize = 1024 * 1024;
 
 /// The event loop's side of all HTTP ports.
 #[derive(Debug)]
 pub(super) struct Http {
-    // These two fields are dropped before `thread`: pending requests then fail and streaming responses are
-    // aborted, so the thread can exit.
+    // `ports` and `replies` are dropped before `thread`. Pending requests then fail and streaming responses
+    // are aborted, so the thread can exit.
     ports: BTreeMap<ListenerId, HttpPort>,
     replies: BTreeMap<Exchange, Reply>,
     thread: HttpThread,
@@ -69,7 +69,7 @@ pub(super) struct Http {
 
 #[derive(Debug)]
 struct HttpPort {
-    /// `None` once the agent has closed the port. Its last requests may still have events.
+    /// `None` once the agent has closed the port. Events of the port's last requests may still arrive.
     open: Option<OpenPort>,
     events: Receiver<Event>,
 }
@@ -152,7 +152,8 @@ impl Reactor {
         }
     }
 
-    /// When to call [`Reactor::serve_http`] again, if connections or requests may still be pending.
+    /// The time at which to call [`Reactor::serve_http`] again, or `None` if no connections or requests are
+    /// pending.
     pub(super) fn http_retry_at(&self, server: &Server) -> Option<Time> {
         let http = self.threads.http.as_ref()?;
         if http.has_events() && server.may_take_requests(self.now()) {
@@ -240,7 +241,8 @@ impl Http {
         open.map(|open| open.listener.mark_ready()).is_some()
     }
 
-    /// When to accept again, if connections may be pending and the port has room for them.
+    /// The earliest time at which to accept again, among the ports that may have pending connections and have
+    /// room for them.
     fn retry_at(&self) -> Option<Time> {
         let open = self.ports.values().filter_map(|port| port.open.as_ref());
         open.filter(|open| !open.port.is_full()).filter_map(|open| open.listener.retry_at()).min()
@@ -282,9 +284,10 @@ impl Http {
         }
     }
 
-    /// Sends a response. If its client has disconnected, the HTTP thread reports that.
+    /// Sends a response. If the client has disconnected, the HTTP thread reports that separately.
     fn respond(&mut self, to: Exchange, response: HttpResponse) {
-        // A second response aborts a streaming one, because its writer is dropped.
+        // If a streaming response has already started, a second response aborts it, because this drops its
+        // writer.
         let Some(Reply::Awaited(answer)) = self.replies.remove(&to) else { return };
         let rest = response.open.then(|| {
             let (writer, reader) = feed::open();
@@ -295,7 +298,7 @@ impl Http {
     }
 
     /// Sends more of a streaming response. If too much data is buffered for slow clients, aborts one response
-    /// and returns it.
+    /// and returns its exchange.
     fn continue_response(&mut self, to: Exchange, bytes: Bytes, last: bool) -> Option<Exchange> {
         let Some(Reply::Open(writer)) = self.replies.get_mut(&to) else { return None };
         let too_slow = match writer.push(bytes) {
@@ -315,7 +318,8 @@ impl Http {
         too_slow
     }
 
-    /// The response with the most buffered data, if the total exceeds the limit.
+    /// The response with the most buffered data, or `None` if all responses together are within
+    /// `HELD_BYTES_MAX`.
     fn largest(&self) -> Option<Exchange> {
         let held = self.replies.iter().map(|(exchange, reply)| match reply {
             Reply::Awaited(_) => (0, *exchange),

@@ -14,7 +14,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 /// The backoff after a failed `accept`, which usually means that file descriptors have run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-/// The listen backlog. With the usual 128, a burst of a thousand connections would delay some by a second.
+/// The listen backlog. With the usual 128, some connections in a burst of a thousand would be delayed by a
+/// second.
 const BACKLOG: i32 = 4096;
 
 /// A listening socket, tagged with its purpose.
@@ -24,9 +25,9 @@ pub(super) struct Listener<D> {
     kind: D,
     /// Whether more connections may be pending.
     ready: bool,
-    /// When to accept again after an error.
+    /// After an error, the earliest time at which to accept again.
     pause_until: Time,
-    /// How often `accept` has failed.
+    /// The number of times that `accept` has failed.
     failures: u64,
 }
 
@@ -58,7 +59,7 @@ impl<D: Copy + Debug> Listener<D> {
         self.ready = true;
     }
 
-    /// When to accept again, if connections may still be pending.
+    /// The time at which to accept again, or `None` if no connections are pending.
     pub(super) fn retry_at(&self) -> Option<Time> {
         self.ready.then_some(self.pause_until)
     }

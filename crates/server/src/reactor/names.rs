@@ -4,8 +4,8 @@
 //! long as the server wants to connect to it. A resolved name is looked up again for each new connection,
 //! since addresses change. Until the result arrives, the cached addresses are tried in turn, IPv4 first.
 //!
-//! A name such as `_gossip._tcp.example.org` is resolved through SRV records (RFC 2782). Their ports override
-//! the port that was given.
+//! A name such as `_gossip._tcp.example.org` is resolved through SRV records (RFC 2782). The ports in those
+//! records override the port that was given with the name.
 
 #[cfg(feature = "full")]
 mod services;

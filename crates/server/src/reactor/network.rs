@@ -100,8 +100,8 @@ impl Reactor {
         }
     }
 
-    /// The TLS session of a connection from another server. `None` if links between servers are not
-    /// encrypted, or if the connection is from a master (a client that sends commands).
+    /// Creates the TLS session for an incoming connection from another server. Returns `None` if links are
+    /// not encrypted, or if the connection is from a master.
     pub(super) fn session_for_link(&self, kind: PortKind) -> io::Result<Option<Session>> {
         let credentials = self
             .credentials
@@ -110,7 +110,8 @@ impl Reactor {
         credentials.map(Credentials::accept_link).transpose()
     }
 
-    /// The TLS session of a connection to an agent's port; `None` if the port does not use TLS.
+    /// Creates the TLS session for a connection to an agent's port. Returns `None` if the port does not use
+    /// TLS.
     fn session_for_port(&self, listener: ListenerId) -> io::Result<Option<Session>> {
         let credentials = self.credentials.as_ref().filter(|_| self.ports.is_encrypted(listener));
         credentials.map(Credentials::accept).transpose()

@@ -78,7 +78,7 @@ impl Ports {
         port.map(Datagrams::mark_ready).is_some()
     }
 
-    /// When to read again, if connections or datagrams may still be pending.
+    /// The time at which to read again, or `None` if no connections or datagrams are pending.
     pub(super) fn retry_at(&self) -> Option<Time> {
         let connections = self.connections.values().filter_map(Listener::retry_at);
         let datagrams = self.datagrams.values().filter(|port| port.is_ready()).map(|_| Time::ZERO);

@@ -68,7 +68,8 @@ pub(super) struct Socket {
     tls: Option<Box<Session>>,
     /// Whether the connection is in the ready list, the reactor's list of connections to read from.
     ready: bool,
-    /// The peer has closed, so reading must continue after a short read to see the end of the stream.
+    /// Whether the peer has closed. If so, reading must continue after a short read to reach the end of the
+    /// stream.
     read_closed: bool,
     /// Whether the socket was writable when last observed.
     writable: bool,
@@ -112,7 +113,7 @@ impl Socket {
         registry: &Registry,
     ) -> io::Result<Self> {
         // Register both interests up front. With edge triggering, a writable socket causes no spurious
-        // wake-ups, and re-registering after each full buffer would cost a system call.
+        // wake-ups. Registering for writes only when the buffer is full would cost a system call each time.
         registry.register(&mut stream, token, Interest::READABLE | Interest::WRITABLE)?;
         enable_keepalive(&stream)?;
         let writable = phase != Phase::Connecting;
@@ -173,7 +174,7 @@ impl Socket {
 
     /// Advances the TCP and TLS handshakes. `has_room` says whether the socket is writable.
     pub(super) fn finish_connecting(&mut self, has_room: bool) -> io::Result<Progress> {
-        // The handshake may have filled the send buffer.
+        // An earlier TLS handshake step may have filled the send buffer and cleared `writable`.
         self.writable |= has_room && self.phase != Phase::Connecting;
         if self.phase == Phase::Connecting {
             if let Some(error) = self.stream.take_error()? {
@@ -380,7 +381,8 @@ const HANDSHAKE_READ_BYTES: usize = 4096;
 
 /// Enables TCP keepalive, so that the kernel detects a peer that disappeared without closing, for example
 /// after a power loss or when a router drops its connection state. An idle connection would otherwise stay
-/// open forever. Probes are sent only while no data is in flight; `dead_peers` covers the other case.
+/// open forever. Probes are sent only while no data is in flight. The module `dead_peers` handles connections
+/// with data in flight.
 pub(super) fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_AFTER).with_interval(KEEPALIVE_EVERY);
     SockRef::from(stream).set_tcp_keepalive(&keepalive)

@@ -222,8 +222,8 @@ mod tests {
         }
     }
 
-    /// Moves a random number of bytes from `from` into the buffer `way`, and a random part of that buffer to
-    /// `to`.
+    /// Simulates the network: moves a random number of bytes from the session `from` into `way`, which holds
+    /// the bytes in flight, and delivers a random prefix of `way` to the session `to`.
     fn carry(from: &mut Session, to: &mut Session, way: &mut Vec<u8>, rng: &mut Rng) {
         let room = rng.index(40_000);
         let _ = from.push(&mut Network { taken: way, room });
@@ -342,8 +342,8 @@ mod tests {
         let mut last = Vec::new();
         client.push(&mut last).expect("there is room");
         stream.write_all(&last).expect("there is room");
-        // Simulate bytes that arrive while the loop handles an earlier event, which does not report them as
-        // readable.
+        // Simulate bytes that arrive while the loop is still handling an earlier event, so that the event
+        // does not report the socket as readable.
         while reactor.sockets[&conn].is_connecting() {
             reactor.on_event(conn, event, &mut server);
         }

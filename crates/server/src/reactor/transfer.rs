@@ -31,8 +31,8 @@ impl Reactor {
                     } else {
                         server.agreed(conn, self.now());
                     }
-                    // Flush the bytes that were queued while connecting, since no further event will trigger
-                    // that.
+                    // Flush the bytes that were queued while connecting, since no further event would trigger
+                    // a flush.
                     self.flush(conn, server);
                 }
                 Err(error) => self.fail(conn, &error, server),
@@ -41,7 +41,8 @@ impl Reactor {
         }
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         // The last read of a TLS handshake may include the first request. Events are edge-triggered, so no
-        // further event would report those bytes. Mark the connection as ready anyway.
+        // further event would report those bytes. After a handshake, therefore, mark the connection as ready
+        // even if this event does not say that it is readable.
         if socket.note(event) || (may_have_buffered && socket.mark_ready()) {
             self.ready.push_back(conn);
         }
@@ -155,9 +156,8 @@ impl Reactor {
     /// After a write error, keeps reading the connection to its end before closing it.
     fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
-        // Close the connection now if it has ended or is paused. A master (a client that sends commands) is
-        // paused while its replies are unsent. A broken connection can no longer receive replies, so it would
-        // never be read again.
+        // Close the connection now if it has ended or is paused. A paused one would never be read again: a
+        // master stays paused until its replies are sent, and a broken connection cannot send them.
         let now = Time::since_start(self.started.elapsed());
         if socket.has_ended() || !server.may_read(conn, now) {
             self.sockets.remove(&conn);
@@ -215,6 +215,6 @@ impl Reactor {
 
 /// The maximum number of reads from one connection in one iteration of the event loop.
 const READS_PER_TURN: usize = 4;
-/// The most that is read from a connection that is being closed. The socket's buffers cannot hold more than
-/// this.
+/// The maximum number of bytes read from a connection that is being closed. The socket's buffers cannot hold
+/// more than this.
 const DRAIN_BYTES_MAX: usize = 64 * 1024 * 1024;

@@ -11,8 +11,8 @@ use ovid_agent::{Done, Work};
 
 use crate::server::WorkId;
 
-/// The capacity of the queue. Each computation takes tens of milliseconds, so the last one waits a few
-/// seconds.
+/// The capacity of the queue. Each computation takes tens of milliseconds, so the last one in a full queue
+/// waits a few seconds.
 const COMPUTATIONS_MAX: usize = 64;
 
 /// The event loop's ends of the channels. When they are dropped, the thread exits after its current

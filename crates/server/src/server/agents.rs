@@ -62,7 +62,7 @@ pub(super) enum QueuedInput {
 /// at that point the agent's outputs are still being executed.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum NetworkOutcome {
-    /// The port shares a listener that is already open.
+    /// The port is open, because it shares an existing listener.
     Listening { port: PortId, at: SocketAddr },
     /// The port cannot be opened.
     NotListening { port: PortId, why: &'static str },
@@ -81,11 +81,11 @@ pub(super) struct HostedAgents {
     inbox_bytes: usize,
     /// The sequence number of the first inbox entry. That entry is never stale (see `removed`).
     inbox_first: u64,
-    /// For each removed agent, the sequence number of the first entry after its removal. Earlier entries to
-    /// or from that agent are stale. They are skipped lazily, because scanning the inbox on each removal
-    /// would be too slow with many agents.
+    /// For each removed agent, the sequence number of the first inbox entry after its removal. Earlier
+    /// entries to or from that agent are stale. They are skipped lazily, because scanning the inbox on each
+    /// removal would be too slow with many agents.
     removed: BTreeMap<Peer, u64>,
-    /// Empty between inputs. Kept to reuse its allocation.
+    /// The buffer for an agent's outputs. It is empty between inputs, and kept to reuse its allocation.
     pub(super) outbox: Outbox<AgentBytes>,
 }
 
@@ -191,8 +191,8 @@ impl HostedAgents {
         hosted.deadline = wanted;
     }
 
-    /// Takes the agents whose deadline has passed, each once. An agent that sets another deadline in the past
-    /// waits for the next iteration of the event loop.
+    /// Returns each agent whose deadline has passed, and clears that deadline. If an agent then sets another
+    /// deadline in the past, it waits for the next iteration of the event loop.
     pub(super) fn due(&mut self, now: Time) -> Vec<Peer> {
         let mut due = Vec::new();
         while self.deadlines.first().is_some_and(|(at, _)| *at <= now)
@@ -219,7 +219,7 @@ impl HostedAgents {
     /// Adds an input to the inbox. Returns `false` if the inbox is full.
     pub(super) fn post(&mut self, to: Peer, queued: QueuedInput) -> bool {
         let bytes = queued.footprint_bytes();
-        // Only messages are limited. Every other input is the response to a request.
+        // Only messages count against the limit. Every other input is the response to a request.
         if matches!(queued, QueuedInput::Message { .. }) && self.inbox_bytes + bytes > INBOX_BYTES_MAX {
             return false;
         }

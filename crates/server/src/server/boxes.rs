@@ -94,11 +94,11 @@ pub(super) struct BoxRole {
     registry: Registry,
     configuration: Configuration,
     directory: Directory,
-    /// The other boxes and their local ids.
+    /// The other boxes, each with the id by which this box refers to it.
     boxes: BTreeMap<BoxAddress, ServerId>,
     /// The agent to which each session (a connection that sends commands) is attached.
     attached: BTreeMap<ConnId, Peer>,
-    /// If this box runs a lab, the agent to which all masters (the lab's test drivers) are attached.
+    /// If this box runs a lab, the agent to which all masters are attached.
     lab: Option<LabMasters>,
     logs: Logs,
     /// The logs that are backed up, each with its progress if this box uploads it.
@@ -115,8 +115,7 @@ pub(super) struct BoxRole {
     /// Frames dropped because their destination agent had not started yet, or because the link to its box was
     /// missing for a reason that `NOT_REACHED` covers. Not included in `frames_dropped`.
     frames_early: u64,
-    /// The number of range scans requested by agents whose log stores no rows (the key-value pairs of a
-    /// snapshot).
+    /// The number of range scans requested by agents whose log stores no rows.
     scans_without_rows: u64,
 }
 
@@ -190,8 +189,8 @@ impl BoxRole {
 
     fn drop_frame(&mut self, why: &str, from: &str, to: &str) {
         if [NOT_STARTED, NOT_REACHED].contains(&why) {
-            // This is normal during startup: boxes start one after another, and an agent reads its log first.
-            // Members of a replicated log retransmit such messages.
+            // This is normal during startup: boxes start one after another, and an agent reads its log before
+            // it starts. Members of a replicated log retransmit such messages.
             self.frames_early += 1;
             debug!("server: message dropped from={from} to={to} why=\"{why}\"");
         } else if log_throttle::should_log(&mut self.frames_dropped) {
@@ -201,9 +200,9 @@ impl BoxRole {
     }
 }
 
-/// Reasons for dropping a message that cause no warning, because they are normal during startup.
-/// `NOT_REACHED` is also used after startup for messages between members of a replicated log, because members
-/// retransmit them.
+/// The reasons for which a message is dropped without a warning, because they are normal during startup.
+/// After startup, `NOT_REACHED` is still used for messages between members of a replicated log, because
+/// members retransmit them.
 const NOT_STARTED: &str = "the agent has not started yet";
 const NOT_REACHED: &str = "there is currently no link to the destination box";
 
@@ -340,7 +339,7 @@ impl Role for BoxRole {
             }
             Output::Discard => drop(core.agents.post(agent, QueuedInput::Discard)),
             // A lab's agent stops in order to simulate a crash. Its last messages must still be sent, so shut
-            // down gracefully but trace a crash.
+            // down gracefully but record a crash in the trace.
             Output::Stop if core.role.lab.is_some() => core.end_as(Action::Stop, What::Crash, now),
             Output::Stop => core.end(Action::Stop, now),
             Output::Reply { .. } | Output::Note { .. } => unreachable!("the core handles replies and notes"),
@@ -369,8 +368,8 @@ impl Role for BoxRole {
             QueuedInput::NotCommitted { record, why } => {
                 core.deliver(agent, Input::NotCommitted { record: &record, why: &why }, now);
             }
-            // These were requested while the log was being replayed, before the agent started, so they are
-            // dropped. An agent that still needs the result asks again.
+            // These results were requested while the log was being replayed, before the agent started, so
+            // they are dropped. An agent that still needs one asks again.
             QueuedInput::Barrier { .. } | QueuedInput::Rows { .. } if !hosted.started => {}
             QueuedInput::Barrier { token } => core.deliver(agent, Input::Barrier { token }, now),
             QueuedInput::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),

@@ -1,5 +1,5 @@
 //! The ports and connections of a server's agents, with each connection's send queue. This module only keeps
-//! state; `network` notifies the agents.
+//! the state; the module `network` notifies the agents of changes.
 
 mod ports;
 mod requests;
@@ -24,24 +24,24 @@ pub(super) enum Stage {
     Dialling(u64),
     /// An incoming connection is in its TLS handshake. The agent does not know about it yet.
     Handshaking,
-    /// An incoming connection on a listener that several ports share. It has not yet sent the name of its
-    /// port, so no agent knows about it.
+    /// An incoming connection on a listener that several ports share. The peer has not yet said which port it
+    /// wants, so no agent knows about the connection.
     Unnamed,
     /// Both sides may send.
     Open,
     /// The agent has hung up, and gets `Closed` once the queue is flushed.
     HangingUp,
     /// The queue is flushed and the agent has received `Closed`. The server is waiting for the peer to read
-    /// the remaining data and close. If the peer has sent more data in the meantime, closing immediately
-    /// could reset the connection and lose unread bytes.
+    /// the remaining data and close. It does not close first, because if the peer has sent more data, closing
+    /// would reset the connection and the peer could lose bytes that it has not read yet.
     Ending,
     /// The peer has closed its sending half and the agent has received `Closed`. The queue is still being
     /// flushed.
     Flushing,
 }
 
-/// An agent's own connection to a client or to another server, as opposed to a link between two servers of
-/// the same system.
+/// A connection that an agent owns, to a client or to another server, as opposed to a link that the server
+/// maintains.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) agent: Peer,
@@ -50,25 +50,25 @@ pub(super) struct Connection {
     /// The port that accepted the connection, or `None` if the agent dialled.
     pub(super) port: Option<PortId>,
     pub(super) queue: OutQueue,
-    /// Splits the stream into frames. Taken out while those frames are being handled.
+    /// Splits the stream into frames. `None` while those frames are being handled.
     pub(super) cutter: Option<StreamCutter>,
     /// While the port is unknown: the shared listener, and the bytes of the port name received so far.
     pub(super) naming: Option<(ListenerId, Vec<u8>)>,
     /// The connection's name in traces, the same at both ends. Empty if tracing is off.
     pub(super) label: String,
-    /// When data was last received.
+    /// The time at which data was last received.
     pub(super) received_at: Time,
-    /// When the peer last accepted data, or when the queue became non-empty.
+    /// The time at which the peer last accepted data, or at which the queue became non-empty.
     progress_at: Time,
     /// The deadline for reaching the next stage. The connection is closed if it misses the deadline.
     limit: Option<Time>,
-    /// The memory usage at the last measurement.
+    /// The connection's memory usage when it was last measured.
     held_bytes: usize,
     /// Whether the connection is in the list of connections to flush.
     touched: bool,
     /// The bytes queued since the agent last received a `Drained` event.
     unannounced_bytes: usize,
-    /// Whether a write has blocked since that event.
+    /// Whether a write has blocked since the agent last received a `Drained` event.
     write_blocked: bool,
 }
 
@@ -211,7 +211,7 @@ impl Connections {
         self.by_id.len() >= self.count_max
     }
 
-    /// The oldest connection that has not named its port.
+    /// The oldest connection whose peer has not yet said which port it wants.
     pub(super) fn oldest_unnamed(&self) -> Option<ConnId> {
         self.by_id.iter().find(|(_, connection)| connection.stage == Stage::Unnamed).map(|(conn, _)| *conn)
     }
@@ -281,8 +281,9 @@ impl Connections {
         self.by_id.get(&conn).map(|connection| &connection.queue)
     }
 
-    /// Whether this connection's own state allows reading from it. A client that does not read its replies is
-    /// paused. Dialled connections are never paused: if both ends paused, they would deadlock.
+    /// Whether this connection's own state allows reading from it. An incoming connection is paused while its
+    /// client does not read the replies. Outgoing connections are never paused, because two ends that both
+    /// paused would deadlock.
     pub(super) fn may_read(&self, conn: ConnId) -> bool {
         self.by_id.get(&conn).is_some_and(|connection| {
             connection.port.is_none() || connection.queue.bytes() < QUEUE_BYTES_HIGH
@@ -311,9 +312,9 @@ impl Connections {
         self.update_memory_usage(conn).map_or(Pushed::Queued, Pushed::Overloaded)
     }
 
-    /// Updates a connection's memory usage. If the total exceeds the limit, returns the largest connection,
-    /// which the caller must close. A per-connection limit alone would be either too large in total or too
-    /// small for a single connection.
+    /// Updates a connection's memory usage. If the total of all connections exceeds its limit, returns the
+    /// one that uses the most, which the caller must close. A per-connection limit alone would have to be
+    /// either too generous for many connections or too tight for a single one.
     pub(super) fn update_memory_usage(&mut self, conn: ConnId) -> Option<ConnId> {
         let connection = self.by_id.get_mut(&conn)?;
         let held =
@@ -469,10 +470,9 @@ const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 /// Frames below this length are copied into one buffer.
 const SHORT_BYTES: usize = 1024;
 
-/// The server stops reading from masters (clients that send commands) while a connection has more than this
-/// many bytes queued.
+/// The server stops reading from masters while some connection has more than this many bytes queued.
 const CONGESTED_BYTES: usize = 4 * 1024 * 1024;
-/// A connection whose peer has read nothing for this long no longer pauses masters.
+/// Once its peer has read nothing for this long, a connection's long queue no longer pauses masters.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a dial may take.
@@ -481,5 +481,5 @@ pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the peer may take to read the remaining queue of a closing connection.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the peer may then take to close its side.
+/// How long the peer may take to close its side after the queue has been flushed.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,11 +1,11 @@
-//! The core: the logic shared by the three kinds of server, which are lab servers, boxes (hosts of configured
-//! agents) and overlay members. A [`Role`] supplies the parts that differ.
+//! The core: the logic shared by the three kinds of server, which are lab servers, boxes and overlay members.
+//! A [`Role`] supplies the parts that differ.
 //!
 //! **The path of a message.** Received bytes go to [`Core::received`]. The link manager identifies the peer,
 //! and the link's reader splits the bytes into lines or frames. The role delivers each of them to an agent
-//! with [`Core::deliver`]. The agent's outputs are executed before the next input: replies go to sessions
-//! (the connections of masters, which are clients that send commands), and everything else goes to the role,
-//! which sends messages through the link manager.
+//! with [`Core::deliver`]. The agent's outputs are executed before the next input. Replies go to *sessions*,
+//! which are the connections of masters. Everything else goes to the role, which sends messages through the
+//! link manager.
 //!
 //! Roles import this module, never the other way round. Roles are type parameters, so a message costs no
 //! dynamic dispatch.
@@ -190,7 +190,8 @@ impl<R: Role> Core<R> {
         if self.ending {
             return;
         }
-        // Take the outbox while its outputs are executed. No agent receives an input in the meantime.
+        // Move the outbox out of `self` while its outputs are executed. That is safe because no agent
+        // receives an input in the meantime.
         let mut outbox = std::mem::take(&mut self.agents.outbox);
         let Some(hosted) = self.agents.get_mut(agent) else {
             self.agents.outbox = outbox;
@@ -277,8 +278,8 @@ impl<R: Role> Core<R> {
         self.links.timeout(now, &mut self.outputs);
         self.handle_link_events(now);
         for agent in self.agents.due(now) {
-            // Skip agents that have not started: replaying an agent's log may already have set its deadline.
-            // The timer is not lost, because starting the agent sets it again.
+            // Skip agents that have not started. Such an agent can have a deadline if it set one while its
+            // log was being replayed. The timer is not lost, because starting the agent sets it again.
             if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
                 self.deliver(agent, Input::Timeout, now);
             }

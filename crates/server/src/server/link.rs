@@ -35,8 +35,8 @@ pub(super) enum Stage {
         /// Everything that was received so far.
         received: Vec<u8>,
     },
-    /// The peer is identified, but its previous link must first be drained (read to the end of the data that
-    /// has arrived).
+    /// The peer is identified, but this link cannot come up until the previous link to that peer has been
+    /// drained, that is, until all data that has arrived on it has been read.
     Waiting {
         peer: ServerId,
         /// Everything that was received so far.
@@ -46,7 +46,7 @@ pub(super) enum Stage {
     Up { peer: ServerId },
 }
 
-/// One connection to another server, or one that is not identified yet.
+/// One connection to another server, whose identity may not be known yet.
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) direction: Direction,
@@ -57,7 +57,7 @@ pub(super) struct Link {
     pub(super) congested: bool,
     /// Set when the link is closing: nothing more is sent, and it is closed once it has been drained.
     pub(super) closing: Option<(Why, &'static str)>,
-    /// When the send queue last made progress.
+    /// The time at which the send queue last made progress.
     pub(super) last_progress: Time,
     pub(super) up_since: Option<Time>,
     /// The deadline for reaching the next stage. The link is closed if it misses the deadline.
@@ -69,7 +69,7 @@ pub(super) struct Link {
     reader: Option<Reader>,
 }
 
-/// The traffic around the last heartbeat tick, which decides whether a ping can be skipped.
+/// The traffic at and since the last heartbeat tick, which decides whether a ping can be skipped.
 #[derive(Debug, Default)]
 struct Pings {
     sent_since_tick: bool,
@@ -95,7 +95,7 @@ pub(super) enum Reader {
 /// A self-contained part of the received stream.
 #[derive(Debug)]
 pub(super) enum Piece<'a> {
-    /// The messages in a run of complete lines.
+    /// The messages in a sequence of complete lines.
     Lines(Messages<'a>),
     /// An agent's frame.
     Frame(Frame<'a>),
@@ -113,7 +113,7 @@ impl Reader {
         }
     }
 
-    /// Takes the next piece from the front of `bytes`, or returns `None` when they are used up. An error is
+    /// Takes the next piece from the front of `bytes`, or returns `None` when `bytes` is used up. An error is
     /// fatal to the stream.
     pub(super) fn cut<'s, 'b: 's>(
         &'s mut self,
@@ -229,7 +229,7 @@ impl Link {
     }
 
     /// Whether this tick must send a ping. Other traffic can replace one ping but never two in a row, because
-    /// other implementations may count only pings.
+    /// other implementations of the lab may accept only pings as heartbeats.
     pub(super) fn owes_ping(&mut self) -> bool {
         let Pings { sent_since_tick, pinged_last_tick } = self.pings;
         let owes = !(sent_since_tick && pinged_last_tick);

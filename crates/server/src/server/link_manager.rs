@@ -1,6 +1,6 @@
 //! Manages all links of one server: dials peers, identifies connections and detects failures.
 //!
-//! **Problem.** Keep exactly one link to every other server of the grid (the whole system), whatever peers,
+//! **Problem.** Keep exactly one link to every other server of the grid, whatever peers,
 //! clients and networks do. Detect within a second that a peer has stopped responding.
 //!
 //! **State.** A table of peers, each with at most one link that is up; the connections; and the scheduled
@@ -89,15 +89,15 @@ struct Peer {
     suspected: bool,
     /// When the peer's state last changed.
     changed_at: Time,
-    /// Whether this server identifies itself to the peer by host name instead of by address. Alternates with
-    /// each rejected dial, since the peer may know only one form.
+    /// Whether this server identifies itself to the peer by host name instead of by address. Flips after each
+    /// rejected dial, since the peer may know this server by only one of the two.
     by_name: bool,
     /// Counts the links to this peer that have come up.
     epoch: Epoch,
 }
 
 /// A change in the state of a link. The server processes these events in order, between the agents' inputs,
-/// so that no agent gets one while its outputs are being executed.
+/// so that no agent gets an event while its outputs are being executed.
 #[derive(Debug)]
 pub(super) enum LinkEvent {
     /// A peer's link came up. `received` holds the bytes that arrived earlier and must now be processed.
@@ -205,8 +205,8 @@ impl LinkManager {
         false
     }
 
-    /// Reports that a closing connection has been drained. It was replaced by a newer one, was redundant, or
-    /// had a full queue.
+    /// Reports that a closing connection has been drained. A connection is drained when a newer one replaces
+    /// it, when it is redundant, or when its queue is full.
     pub fn drained(&mut self, conn: ConnId, now: Time, out: &mut Outputs) {
         let Some(link) = self.links.get(&conn) else { return };
         let (why, text) = link.closing.unwrap_or((Why::Closed, "replaced by a newer connection"));
@@ -336,7 +336,7 @@ impl LinkManager {
         self.links.contains_key(&conn)
     }
 
-    /// The state of `peer`, and for how long it has been silent if it has a link.
+    /// The state of `peer` and, if it has a link, how long it has been silent.
     pub fn peer_state(&self, peer: ServerId, now: Time) -> (PeerState, Option<Duration>) {
         let slot = &self.peers[peer.index()];
         match slot.link.and_then(|conn| self.links.get(&conn)) {

@@ -2,9 +2,9 @@
 //! replies are sent in the order of the commands.
 //!
 //! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its
-//! unread replies are bounded, because its commands are not read while too many replies are queued. The
-//! `broadcast` command has no reply, not even an error, because the lab's test driver would mistake any reply
-//! for the reply to its next command. All other lines get a reply, even those that are too long.
+//! unread replies are bounded, because its commands are not read while too many replies are queued. Every
+//! line gets a reply, even one that is too long, except for the `broadcast` command. That command does not
+//! even get an error, because the lab's test driver would mistake it for the reply to its next command.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -66,7 +66,7 @@ struct ReplyQueue {
     parked_bytes: usize,
 }
 
-/// The lines from one master that can be handled now, and the queue for their replies.
+/// The part of one master's input that can be handled now, and the queue for the replies.
 #[derive(Debug)]
 pub(super) struct Batch<'a> {
     conn: ConnId,
@@ -93,7 +93,7 @@ impl Masters {
         if self.by_conn.len() < self.count_max {
             return None;
         }
-        // First close the evicted masters that have not even read their final line.
+        // First close the connections of earlier evicted masters that have still not read their final line.
         self.by_conn.retain(|conn, master| {
             if master.leaving {
                 out.act(Action::Close(*conn));
@@ -366,7 +366,7 @@ impl<'a> Batch<'a> {
         Commands::new(region, self.utf8, self.next_request(), taken)
     }
 
-    /// The id for the next command that gets a reply.
+    /// The request id that the next command with a reply will get.
     pub(super) fn next_request(&self) -> Request {
         Request { session: session(self.conn), number: self.replies.next_number() }
     }

@@ -3,7 +3,8 @@
 //! events for the agents ([`Role::network_event`]).
 //!
 //! **Invariants.**
-//! - An agent gets one event when a connection opens and one when it closes, and no events for it after that.
+//! - An agent gets one event when a connection opens and one when it closes, and no events for it once it is
+//!   closed.
 //! - Each connection's queue and the number of connections are bounded. An agent is notified when it hits a
 //!   limit.
 //! - A client that does not read its replies is paused, without delaying other clients.
@@ -331,7 +332,8 @@ impl<R: Role> Core<R> {
         }
     }
 
-    /// Delivers a result that was queued while the agent's outputs were being executed.
+    /// Delivers the result of an agent's network request. It was queued because the agent's outputs were
+    /// still being executed.
     pub(super) fn deliver_outcome(&mut self, agent: Peer, outcome: NetworkOutcome, now: Time) {
         let event = match outcome {
             NetworkOutcome::Listening { port, at } => NetworkEvent::Listening { port, at },

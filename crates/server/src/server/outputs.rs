@@ -38,8 +38,7 @@ pub enum Action {
     Close(ConnId),
     /// Shut down the sending half of the connection, whose queue is empty. Keep reading.
     Finish(ConnId),
-    /// Kill the process without closing connections gracefully, because a master (a client that sends
-    /// commands) has sent `crash`.
+    /// Kill the process without closing connections gracefully, because a master has sent `crash`.
     Crash,
     /// Shut the process down gracefully, because an operator has sent `stop` or an agent has asked to stop.
     Stop,
@@ -144,18 +143,18 @@ impl Outputs {
         }
     }
 
-    /// Notes that the agent connection `conn` has new data to send. Do not call this again for `conn` until
-    /// the host has taken the entry.
+    /// Notes that `conn`, which an agent owns, has new data to send. Do not call this again for `conn` until
+    /// the host has taken it with `next_touched_outside`.
     pub fn touch_outside(&mut self, conn: ConnId) {
         self.touched_outside.push_back(conn);
     }
 
-    /// The next agent connection to flush.
+    /// The next agent-owned connection to flush.
     pub fn next_touched_outside(&mut self) -> Option<ConnId> {
         self.touched_outside.pop_front()
     }
 
-    /// The number of agent connections to flush.
+    /// The number of agent-owned connections to flush.
     pub fn touched_outside(&self) -> usize {
         self.touched_outside.len()
     }

@@ -83,21 +83,22 @@ pub(super) struct OverlayRole {
     bad_lines: u64,
 }
 
-/// The overlay node that a server hosts.
+/// The part of a server that implements the overlay.
 type OverlayNode = LinkedNode<Service<BoxAddress>>;
 
 /// The node's agent id. It cannot collide with a server id.
 const NODE: Peer = Peer(u32::MAX - 1);
-/// The name of the servers' overlay. Programs that use another name cannot join it.
+/// The name of the overlay that these servers form. Programs that use another name cannot join it.
 const OVERLAY: &str = "ovid server";
 
 /// The number of bytes by which a broadcast may exceed the maximum line length. A broadcast carries all lines
-/// from one read of a session, and the first of them may have begun in the previous read.
+/// that one read from a session completes, and the first of them may have begun in the previous read.
 const BATCH_BYTES: usize = 128 << 10;
 /// The number of bytes by which a frame may exceed the maximum broadcast size. Neighbours retransmit several
 /// missed broadcasts in one frame.
 const RETRANSMIT_BYTES: usize = 512 << 10;
-/// The size limit of a message from a server that is not a neighbour. It fits a few hundred addresses.
+/// The size limit of a message from a server that is not a neighbour. This is enough for a few hundred
+/// addresses.
 const ONE_SHOT_BYTES_MAX: usize = 16 << 10;
 
 impl OverlaySetup {

@@ -57,8 +57,8 @@ impl OutQueue {
         self.bytes == 0
     }
 
-    /// The queue's contents if they consist of exactly one part. This is the usual case, and needs no
-    /// vectored write.
+    /// The queue's contents if they consist of exactly one part. This is the usual case, in which no vectored
+    /// write is needed.
     pub fn only_part(&self) -> Option<&[u8]> {
         match self.parts.len() {
             0 => (!self.tail.is_empty()).then_some(&self.tail),

@@ -9,20 +9,21 @@ use super::link_manager::{LinkSettings, Roster};
 /// The settings common to all server roles.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The settings of the links (the connections between the servers of one system).
+    /// The settings of the links to other servers.
     pub links: LinkSettings,
-    /// How replies to masters (clients that send commands) are framed.
+    /// How replies to masters are framed.
     pub reply_framing: ReplyFraming,
     /// How many masters may be connected at a time.
     pub masters_max: usize,
-    /// The maximum number of agent connections to clients and to other servers. Links do not count.
+    /// The maximum number of connections that agents may have, to clients or to other servers. Links do not
+    /// count.
     pub connections_max: usize,
     /// Whether events are kept for [`Server::next_event`](super::Server::next_event).
     pub tracing: bool,
 }
 
 impl Settings {
-    /// The settings of a server without links and masters.
+    /// The settings of a server that has neither links nor masters.
     pub(super) fn embedded(address: BoxAddress, connections_max: usize) -> Self {
         let never = Duration::from_secs(24 * 60 * 60);
         let links = LinkSettings {

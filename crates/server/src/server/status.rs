@@ -36,7 +36,7 @@ pub struct Status {
     pub peers: Vec<PeerStatus>,
 }
 
-/// One server's view of another server.
+/// A lab server's view of one of its peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerStatus {
     pub id: u16,
@@ -47,7 +47,7 @@ pub struct PeerStatus {
     pub silent_ms: Option<u64>,
 }
 
-/// The status of a box (a server that hosts the agents of a configuration).
+/// The status of a box.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "full", derive(utoipa::ToSchema))]
 pub struct BoxStatus {
@@ -101,7 +101,7 @@ pub struct AgentStatus {
     /// A free-form description that the agent provides.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub about: Option<String>,
-    /// The error of the agent's log on disk. If set, the agent cannot store anything.
+    /// The error that occurred in the agent's log on disk. If set, the agent cannot store anything.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
     /// The status of the replicated log that the agent is a member of.

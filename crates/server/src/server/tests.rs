@@ -1,4 +1,4 @@
-//! Tests whole servers without sockets: what they send, and when they stop.
+//! Tests a `Server` as a unit, without sockets: what it sends, and when it stops.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,8 +28,8 @@ fn settings(roster: Roster) -> Settings {
     }
 }
 
-/// Creates a box (a server that hosts agents) at 127.0.0.1:4000, with the agent `a`. The agent `b` is on
-/// 127.0.0.1:4001.
+/// Creates a box at `127.0.0.1:4000` that hosts the agent `a`. Its configuration puts the agent `b` on
+/// `127.0.0.1:4001`.
 fn a_box(masters_max: usize) -> Server {
     let address = "127.0.0.1:4000".parse().expect("valid");
     let registry = Registry::from(ovid::agent::Registry::builtin());

@@ -95,7 +95,7 @@ impl Tracing {
         }
     }
 
-    /// Records a reply to a master (a client that sends commands). The reply is given in parts.
+    /// Records a reply to a master. The reply is the concatenation of `parts`.
     pub(super) fn answer(&mut self, now: Time, parts: &[Bytes]) {
         if self.is_on() {
             let bytes: Vec<u8> = parts.iter().flatten().take(ANSWER_BYTES_MAX).copied().collect();

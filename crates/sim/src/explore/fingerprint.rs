@@ -28,7 +28,7 @@ struct DebugBuffer {
     after: After,
 }
 
-/// The piece that was written last.
+/// The kind of piece that was written most recently.
 #[derive(Clone, Copy)]
 enum After {
     TimeName,

@@ -1,7 +1,7 @@
 //! The set of visited states. Fingerprints are already hashes, so their low bits index the table directly.
 
-/// An open-addressing hash table with linear probing. With a million entries, a `BTreeSet` is several times
-/// slower.
+/// An open-addressing hash table with linear probing. At a million entries, it is several times faster than a
+/// `BTreeSet`.
 pub(super) struct Seen {
     /// Zero marks an empty slot. The length is a power of two.
     slots: Vec<u64>,

@@ -209,7 +209,7 @@ impl<A: Agent + Clone + Debug> State<A> {
             sum = sum.wrapping_add(scramble(node.fingerprint ^ position));
         }
         for (position, pending) in self.pending.iter().enumerate() {
-            // Only the order within each pair of agents matters.
+            // Order matters only among inputs with the same sender and receiver.
             let earlier = self.pending[..position].iter().filter(|other| other.is_before(pending)).count();
             sum = sum.wrapping_add(scramble(pending.fingerprint.wrapping_add(earlier as u64)));
         }
@@ -333,7 +333,7 @@ impl<M: Model> Transition<'_, M> {
         self.apply(peer, Input::Start);
     }
 
-    /// Links an agent to each running agent among the first `count`.
+    /// Links `peer` to each running agent whose number is below `count`.
     fn connect(&mut self, peer: Peer, count: u32) {
         for other in (0..count).map(Peer).filter(|&other| other != peer && self.search.in_order) {
             if self.state.nodes[other.index()].agent.is_some() {

@@ -45,7 +45,7 @@ enum Phase {
 #[derive(Clone, Debug)]
 pub(crate) struct Party {
     phase: Phase,
-    /// The participants that have not voted yes yet. Empty except on the coordinator.
+    /// On the coordinator, the participants that have not voted yes yet. Empty on a participant.
     asked: BTreeSet<Peer>,
     /// An injected bug: the participant aborts on a timeout even after voting yes.
     impatient: bool,

@@ -229,7 +229,7 @@ fn extend(calls: &[Planned], order: &mut Vec<usize>, state: &<Register as Model>
     false
 }
 
-/// Whether `order` respects real time: no call comes before a call that completed before it was invoked.
+/// Whether `order` respects real time: if call A completed before call B was invoked, B does not precede A.
 fn in_real_time(calls: &[Planned], order: &[usize]) -> bool {
     order.iter().enumerate().all(|(place, &later)| {
         let answered = calls[later].answer.as_ref().map(|(_, at)| *at);

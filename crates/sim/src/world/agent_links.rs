@@ -13,15 +13,16 @@ use super::links::{LaneId, LinkId};
 use super::{Agent, Event, World, mark};
 use crate::Carrier;
 
-/// How long a link request waits during a partition or pause before the peer is reported unreachable. A dead
-/// peer is reported as soon as the connection attempt completes.
+/// How long a link request waits during a partition or pause before the peer is reported unreachable. A peer
+/// that is down is reported sooner, when the connection attempt fails.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A link-down notification that has not been delivered yet.
 #[derive(Debug)]
 pub(super) struct PendingLinkDown {
     to: Peer,
-    /// The receiver's incarnation (crash count). If the receiver crashes first, the notification is dropped.
+    /// The receiver's incarnation (crash count). If the receiver crashes before delivery, the notification is
+    /// dropped.
     incarnation: u32,
     peer: Peer,
     epoch: Epoch,

@@ -1,6 +1,6 @@
-//! The disk contents of an agent that implements its own log: the log entries, the hard state (Raft's term
-//! and vote), and the *rows* (the key-value pairs of the service's snapshot). This is pure data, with no
-//! latency or random faults.
+//! The disk contents of an agent that runs a log protocol such as Raft itself: the log entries, the hard
+//! state (Raft's term and vote), and the *rows* (the key-value pairs of the service's snapshot). This is pure
+//! data, with no latency or random faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ pub struct Contents {
     parts_received: u64,
 }
 
-/// A snapshot of the rows (the service's key-value pairs), taken when an agent starts reading them.
+/// A snapshot of the rows, taken when an agent starts reading them.
 #[derive(Debug)]
 pub struct RowSnapshot {
     applied: Applied,
@@ -322,7 +322,7 @@ impl Contents {
 }
 
 impl RowSnapshot {
-    /// Reads the next chunk of rows, which is called a part.
+    /// Reads the next part (chunk of rows) of the snapshot.
     pub fn next(&mut self, token: u64, part: u64, bytes_max: usize) -> Found {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while let Some(row) = self.rows.get(self.place) {

@@ -47,8 +47,7 @@ impl<A: Agent> World<A> {
         let node = self.node_mut(peer);
         assert!(node.agent.is_none(), "agent {peer} has not crashed, so it cannot restart");
         node.agent = Some(agent);
-        // Add the start to the trace first, so that the log replay appears as part of the restarted agent's
-        // life.
+        // Record the start in the trace first, so that the log replay is shown after the restart.
         self.trace_event(peer, |_| What::Start);
         self.replay_disk(peer);
         self.begin(peer);

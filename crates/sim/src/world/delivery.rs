@@ -67,8 +67,8 @@ impl<A: Agent> World<A> {
         if lane.chain.len() >= self.settings.queue_messages_max {
             let generation = link.generation;
             self.record_drop(flight.from, flight.to, flight.id, "the queue is full");
-            // The agent's outputs are still being applied, so taking the link down and notifying the agent
-            // has to wait for the next event.
+            // The agent's outputs are still being applied, so wait for the next event to take the link down
+            // and notify the agent.
             return self.push(self.now, Event::Full { link: id, generation });
         }
         flight.arrives = self.now + self.settings.travel(&mut self.network, flight.from, flight.to);

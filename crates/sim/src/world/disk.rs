@@ -1,10 +1,10 @@
-//! Simulated disks for agents that use a log provided by their host, instead of implementing their own. The
-//! log is kept in the legacy single-file format of the crate `ovid-store`.
+//! Simulated disks for agents that use a log provided by their host, instead of running a log protocol
+//! themselves. The log is kept in the legacy single-file format of the crate `ovid-store`.
 //!
 //! A proposed record is written immediately. After a delay, everything written so far is synced together. The
-//! log is not replicated, so a synced record is committed, and the agent is told so. A crash keeps the synced
-//! data, unless a test has deliberately made the disk faulty (`forgets`). The unsynced data is lost, but if
-//! [`Settings::torn`](super::Settings::torn) is set, a random prefix of it survives.
+//! log is not replicated, so a synced record is committed, and the agent is notified. A crash keeps the
+//! synced data, unless a test has deliberately made the disk faulty (`forgetful_disks`). The unsynced data is
+//! lost, but if [`Settings::torn`](super::Settings::torn) is set, a random prefix of it survives.
 
 use std::collections::VecDeque;
 
@@ -32,7 +32,7 @@ pub(super) struct Disk {
     refused: VecDeque<(Vec<u8>, Refusal)>,
     /// The tokens of pending barriers (requests to catch up with all committed records).
     barriers: VecDeque<u64>,
-    /// The store of an agent that implements its own log.
+    /// Used instead of the fields above by an agent that runs a log protocol itself.
     pub(super) store: Option<Box<Store>>,
 }
 
@@ -92,8 +92,8 @@ impl<A: Agent> World<A> {
         self.node(peer).disk.as_ref().map_or(&[], |disk| &disk.bytes)
     }
 
-    /// The records in an agent's log, synced or not. Each call decodes the whole log, so this is for checkers
-    /// of short logs.
+    /// The records in an agent's log, synced or not. Each call decodes the whole log, so use this only on
+    /// short logs.
     pub fn records(&self, peer: Peer) -> Vec<(Index, Vec<u8>)> {
         scan(self.log(peer)).records
     }

@@ -6,8 +6,8 @@ use super::flights::Slot;
 use super::links::LinkId;
 use super::outside::{ConnectionId, RequestId};
 
-/// A scheduled event. Some events can become stale before they are due. To detect that, they carry the
-/// `generation` of their link or timer, or the `incarnation` (crash count) of their agent.
+/// A scheduled event. Some events can become stale before they are due. To make that detectable, they carry
+/// the `generation` of their link or timer, or the `incarnation` (crash count) of their agent.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Start {
@@ -17,7 +17,8 @@ pub(super) enum Event {
         peer: Peer,
         generation: u32,
     },
-    /// The first message in one direction of a link arrives.
+    /// The first message in one direction of a link arrives. `from_high` says whether the sender is the agent
+    /// with the higher number.
     Lane {
         link: LinkId,
         from_high: bool,
@@ -62,17 +63,17 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// A write to an agent's own log store becomes durable.
+    /// A write to an agent's `Store` becomes durable.
     Stored {
         peer: Peer,
         incarnation: u32,
     },
-    /// A read from an agent's own log store completes.
+    /// A read from an agent's `Store` completes.
     Found {
         peer: Peer,
         incarnation: u32,
     },
-    /// An agent learns that its own log store has failed.
+    /// An agent learns that its `Store` has failed.
     StoreFailed {
         peer: Peer,
         incarnation: u32,
@@ -127,7 +128,7 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
-    /// An agent's operating system command or outgoing HTTP request finishes.
+    /// An operating system command or outgoing HTTP request that an agent started finishes.
     Ran {
         peer: Peer,
         number: u64,

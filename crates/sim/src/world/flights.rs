@@ -6,7 +6,7 @@ use std::num::NonZero;
 use ovid_agent::time::Time;
 use ovid_agent::{Peer, Port};
 
-/// An index into the slab. It starts at 1, so that `Option<Slot>` is no larger than `Slot`.
+/// An index into the slab. Indexes start at 1, so that `Option<Slot>` is no larger than `Slot`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slot(NonZero<u32>);
 

@@ -52,7 +52,7 @@ pub struct Happened {
     pub said: Vec<Announcement>,
     /// The committed records, each given as the proposing agent and the record's index in that agent's log.
     pub committed: Vec<(Peer, Index)>,
-    /// The writes of agents that implement their own log.
+    /// The disk writes of agents that run a log protocol such as Raft themselves.
     pub written: Vec<(Peer, Write)>,
     /// The agents that crashed.
     pub crashed: Vec<Peer>,

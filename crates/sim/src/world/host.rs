@@ -1,5 +1,5 @@
-//! The part of the simulator that hosts agents. It passes one input to an agent and applies all the agent's
-//! outputs in order before the next input.
+//! The part of the simulator that hosts agents. It passes an input to an agent, and applies all resulting
+//! outputs in order before it passes the next input.
 
 use bytes::Bytes;
 use ovid_agent::time::Time;
@@ -13,7 +13,7 @@ use super::{
 /// The result of [`World::command`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
-    /// The agent accepted the command. If a request id is given, the agent will answer.
+    /// The agent accepted the command. If the variant holds a request id, the agent will answer.
     Taken(Option<Request>),
     /// The agent does not know this command.
     NotUnderstood,
@@ -144,8 +144,8 @@ impl<A: Agent> World<A> {
                 Output::Unlink { peer: other } => self.close_link(peer, other),
                 Output::Post { to: (to, port), message } => self.post(peer, to, port, message),
                 Output::Barrier { token } => self.barrier(peer, token),
-                // A scan reads the key-value pairs of the agent's snapshot. The simulator takes no snapshots
-                // for the logs that it provides, so the result is empty.
+                // A scan reads the agent's rows. The logs that the simulator provides store no rows, so the
+                // result is empty.
                 Output::Look(scan) => self.answer_empty_scan(peer, scan.token),
                 Output::Outside(request) => self.handle_request(peer, request),
                 Output::Compute { token, work } => self.start_work(peer, token, work),
@@ -222,7 +222,7 @@ impl<A: Agent> World<A> {
         self.apply_input(peer, Input::Timeout);
     }
 
-    /// Round-trips a message through its wire encoding if `Settings::wire` is set.
+    /// Encodes a message and decodes it again, if `Settings::wire` is set.
     pub(super) fn through_codec(&mut self, from: Peer, port: Port, message: A::Msg) -> Option<A::Msg> {
         if !self.settings.wire {
             return Some(message);

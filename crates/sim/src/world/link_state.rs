@@ -22,7 +22,8 @@ pub struct LinkState {
 
 impl<A: Agent> World<A> {
     /// Adds a persistent link between two agents. It connects after a short delay, and reconnects whenever it
-    /// goes down, until [`World::unlink`]. Has no effect if the link exists or the carrier is `datagram`.
+    /// goes down, until [`World::unlink`] removes it. Has no effect if the link exists or the carrier is
+    /// `datagram`.
     pub fn link(&mut self, one: Peer, other: Peer) {
         if self.settings.carrier == Carrier::Stream
             && let Some(link) = self.links.add(one, other, true)
@@ -285,8 +286,8 @@ impl<A: Agent> World<A> {
         self.take_down(id, Why::Broken);
     }
 
-    /// Under the `rst` failure model, notifies the live end immediately that its peer is dead, unless a
-    /// partition separates them.
+    /// Under the `rst` failure model, if one end of the link is dead, notifies the other end immediately,
+    /// unless a partition separates them.
     fn detect_dead_end(&mut self, id: LinkId) {
         let link = self.links.get(id);
         let both_live = link.is_up() || link.closing_end.is_some();

@@ -18,8 +18,8 @@ pub(super) struct LaneId {
     pub(super) from_end: usize,
 }
 
-/// A link, whether up or down. It is kept as small as one cache line, because with many links, most messages
-/// cause a cache miss on their link.
+/// A link, whether up or down. It is kept within one cache line, because with many links, looking up a
+/// message's link is usually a cache miss.
 #[derive(Debug)]
 #[repr(align(64))]
 pub(super) struct Link {
@@ -27,8 +27,8 @@ pub(super) struct Link {
     pub(super) ends: [Peer; 2],
     /// The epoch, which increases each time the link comes up.
     pub(super) epoch: Epoch,
-    /// Whether each end considers the link up. They differ while one end has crashed and the other has not
-    /// noticed.
+    /// Whether each end considers the link up. The two values differ while one end has crashed and the other
+    /// has not noticed.
     pub(super) up: [bool; 2],
     /// Whether a connection attempt is in progress.
     pub(super) connecting: bool,
@@ -72,7 +72,7 @@ impl Link {
         self.up == [false, false]
     }
 
-    /// Whether this end has closed the link and the other end does not know yet.
+    /// Whether `end` has closed the link and the other end does not know yet.
     pub(super) fn closed_by(&self, end: usize) -> bool {
         self.closing_end == Some(end == 1)
     }
@@ -82,7 +82,7 @@ impl Link {
     }
 }
 
-/// The links of one agent, sorted by peer. A few links fit inline in one cache line.
+/// The links of one agent, sorted by peer. Up to seven are stored inline, in one cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct PeerLinks(SmallVec<[(Peer, LinkId); 7]>);
@@ -146,8 +146,8 @@ impl Links {
     }
 
     /// The epoch for the next link that an agent opens. Such links are removed when they go down, so they
-    /// cannot keep their own counter. A global counter still makes the epochs increase for each pair of
-    /// agents.
+    /// cannot keep their own counter. They share a global one, which also makes the epochs increase for each
+    /// pair of agents.
     pub(super) fn next_epoch(&mut self) -> Epoch {
         self.epoch.0 += 1;
         self.epoch

@@ -12,7 +12,7 @@
 //! [`FailureModel`](crate::FailureModel). Partitions only separate agents from each other, never from the
 //! caller's endpoints.
 //!
-//! The world's *carrier* is the kind of network between its agents. Whichever carrier it uses, external
+//! The world's *carrier* is the kind of network between its agents. With either carrier, external
 //! datagrams are lost, duplicated and reordered according to the same [`Settings`](super::Settings) as
 //! messages on the `datagram` carrier. Connections require the `stream` carrier, but HTTP does not.
 //!
@@ -109,8 +109,8 @@ enum PendingEvent {
     HttpClosed {
         exchange: Exchange,
     },
-    /// The result of a range scan of the agent's rows (the key-value pairs of its snapshot). It is always
-    /// empty, because the simulator takes no snapshots for the logs that it provides.
+    /// The result of a range scan of the agent's rows. It is always empty, because the logs that the
+    /// simulator provides store no rows.
     Looked {
         token: u64,
     },

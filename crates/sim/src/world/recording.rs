@@ -47,7 +47,8 @@ impl Recording {
 }
 
 impl Drop for Recording {
-    /// Hands the recording to the `stepping` module when it is dropped, so that it survives an agent's panic.
+    /// Hands the recording to the `stepping` module. Doing this on drop lets the recording survive an agent's
+    /// panic.
     fn drop(&mut self) {
         if let Some(stepping) = self.stepping.take() {
             stepping::finish(stepping.steps, std::mem::take(&mut self.events));
@@ -139,7 +140,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Adds an empty state for an agent that has crashed.
+    /// Records an empty state for an agent that has crashed.
     pub(super) fn record_end(&mut self, peer: Peer) {
         if let Some(last) = self.trace.as_ref().and_then(|trace| trace.events.len().checked_sub(1)) {
             self.record_state(peer, last);

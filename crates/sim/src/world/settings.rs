@@ -18,7 +18,7 @@ pub struct Settings {
     pub carrier: Carrier,
     /// How a peer's failure is detected.
     pub failure_model: FailureModel,
-    /// Whether each message is round-tripped through its wire encoding.
+    /// Whether each message is encoded to its wire format and decoded again before delivery.
     pub wire: bool,
     /// The message latency.
     pub delay: Delay,
@@ -73,8 +73,8 @@ impl Settings {
         }
     }
 
-    /// The settings for a plan. The plan's seed determines the loss and duplication rates, if those faults
-    /// are enabled, and whether latency has a long tail.
+    /// The settings for a plan. The plan's seed determines whether latency has a long tail. It also
+    /// determines the loss and duplication rates, if those faults are enabled.
     pub fn of(plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed);
         // Draw every value even if its fault is disabled, so that disabling a fault does not change the other

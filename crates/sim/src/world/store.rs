@@ -1,4 +1,4 @@
-//! Simulated disks for agents that implement their own log ([`Write`] and [`Read`]).
+//! Simulated disks for agents that run a log protocol such as Raft themselves, using [`Write`] and [`Read`].
 //!
 //! When a sync completes, all writes that preceded it become durable. A crash keeps the durable writes. The
 //! other writes are lost, but if [`Settings::torn`](super::Settings::torn) is set, a random prefix of
@@ -13,7 +13,7 @@ use ovid_trace::What;
 use super::contents::{Contents, Damage, RowSnapshot, begins_snapshot};
 use super::{Agent, Event, World, mark};
 
-/// The disk of one agent that implements its own log.
+/// The disk of one agent that runs a log protocol itself.
 #[derive(Debug, Default)]
 pub(super) struct Store {
     /// The contents that are guaranteed to survive a crash.
@@ -77,8 +77,8 @@ impl Store {
 }
 
 impl<A: Agent> World<A> {
-    /// Gives an agent an empty disk on which to implement its own log. From now on, its first input after
-    /// each start is [`Input::Recovered`].
+    /// Gives an agent an empty disk, on which it keeps its log with `Write` and `Read`. From now on, its
+    /// first input after each start is [`Input::Recovered`].
     pub fn give_store(&mut self, peer: Peer) {
         self.disk_mut(peer).store.get_or_insert_default();
     }
@@ -286,7 +286,7 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Delivers the recovery summary to an agent that implements its own log.
+    /// Delivers the recovery summary to an agent, if it has a `Store`.
     pub(super) fn recover_store(&mut self, peer: Peer) {
         let Some(recovered) = self.store(peer).map(|store| store.seen.recovered()) else { return };
         self.digest(mark::RECOVER, peer, recovered.last.0);

@@ -44,7 +44,8 @@ impl<A: Agent> World<A> {
     /// Stubs the commands that agents run ([`Work::Run`]). `run` receives the agent and its command, and
     /// returns the result. By default, every command exits with status 0 and no output.
     ///
-    /// A command takes as long as a computation. A command that times out takes its full time limit.
+    /// A command's duration is drawn from `Settings::computing`, but a command that times out takes its full
+    /// time limit.
     pub fn run_commands_by(
         &mut self,
         run: impl FnMut(Peer, &HostCommand) -> CommandResult + Send + Sync + 'static,

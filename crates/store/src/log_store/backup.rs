@@ -13,7 +13,7 @@ impl<F: Files> LogStore<F> {
         Bytes::copy_from_slice(self.log.state().1)
     }
 
-    /// Returns the last entry that the snapshot covers.
+    /// Returns the index of the last entry that the snapshot covers.
     pub fn rows_index(&self) -> Index {
         self.rows.progress().applied.index
     }
@@ -24,8 +24,8 @@ impl<F: Files> LogStore<F> {
         self.held = held;
     }
 
-    /// Returns the last entry to delete for a requested compaction up to `upto`, taking the hold into
-    /// account.
+    /// Returns the last entry that may be deleted when compaction up to `upto` is requested. The retention
+    /// hold can make this lower than `upto`.
     pub(super) fn compactable(&self, upto: Index) -> Index {
         let Some((from, bytes_max)) = self.held else { return upto };
         let spared = upto.min(Index(from.0.saturating_sub(1)));

@@ -191,7 +191,8 @@ fn is_whole(recovered: &Recovered) -> bool {
     recovered.damaged.is_empty() && !recovered.suspect && !recovered.state_lost
 }
 
-/// Whether the contents match the model. The store may have compacted entries that the rows cover.
+/// Whether the contents match the model. Entries that have been applied to the rows may be missing, because
+/// the store may have compacted them.
 fn matches_model(found: &Model, recovered: &Recovered, model: &Model) -> bool {
     let Recovered { first, terms, .. } = recovered;
     let kept: BTreeMap<_, _> =
@@ -287,7 +288,8 @@ fn check_prefix(files: &Memory, prefixes: &[Model], loss: Loss, position: (u64, 
     );
     let fits = prefixes.iter().any(|model| matches_model(&found, &opened.recovered, model));
     assert!(fits || !whole, "{position:?} {loss:?}: {found:#?} {:?} {prefixes:#?}", opened.recovered);
-    // The store accepts new entries, and the next recovery finds them along with everything found now.
+    // Check that the store accepts a new entry, and that the next recovery finds it along with everything
+    // that this recovery found.
     let entry = Entry { index: Index(found.last + 1), term: Term(99), record: Bytes::from_static(b"new") };
     opened.store.write(&Write::Append { entry }).expect("written");
     opened.store.sync().expect("synced");

@@ -1,5 +1,4 @@
-//! Compares range scans of the rows (the key-value pairs of a snapshot) with scans of an in-memory ordered
-//! map.
+//! Compares range scans of the rows with scans of an in-memory ordered map.
 
 mod redb_v2;
 

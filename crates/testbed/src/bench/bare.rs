@@ -22,8 +22,8 @@ use super::node::Node;
 
 /// The read buffer size: large enough to amortize the system call, small enough to fit in the L2 cache.
 pub(super) const READ_BYTES: usize = 64 * 1024;
-/// Reading from masters (the clients that send commands) pauses while any link has more than this many bytes
-/// queued, because a longer queue would fall out of the CPU cache.
+/// Reading from masters pauses while any link has more than this many bytes queued, because a longer queue
+/// would fall out of the CPU cache.
 const QUEUE_BYTES_HIGH: usize = 1024 * 1024;
 const DIAL_RETRY: Duration = Duration::from_millis(5);
 const MASTERS: Token = Token(0);

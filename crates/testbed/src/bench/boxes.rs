@@ -1,4 +1,4 @@
-//! Builds the configuration file for the boxes (server processes that host agents) that a benchmark starts.
+//! Builds the configuration file for the boxes that a benchmark starts.
 
 use std::net::SocketAddr;
 use std::path::Path;

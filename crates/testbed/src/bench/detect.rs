@@ -62,7 +62,7 @@ struct Sample {
     resolution: Duration,
 }
 
-/// Measures each system, on a fresh grid (set of servers) for each size.
+/// Measures each system at each grid size, starting a fresh grid every time.
 pub fn run(setup: &Setup, options: &Options) -> (Report, anyhow::Result<()>) {
     let head = ["servers", "system", "event", "samples", "median ms", "worst ms", "resolution ms"];
     let facts = json!({"kills": options.kills, "stops": options.stops, "seed": SEED});
@@ -182,8 +182,8 @@ impl Grid {
     }
 
     /// Polls the servers `ids` in rounds until each has reported exactly `expected` as alive. An untimed
-    /// final round confirms that no answer has reverted. Returns two durations, both ending with the last
-    /// timed round: the time since `start`, and the time since the round before it began.
+    /// final round confirms that no answer has reverted. Returns two durations, both measured up to the end
+    /// of the last timed round: one from `start`, and one from the beginning of the previous round.
     fn await_view(
         &mut self,
         ids: &[usize],

@@ -17,10 +17,10 @@ use super::master::Master;
 use super::system::{Ports, System};
 use super::usage::{Memory, Usage, is_stopped};
 
-/// How long the servers of a new grid (one running system) may take to see each other.
+/// How long the servers of a new grid may take to see each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
-/// How a successful exit is described. Such an exit is not a failure, because a start script may exit and
-/// leave its server running in the background.
+/// The text that `Group::leader_end` returns for a successful exit. Such an exit is not a failure, because a
+/// start script may exit and leave its server running in the background.
 const CLEAN_EXIT: &str = "exited with status 0";
 const EXIT_TIMEOUT: Duration = Duration::from_millis(200);
 const PORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -185,8 +185,8 @@ impl Fleet {
         error.context(format!("server {id} of {} ({}){end}{others}{output}", self.n, self.system.name()))
     }
 
-    /// Describes the other servers that have exited or are suspended. They may be the real cause if server
-    /// `id` was waiting for them.
+    /// Describes the servers other than `id` that have exited or are suspended. They may be the real cause of
+    /// its failure, if it was waiting for them.
     fn describe_other_failures(&self, id: usize) -> String {
         let state = |other: usize| {
             let server = self.servers[other].as_ref()?;
@@ -229,7 +229,8 @@ pub(super) fn check_ports(n: usize, ports: Ports) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether a port is free or becomes free shortly. The previous grid's processes may still be exiting.
+/// Whether a port is free or becomes free shortly. The wait is needed because the previous grid's processes
+/// may still be exiting.
 fn becomes_free(port: u16) -> bool {
     let deadline = Instant::now() + PORT_TIMEOUT;
     loop {

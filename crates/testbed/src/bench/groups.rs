@@ -36,8 +36,8 @@ pub fn end_on_signals() -> anyhow::Result<()> {
             for &group in groups.iter() {
                 let _ = kill_process_group(group, Signal::KILL);
             }
-            // Wait for the processes to exit, so that nothing writes to their folders any more. An error
-            // means that there is no process left to wait for.
+            // Wait for the processes to exit, so that nothing writes to their folders any more. Errors are
+            // ignored, because they mean that there is no process left to wait for.
             for &group in groups.iter() {
                 let _ = waitid(WaitId::Pid(group), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
             }
@@ -137,7 +137,7 @@ impl Folder {
         &self.0
     }
 
-    /// Keeps the folder instead of removing it.
+    /// Prevents the folder from being removed on drop or on a signal.
     pub fn keep(self) {
         let mut folders = FOLDERS.lock().unwrap_or_else(PoisonError::into_inner);
         folders.retain(|folder| folder != &self.0);

@@ -1,4 +1,4 @@
-//! Measures the cost of an idle grid (a set of running servers): CPU time, memory and wake-ups.
+//! Measures the cost of an idle grid: CPU time, memory and wake-ups.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -23,7 +23,7 @@ struct Sample {
     file_mib: f64,
 }
 
-/// Measures all systems, one after the other in each repeat.
+/// Measures all systems. Each repeat runs them one after the other.
 pub fn run(setup: &Setup, seconds: f64) -> (Report, anyhow::Result<()>) {
     let head = [
         "servers",

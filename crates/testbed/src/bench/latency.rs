@@ -23,7 +23,7 @@ use super::verify::push_message;
 use super::{Setup, require};
 
 const MESSAGE_BYTES: usize = 32;
-/// The start of a run is discarded, because buffers and caches are cold.
+/// Measurements from this initial period of a run are discarded, because buffers and caches are cold.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// A sleep may overshoot by this much, so the last part of each wait is a busy loop.
 const SPIN: Duration = Duration::from_micros(60);

@@ -7,9 +7,9 @@
 //! - many records in flight, spread over all servers;
 //! - repeated kills and freezes of the leader ([`failover`]).
 //!
-//! The first few runs also fill a fresh cluster, kill it and restart it ([`restart`]). The runs of the
-//! engines ([`engine`]) are interleaved. All engines get the same load ([`load`]); only the client protocol
-//! differs ([`wire`]).
+//! The first few runs also fill the log of a fresh cluster, then kill and restart all its servers
+//! ([`restart`]). The runs of the engines ([`engine`]) are interleaved. All engines get the same load
+//! ([`load`]); only the client protocol differs ([`wire`]).
 
 mod attempts;
 pub mod cluster;

@@ -4,7 +4,8 @@ use std::fs;
 
 use serde_json::{Value, json};
 
-/// The core count, CPU model, kernel, load average and build, which are needed to interpret any result.
+/// The core count, CPU model, kernel, load average, and this program's version and build mode. They are
+/// needed to interpret any result.
 pub fn facts() -> Value {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let cpus = read("/proc/cpuinfo");

@@ -1,5 +1,5 @@
-//! A connection to one server's master port, on which the server accepts commands from a test driver (the
-//! *master*). Commands and responses are one line each.
+//! A connection to one server's master port, on which the server accepts the master's commands. Commands and
+//! responses are one line each.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

@@ -11,7 +11,7 @@ pub struct Node {
     pub id: usize,
     /// The total number of servers.
     pub n: usize,
-    /// The port on which the server accepts commands from its master (the test driver).
+    /// The port on which the server accepts commands from its master.
     pub port: u16,
     /// Server `i` listens for other servers on this port plus `i`.
     pub link_base: u16,

@@ -34,7 +34,6 @@ pub(super) struct Signals {
     pub(super) arrived: AtomicU64,
 }
 
-/// The observing member.
 #[derive(Debug)]
 pub(super) struct Observer {
     poll: Poll,

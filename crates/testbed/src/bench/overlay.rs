@@ -1,5 +1,5 @@
-//! Benchmarks grids (sets of servers) that broadcast over an overlay. It covers everything from joining
-//! through one contact node to recovering from a mass failure.
+//! Benchmarks grids that broadcast over an overlay. It covers everything from joining through one contact
+//! node to recovering from a mass failure.
 //!
 //! Each run takes one grid through all [`phases`]: startup, idle, single broadcasts, pipelined broadcasts,
 //! and the simultaneous loss of many servers. Polling the servers for the arrival of a broadcast would wake
@@ -26,7 +26,8 @@ pub struct Options {
     pub broadcasts: u64,
     /// The rate of these broadcasts, per second.
     pub rate: f64,
-    /// How many broadcasts each server is then told to send, as fast as it accepts the commands.
+    /// How many broadcasts each server is told to send in the pipelined phase, as fast as it accepts the
+    /// commands.
     pub pipelined: u64,
     /// How long the grid stays idle, in seconds.
     pub seconds: f64,

@@ -1,6 +1,6 @@
 //! The systems that can be measured: our chat room servers, a minimal baseline server, any other
-//! implementation, or a message broker that delivers each message to as many clients as there would be
-//! servers.
+//! implementation, or a message broker. For a broker, each chat room server is represented by one client that
+//! receives every message.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use anyhow::Context;
 /// The ports of the measured servers.
 #[derive(Debug, Clone, Copy)]
 pub struct Ports {
-    /// Server `i` listens for its master (the test driver) on this port plus `i`.
+    /// Server `i` listens for its master on this port plus `i`.
     pub master_base: u16,
     /// Server `i` listens for other servers on this port plus `i`.
     pub link_base: u16,
@@ -43,7 +43,7 @@ pub enum System {
     Ours,
     /// `ovid server --overlay`, from this executable. All servers join through server 0.
     Overlay,
-    /// The baseline with the hot path only.
+    /// The baseline server that implements only the hot path.
     Bare,
     /// The baseline with one thread per connection.
     Naive,
@@ -65,8 +65,9 @@ pub struct ProcessSpec {
 }
 
 impl ProcessSpec {
-    /// Parses the command line of the implementation at position `index` in the list. If it has no `{id}`
-    /// placeholder, the lab's standard arguments `{id} {n} {port}` are appended.
+    /// Parses the command line of another implementation. `index` is its position among the `--process`
+    /// options. If the line has no `{id}` placeholder, the lab's standard arguments `{id} {n} {port}` are
+    /// appended.
     pub fn parse(line: &str, index: usize, has_status: bool) -> anyhow::Result<Self> {
         let mut words = split_words(line)?;
         anyhow::ensure!(

@@ -17,7 +17,7 @@ pub struct Usage {
     pub cpu_ns: u64,
     /// The number of voluntary context switches: how often a thread slept and had to be woken.
     pub voluntary_switches: u64,
-    /// Resident memory, which consists of the next two fields.
+    /// Resident memory, which consists of `anonymous_kib` and `file_kib`.
     pub resident_kib: u64,
     /// Anonymous memory, which is private to the process.
     pub anonymous_kib: u64,

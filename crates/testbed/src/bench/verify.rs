@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 
-/// A message is the sender's id and a sequence number, each zero-padded and followed by a dot, and then
-/// filler.
+/// A message consists of the sender's id, a sequence number and filler. Both numbers are zero-padded to these
+/// widths and followed by a dot.
 const SENDER_DIGITS: usize = 4;
 const NUMBER_DIGITS: usize = 8;
 /// The smallest size at which every message is unique.

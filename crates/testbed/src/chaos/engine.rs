@@ -85,6 +85,6 @@ impl Engine {
     }
 }
 
-/// Faults of the nats-servers, and the gaps between them, last this many times as long as those of ovid's
-/// servers, because NATS starts an election only 4 to 9 s after it loses a leader.
+/// The factor by which the fault schedule of the nats-servers is slowed down, compared with the schedule of
+/// ovid's servers. It is needed because NATS starts an election only 4 to 9 s after it loses a leader.
 const SLOWDOWN: u32 = 6;

@@ -44,8 +44,9 @@ pub(super) trait Injector {
     /// Applies the steps in order, and counts the faults of each kind.
     ///
     /// No fault is injected after `limit` or once `is_cancelled` returns true. On cancellation, an active
-    /// fault is also repaired immediately. Use `limit` and cancellation only with schedules whose faults do
-    /// not overlap, since the remaining steps are dropped and an overlapping fault would never be repaired.
+    /// fault is also repaired immediately. In both cases the remaining steps are dropped, so a fault that
+    /// overlaps another might never be repaired. Use `limit` and cancellation only with schedules whose
+    /// faults do not overlap.
     fn apply(
         &mut self,
         steps: impl IntoIterator<Item = Step<Self::Fault>>,

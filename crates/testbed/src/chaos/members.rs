@@ -262,8 +262,8 @@ pub fn spread(samples: &[f64]) -> [Duration; 3] {
     [50.0, 99.0, 100.0].map(|percent| Duration::from_secs_f64(stats::percentile(&sorted, percent)))
 }
 
-/// The number of the network partition that contains only this member. The numbers 0 and 1 are reserved for
-/// the two sides that several members can share.
+/// The number of the network partition that contains only this member. The numbers 0 and 1 are reserved: 0 is
+/// the main network, and 1 is a group of members that is split off from it.
 fn own_part(member: usize) -> usize {
     2 + member
 }

@@ -26,8 +26,8 @@ impl Network {
 
     /// Creates the network for `servers` servers. This works only inside the namespaces of [`enter`].
     pub fn create(servers: usize) -> anyhow::Result<Self> {
-        // `ip netns` keeps namespace names in `/run`, so mount a private file system over the machine's
-        // `/run`.
+        // `ip netns` keeps namespace names in `/run`. Mount a private file system there to leave the
+        // machine's `/run` untouched.
         run("mount", &["-t", "tmpfs", "tmpfs", "/run"])?;
         ip(&["link", "add", "hub", "type", "bridge"])?;
         ip(&["address", "add", &format!("{}/24", Self::HUB), "dev", "hub"])?;

@@ -1,5 +1,5 @@
-//! Server processes and the faults injected into them. Servers are killed, frozen or isolated, and restart
-//! with the data on their disks.
+//! Server processes and the faults injected into them. A server can be frozen, isolated, or killed and then
+//! restarted from the data on its disk.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -89,9 +89,8 @@ impl Servers {
         Ok(())
     }
 
-    /// Injects faults for `duration`. All servers are running again when this returns. Setting `ending` stops
-    /// the faults early. On an error, this function sets `ending` itself, so that the run's other clusters,
-    /// which share the flag, stop their faults too.
+    /// Injects faults for `duration`, or until `ending` is set. On success, all servers are running again. On
+    /// an error, this function sets `ending`, which also stops the faults in the run's other clusters.
     pub fn inject_faults(
         &mut self,
         faults: &mut FaultSchedule,

@@ -15,8 +15,7 @@ use crate::bench::report::Report;
 use crate::bench::system::{Ports, ProcessSpec, System};
 use crate::bench::{BadOption, Setup, baseline, broadcast, detect, idle, latency, node, overlay, startup};
 
-/// The exit status of a benchmark whose grid (the set of measured servers) failed: a server died or hung, or
-/// a message was lost.
+/// The exit status of a benchmark in which a server died or hung, or a message was lost.
 const EXIT_FAILED: u8 = 1;
 
 /// The baselines for the throughput and latency benchmarks. The other benchmarks have no comparable baseline.
@@ -299,8 +298,8 @@ impl CommonArgs {
     }
 }
 
-/// Runs a benchmark in a private network namespace, measuring each of the cluster sizes in `sizes` once, and
-/// prints its report.
+/// Runs a benchmark in a private network namespace and prints its report. Each cluster size in `sizes` is
+/// measured once.
 pub fn run_in_namespace(
     sizes: &[usize],
     json: Option<PathBuf>,

@@ -143,7 +143,7 @@ pub fn check_replicas(servers: usize, kinds: &[FaultKind]) -> anyhow::Result<()>
     Ok(())
 }
 
-/// All kinds of faults that the current user has the privileges to inject.
+/// The fault kinds that the current user is permitted to inject.
 pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     let mut kinds = vec![FaultKind::Kill, FaultKind::Freeze, FaultKind::Wipe, FaultKind::Move];
     match if args.inside { Ok(()) } else { network::check() } {

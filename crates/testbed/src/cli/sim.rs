@@ -33,7 +33,7 @@ use self::explore::ExploreArgs;
 use self::report::{Failure, Report};
 use self::serve::ServeArgs;
 
-/// The result of all runs.
+/// The combined result of a batch of runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     /// No violation was found.
@@ -125,8 +125,8 @@ pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) 
     run_one_of(&program(), &known, args, &mut text::stdout()).map(ExitCode::from)
 }
 
-/// Returns the scenarios in `known`. If `--optimise-period-ms` was given, an overlay scenario with that
-/// period is put first, so that it takes precedence.
+/// Returns the scenarios in `known`. If `--optimise-period-ms` was given, prepends an overlay scenario with
+/// that period, which shadows the default overlay scenario.
 fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
     let optimise_period = args.experiments.only_optimise_period();
     let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
@@ -208,8 +208,7 @@ fn find<'a>(scenarios: &'a [Box<dyn Scenario>], name: &str) -> anyhow::Result<&'
 }
 
 impl SimArgs {
-    /// The name of an option on the command line that applies to scenarios but not to experiments, if there
-    /// is one.
+    /// Returns an option that was given but applies only to scenarios, not to experiments.
     pub fn scenario_only_option(&self) -> Option<&'static str> {
         let given = [
             ("--servers", self.servers.is_some()),
@@ -281,8 +280,8 @@ fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation)
     Failure { plan: failing, violation: violation.clone(), shrunk }
 }
 
-/// Writes the trace of the shrunk failing run or, if no run failed and there was only one, the trace of that
-/// run. Returns the number of events, which is 0 if neither case applies.
+/// Writes the trace of the shrunk failing run, or of the only run in a batch of one. Returns the number of
+/// events written. A batch of several runs without a failure writes nothing.
 fn write_trace(
     file: File,
     scenario: &dyn Scenario,

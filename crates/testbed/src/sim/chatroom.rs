@@ -1,4 +1,4 @@
-//! The scenarios for the chat room lab. They simulate whole servers with their links, *masters* (clients that
+//! The scenarios for the chat room lab. They simulate server processes, their links, *masters* (clients that
 //! send commands), and network and process faults. `checker.rs` describes the safety properties of the
 //! message logs. After all faults are healed, two liveness properties must hold:
 //!
@@ -62,9 +62,9 @@ impl Topology {
     fn alive_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(8),
-            // An overlay needs longer. A server that all others have forgotten is rediscovered only at its
-            // next refresh (periodic heartbeat), and a server whose death was not announced is forgotten only
-            // after three refresh intervals.
+            // An overlay needs longer. If all other servers have forgotten a live server, they rediscover it
+            // only at its next refresh (periodic heartbeat). If a server's death was not announced, they
+            // forget it only after three refresh intervals.
             Self::Overlay => Duration::from_secs(30),
         }
     }
@@ -73,15 +73,15 @@ impl Topology {
     fn reach_timeout(self) -> Duration {
         match self {
             Self::Complete => Duration::from_secs(5),
-            // If a message is lost for good, its sender's later messages are held back until the receiver
-            // gives up and skips it. This may happen several times in a row.
+            // If a message is lost permanently, the receiver holds back that sender's later messages until it
+            // gives up and skips the lost one. This may happen several times in a row.
             Self::Overlay => Duration::from_secs(15),
         }
     }
 
     fn maker(self, n: u16) -> Maker {
         // A paused server does not notice that short-lived masters have left, so they still count against its
-        // connection limit. Raise the limit, so that no master is disconnected for exceeding it.
+        // connection limit. Raise the limit so that it is never reached.
         const MASTERS_MAX: usize = 10_000;
         match self {
             Self::Complete => lab(n, |settings| settings.server.masters_max = MASTERS_MAX),
@@ -298,8 +298,8 @@ impl<'a> Run<'a> {
             for (instance, connection, answer) in self.masters.read(&mut self.world) {
                 self.checker.answered(instance, connection, self.n, &answer)?;
             }
-            // Repeat until there are no new events, because handling an event can cause more: masters connect
-            // to a server that has just started.
+            // Handling an event can cause more events, as when a master connects to a server that has just
+            // started. Repeat until there are none.
             if happenings.is_empty() {
                 return Ok(());
             }

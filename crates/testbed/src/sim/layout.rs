@@ -1,5 +1,5 @@
-//! The configuration entry of a key-value store that spans several boxes (server processes). Tests with
-//! simulated boxes and tests with real ones both change this entry as an operator would.
+//! The configuration entry of a key-value store that spans several boxes (server processes). Tests on
+//! simulated and on real boxes edit this entry as an operator would.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,8 @@ impl Layout {
         json!({"type": "kvs", "replicas": replicas, "shards": shards, "boxes": boxes, "drain": drain, "attrs": attrs})
     }
 
-    /// Picks a random replica count, and a random set of boxes to drain (to move all data away from).
+    /// Picks a random replica count and a random set of boxes to drain. The store moves all data off a
+    /// drained box.
     pub fn shuffle(&mut self, replicas_min: usize, rng: &mut Rng) {
         self.replicas = replicas_min + rng.index(self.boxes.len() - replicas_min + 1);
         self.drain.clone_from(&self.boxes);

@@ -1,10 +1,10 @@
-//! A simulated world of whole servers. It runs sans-io servers over simulated byte streams, together with
+//! A simulation of entire servers, not only their agents. It runs sans-io servers over byte streams, with
 //! their links and their *masters* (the clients that send commands). Dialling, heartbeats, handshakes and the
 //! `alive` command therefore work as they do over real sockets. The world uses no socket, clock or thread:
 //! everything is derived from one seed.
 //!
 //! **Simulated:**
-//! - Processes, which start, crash and freeze, and machines, which may disappear.
+//! - Processes that start, crash and freeze, and machines that disappear.
 //! - TCP as a process sees it: reads and writes of any size, full buffers, delays, stalls, resets, refused or
 //!   unanswered connections, and network partitions that block data until they heal.
 //! - The connections, datagrams, HTTP and on-disk logs of the agents that a server hosts.
@@ -62,13 +62,13 @@ use self::ports::Ports;
 pub struct Streams {
     /// The distribution of the one-way delay. Each direction of each connection draws one fixed delay.
     pub delay: Delay,
-    /// The capacity of one direction of a connection in bytes, like that of socket buffers.
+    /// The capacity of one direction of a connection, in bytes. It models the socket buffers.
     pub pipe_bytes: usize,
     /// The probability that a read returns only a few bytes.
     pub short_reads: Probability,
     /// The probability that a write fails with "would block" although the send buffer has space.
     pub short_writes: Probability,
-    /// The size of a server's listen backlog. Further connection attempts get no response.
+    /// The size of a server's listen backlog. While it is full, connection attempts get no response.
     pub backlog_max: usize,
 }
 
@@ -119,7 +119,7 @@ pub struct ServerWorld {
     incarnations: u32,
     saboteur: Option<Box<dyn Saboteur>>,
     happenings: Option<Vec<Happening>>,
-    /// The clients that have received data.
+    /// The clients whose connections have had activity since the last call to `take_visited`.
     visited: BTreeSet<Visitor>,
     /// The responses to clients' HTTP requests.
     replies: BTreeMap<Visitor, Reply>,
@@ -235,8 +235,8 @@ impl ServerWorld {
         self.digest.value()
     }
 
-    /// Builds the outcome of a run that ended at `step`. If `result` is an error, it holds the violated
-    /// property's name and a description.
+    /// Builds the outcome of a run that ended at `step`. An error in `result` holds the violated property's
+    /// name and a description.
     #[doc(hidden)]
     pub fn outcome(&self, result: Result<(), (&'static str, String)>, step: u64, messages: u64) -> Outcome {
         let simulated_ns = self.now.as_nanos();
@@ -267,8 +267,8 @@ impl ServerWorld {
         self.turn(id, |_, _| {});
     }
 
-    /// Kills a server's process. Its machine closes the connections, but data that was already sent still
-    /// arrives first.
+    /// Kills a server's process. Its machine closes the connections. Peers receive the data that was already
+    /// sent before they see the close.
     pub fn kill(&mut self, id: u16) {
         let holder = self.remove(id);
         for end in self.network.held_by(holder) {
@@ -336,8 +336,8 @@ impl ServerWorld {
         vec![out.into()]
     }
 
-    /// The connections of server `id`: each connection's number and the server at its other end, or `None`
-    /// for a client.
+    /// The connections of server `id`. Each item holds the connection's number and the server at the other
+    /// end (`None` if that end is a client).
     pub fn connections(&self, id: u16) -> impl Iterator<Item = (u64, Option<u16>)> {
         self.host(id).ends.values().map(|end| {
             let other = self.network.end(end.other()).and_then(|other| other.holder.server());

@@ -13,8 +13,8 @@ pub struct Steps {
     pub plan: Vec<(&'static str, String)>,
     /// The user's edits to this run.
     pub edits: Vec<Edit>,
-    /// The events that are inputs to agents. Empty if the scenario simulates whole servers instead of
-    /// individual agents.
+    /// The events that are inputs to agents. Empty if the scenario simulates entire server processes instead
+    /// of individual agents.
     pub inputs: Vec<usize>,
     /// The string table that `states` indexes into.
     pub words: Vec<String>,
@@ -45,7 +45,7 @@ pub struct Edit {
     /// The delay, or `None` if the message is dropped.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
-    /// Whether the message was sent in this run and would otherwise have arrived.
+    /// Whether the edit changed the run: the message was sent, and would have arrived without the edit.
     pub had_effect: bool,
 }
 

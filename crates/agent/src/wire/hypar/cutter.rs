@@ -3,12 +3,12 @@
 
 use super::{Expected, HYPAR_OPENER, HyparError, HyparFrame, ID_BYTES, IDS_MAX, LENGTH_BYTES, parse};
 
-/// Splits one stream into frames. Pass each read to [`HyparCutter::cut`], in order.
+/// Splits one stream into frames. Pass the bytes of each socket read to [`HyparCutter::cut`], in order.
 #[derive(Debug)]
 pub struct HyparCutter {
     expected: Expected,
-    /// The buffered prefix of an incomplete frame. If `used` is not zero, the first `used` bytes are instead
-    /// the complete frame that the last call returned.
+    /// The buffer in which a frame that spans several reads is reassembled. When `cut` returns the complete
+    /// frame, it sets `used` to the frame's length, and the next call removes those bytes.
     partial: Vec<u8>,
     used: usize,
     frame_bytes_max: usize,
@@ -26,8 +26,8 @@ impl HyparCutter {
         Self { expected: Expected::Link, ..Self::accepted(frame_bytes_max) }
     }
 
-    /// Makes the cutter expect a `NEIGHBOUR` reply first. Call this before the first `cut` if this node
-    /// opened the connection to send `NEIGHBOUR`.
+    /// Makes the cutter read the first frame as the reply to `NEIGHBOUR`. Call this before the first `cut` if
+    /// this node opened the connection to send `NEIGHBOUR`.
     pub fn expect_answer(&mut self) {
         self.expected = Expected::Answer;
     }
@@ -90,8 +90,8 @@ impl HyparCutter {
     }
 
     /// Returns the length of the first frame in `front`, including its length prefix. If the prefix itself is
-    /// incomplete, returns the size of a prefix. So the frame is complete exactly if `front` has at least the
-    /// returned number of bytes.
+    /// incomplete, returns `LENGTH_BYTES`. In both cases, the frame is complete if and only if `front` has at
+    /// least the returned number of bytes.
     fn length_of(&self, front: &[u8]) -> Result<usize, HyparError> {
         let Some(length) = front.first_chunk() else { return Ok(LENGTH_BYTES) };
         let bytes_max = match self.expected {

@@ -40,7 +40,8 @@ pub struct Counts {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Silence {
     pub cluster: usize,
-    /// When the span began, measured from the start of the run like the times in the fault log `strikes.log`.
+    /// The start of the span. Like the times in the fault log `strikes.log`, it is measured from the start of
+    /// the run.
     pub from: Duration,
     pub lasts: Duration,
 }
@@ -72,7 +73,7 @@ impl History {
         self.counts.violations == 0
     }
 
-    /// Describes up to `most` responses and messages that are still missing.
+    /// Returns descriptions of the responses and messages that are still missing, but no more than `most`.
     pub fn missing(&self, most: usize) -> Vec<String> {
         let mut missing: Vec<String> = self.without_answer().take(most).collect();
         missing.extend(self.undelivered().take(most.saturating_sub(missing.len())));
@@ -128,9 +129,9 @@ impl History {
         })
     }
 
-    /// Describes two kinds of problem at one client: messages that the client lacks although it received an
-    /// earlier message of the same conversation, and messages that it received but that are not marked as
-    /// read.
+    /// Describes two kinds of problem at one client:
+    /// - The client lacks a message, although it received an earlier message of the same conversation.
+    /// - The client received a message that has not been marked as read.
     fn missing_at<'a>(&'a self, instance: &'a ClientInstance) -> impl Iterator<Item = String> + 'a {
         let user = &self.plan.users[instance.user].name;
         instance.received.iter().flat_map(move |(&id, received)| {

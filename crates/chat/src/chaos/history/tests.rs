@@ -18,7 +18,7 @@ const BEN: usize = 2;
 const EVE: usize = 6;
 const TRAVELLER: usize = 3;
 
-/// A history, and a client of each user in each of their clusters.
+/// A history, together with one client instance per user for each cluster in which that user is registered.
 struct Fixture {
     history: History,
     instances: Vec<[Option<InstanceId>; 2]>,
@@ -106,7 +106,7 @@ fn a_correct_history_has_no_violation() {
     fixture.history.accepted(AT, third_id, Some(place(2, 1)));
     fixture.receives(EVE, EAST, place(2, 1), &third);
     fixture.receives(TRAVELLER, WEST, place(9, 1), &fetched(&third));
-    // A message with an unknown outcome, and two refused ones.
+    // One message with an unknown outcome, and two refused messages.
     let (open, _) = fixture.sends(EVE, To::User(ANN));
     fixture.history.crash_client(fixture.instance(EVE, EAST));
     let instance = fixture.history.start_client(EVE, EAST);

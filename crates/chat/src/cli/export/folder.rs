@@ -16,7 +16,7 @@ use crate::service::{Messages, ReadRequest, ReadResult, Record, State};
 pub(super) struct StoppedChat {
     pub(super) state: State,
     store: StoppedStore,
-    /// The other shards of a sharded chat, by zero-based index. This value itself holds shard 0.
+    /// The other shards of a sharded chat, by zero-based index. Shard 0 is in `state` and `store`.
     pub(super) shards: BTreeMap<usize, Self>,
     /// Warnings about data that may be missing from the export.
     pub(super) notes: Vec<String>,
@@ -74,7 +74,7 @@ impl StoppedChat {
         Ok(())
     }
 
-    /// Applies the log records that follow the snapshot, as far as they are known to be committed.
+    /// Applies the log records that follow the snapshot and are known to be committed.
     fn apply_later_records(&mut self, log: &Path) -> anyhow::Result<()> {
         let (applied, last) = (self.store.applied().clone(), self.store.last());
         let mut entries: Vec<Entry> = Vec::new();
@@ -129,7 +129,7 @@ pub(super) fn open_store(log: &Path) -> anyhow::Result<StoppedStore> {
     })
 }
 
-/// The logs in the data folder of a server, or the folder itself if it is a log.
+/// Returns the logs in a server's data folder, or `folder` itself if it is a log.
 pub(super) fn find_logs(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let is_log = |path: &Path| path.extension().is_some_and(|end| end == SHARED || end == LOCAL);
     if is_log(folder) {
@@ -154,7 +154,7 @@ pub(super) fn find_logs(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
     Ok(logs)
 }
 
-/// The extensions of log folders: a replicated log, and the local log of a single server.
+/// The extension of a replicated log's folder. `LOCAL` is the extension for a single-server log.
 const SHARED: &str = "store";
 const LOCAL: &str = "local";
 /// The maximum size of one read.

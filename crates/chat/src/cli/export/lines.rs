@@ -1,13 +1,13 @@
 //! The lines of an export: one JSON object each.
 //!
-//! Other programs parse this format, so fields and line types may only be added. The version stays 1 as long
-//! as additions are enough.
+//! Other programs parse this format, so fields and line types may be added, but not changed or removed. Such
+//! additions do not change the version number.
 
 use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// The name of the format, in its first line.
+/// The name of the format, which appears in the first line of an export.
 pub(in crate::cli) const FORMAT: &str = "ovid-chat";
 pub(in crate::cli) const VERSION: u32 = 1;
 
@@ -22,7 +22,7 @@ pub(in crate::cli) enum Line {
     Message(MessageLine),
     /// The last line. A file without it is not complete.
     End(End),
-    /// A line type from a later version.
+    /// A line type that a later version of ovid has added.
     #[serde(other)]
     Unknown,
 }
@@ -31,7 +31,7 @@ pub(in crate::cli) enum Line {
 pub(in crate::cli) struct Head {
     pub format: String,
     pub version: u32,
-    /// When the export was created.
+    /// The time at which the export was created.
     pub time: String,
     /// The identity of the cluster: 32 hexadecimal digits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -75,7 +75,8 @@ pub(in crate::cli) struct ConversationLine {
     /// The participants of a direct conversation, including deleted users.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub people: Vec<String>,
-    /// The tag of the cluster that hosts the group or the other participant, if it is a remote cluster.
+    /// The tag of the remote cluster that hosts the group or the other participant. Absent for a local
+    /// conversation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
     pub members: Vec<MemberLine>,
@@ -97,7 +98,7 @@ pub(in crate::cli) struct MemberLine {
 pub(in crate::cli) struct MessageLine {
     pub conversation: u64,
     pub number: u64,
-    /// When the chat accepted the message.
+    /// The time at which the chat accepted the message.
     pub time: String,
     /// The author's name.
     pub from: String,
@@ -118,9 +119,8 @@ pub(in crate::cli) struct End {
 }
 
 impl ConversationLine {
-    /// Reduces the line to what the member `user` may see, and lists that member first. This hides how far
-    /// other members have read. It also hides whether the other participant of a direct conversation still
-    /// exists.
+    /// Removes from the line what the member `user` may not see: how far other members have read, and whether
+    /// the other participant of a direct conversation still exists. Also lists `user` first.
     pub(in crate::cli) fn seen_by(mut self, user: &str) -> Self {
         self.people.sort_by_key(|name| name != user);
         if self.kind == Kind::Direct {
@@ -139,8 +139,8 @@ impl Line {
     /// Writes the line with its newline.
     pub(in crate::cli) fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut line = serde_json::to_string(self)?;
-        // These characters are valid in JSON, but some programs treat them as line breaks. They can only
-        // occur inside strings.
+        // Escape the following characters, which are valid in JSON but which some programs treat as line
+        // breaks. They can only occur inside strings, so a plain replacement is safe.
         for (separator, escape) in [('\u{85}', "\\u0085"), ('\u{2028}', "\\u2028"), ('\u{2029}', "\\u2029")] {
             if line.contains(separator) {
                 line = line.replace(separator, escape);

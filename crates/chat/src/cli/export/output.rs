@@ -27,7 +27,7 @@ enum Target {
 }
 
 impl Output {
-    /// Opens the output. An existing file is only replaced with `force`.
+    /// Opens the output. An existing file is replaced only if `force` is set.
     pub(super) fn open(path: Option<&Path>, force: bool) -> anyhow::Result<Self> {
         let (out, target): (Box<dyn Write>, _) = match path {
             None => (Box::new(text::stdout()), Target::Stream),
@@ -60,8 +60,8 @@ impl Output {
         Ok(())
     }
 
-    /// Writes the last line. If the output is a file, then syncs it and gives it its final name. Returns the
-    /// line counts.
+    /// Writes the last line. If the output is a file, also syncs the file and gives it its final name.
+    /// Returns the line counts.
     pub(super) fn finish(mut self) -> anyhow::Result<End> {
         let counts = self.counts;
         self.line(&Line::End(counts))?;

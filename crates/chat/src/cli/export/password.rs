@@ -28,7 +28,7 @@ pub(super) fn ask(user: &str) -> anyhow::Result<String> {
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Restores the terminal settings on drop. After Ctrl-C, the shell restores them instead.
+/// Restores the terminal settings on drop. If Ctrl-C kills the process first, the shell restores them.
 struct Restored<'t> {
     terminal: &'t File,
     before: Termios,

@@ -31,7 +31,8 @@ pub(super) struct Session {
     token: Option<Bytes>,
     /// The identity of the cluster.
     pub(super) cluster: Option<Bytes>,
-    /// The last position of each conversation. Sent at log-in, so that servers do not push these messages.
+    /// The position of the last message in each conversation. It is sent at log-in, so that servers do not
+    /// push the messages up to that position.
     have: Vec<Position>,
 }
 
@@ -67,7 +68,7 @@ impl Session {
         Ok(session)
     }
 
-    /// The user's profile and conversations.
+    /// Fetches the user's email address and conversations.
     pub(super) fn profile(&mut self) -> anyhow::Result<Profile> {
         let request = Route {
             path: Path::MessagesRequest.into(),
@@ -101,8 +102,8 @@ impl Session {
     ) -> anyhow::Result<bool> {
         let (mut from, mut count) = (1, COUNT_MAX);
         while from <= of.last {
-            // Servers read backwards from `before`, so end the range `count` messages after the last exported
-            // one.
+            // Servers read backwards from `before`. To get the next `count` messages, set `before` just past
+            // the last of them.
             let before = (from + count).min(of.last + 1);
             let Some(answer) = self.history(of, before, before - from)? else { return Ok(false) };
             let end = answer.history_end.context("the server's response lacks `historyEnd`")?;
@@ -163,7 +164,7 @@ impl Session {
         Ok(None)
     }
 
-    /// Retries a request until a server responds, for at most [`FAILOVER_TIMEOUT`].
+    /// Retries a request until a server responds. Gives up after [`FAILOVER_TIMEOUT`].
     fn ask(&mut self, request: &Route) -> anyhow::Result<Route> {
         let limit = Instant::now() + FAILOVER_TIMEOUT;
         loop {
@@ -250,7 +251,7 @@ impl Session {
     }
 }
 
-/// Why a request failed, if it did.
+/// Returns the error code and the reason, if `answer` reports a failure.
 fn refusal(answer: &Route) -> Option<(ErrorCode, String)> {
     match &answer.payload {
         Some(Payload::Response(response)) => error(response.clone()),

@@ -1,4 +1,4 @@
-//! Reads a sharded chat from the data folders of stopped boxes (server processes).
+//! Reads a sharded chat from the data folders of stopped boxes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -45,9 +45,9 @@ impl StoppedChat {
     }
 }
 
-/// Picks the log with the most recent snapshot. Snapshots are compared instead of last entries, because the
-/// entries after a snapshot may never have been committed. Empty logs are ignored: a box has an empty log for
-/// every shard that it does not replicate.
+/// Picks the log with the most recent snapshot. It compares snapshots first, rather than last entries,
+/// because the entries after a snapshot may never have been committed. Empty logs are ignored, because a box
+/// has an empty log for every shard that it does not replicate.
 fn most_complete<'a>(logs: &[&'a PathBuf]) -> anyhow::Result<Option<&'a Path>> {
     let ends =
         logs.iter().map(|log| open_store(log).map(|it| (it.applied().index, it.last(), log.as_path())));

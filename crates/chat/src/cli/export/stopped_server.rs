@@ -75,7 +75,8 @@ fn export_conversation(
     Ok((last.0 + 1).saturating_sub(first.0).saturating_sub(written))
 }
 
-/// Builds the export line that describes a conversation. `first` is its first exported message.
+/// Builds the export line that describes a conversation. `first` is the number of the conversation's first
+/// exported message.
 fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyhow::Result<ConversationLine> {
     let conversation = state.conversation(id).context("there is no such conversation")?;
     let name = |user: UserId| state.user(user).map(|user| user.name.to_string()).unwrap_or_default();
@@ -128,7 +129,8 @@ fn conversation_line(state: &State, id: ConversationId, first: Sequence) -> anyh
 }
 
 fn message_line(state: &State, id: ConversationId, message: &Stored) -> MessageLine {
-    // An author in another cluster has no local id, but may still exist.
+    // `there` is set for an author in another cluster. Such an author has no local account, so a failed
+    // lookup does not mean that they were deleted.
     let deleted = message.there.is_none() && state.user(message.sender).is_none();
     MessageLine {
         conversation: id.0,

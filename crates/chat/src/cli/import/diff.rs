@@ -10,17 +10,17 @@ use crate::service::file_import::{Account, Destination, Finding, Form, SourceKey
 #[derive(Debug, Default)]
 pub(super) struct Missing {
     pub(super) accounts: Vec<Account>,
-    /// The conversations that were imported before, by their ids in the file, each with its last imported
-    /// message.
+    /// The conversations that were imported before. Maps each one's ID in the file to the number of its last
+    /// imported message.
     pub(super) known: BTreeMap<u64, u64>,
 }
 
-/// An existing user who receives imported conversations through `--merge`.
+/// An existing user whose account receives imported conversations because of `--merge`.
 struct Merged<'p> {
     name: &'p str,
     conversations: usize,
     /// The number of messages in each of the user's existing conversations, by conversation name. Imported
-    /// conversations may be merged into these.
+    /// conversations may be merged into the existing ones.
     messages: BTreeMap<String, u64>,
 }
 
@@ -75,9 +75,9 @@ impl Missing {
     }
 }
 
-/// Checks that a new conversation stays within the chat's limits, including the data that its members already
-/// have. Imported messages are appended to a conversation, so exceeding `history_max` would evict the
-/// existing messages, even though they are more recent.
+/// Checks that a new conversation stays within the chat's limits, counting the conversations and messages
+/// that its members already have. Imported messages are appended after the existing ones. So exceeding
+/// `history_max` would evict the existing messages first, even though they are more recent.
 fn check_room(
     conversation: &Conversation,
     merged: &mut BTreeMap<SourceKey, Merged<'_>>,

@@ -16,8 +16,8 @@ use super::progress;
 use crate::service::file_import::{Account, Destination};
 use crate::service::is_name;
 
-/// Sets the password hash of each new account. The passwords are first synced to the file at `path`, so that
-/// no account is created whose password could be lost.
+/// Sets the password hash of each new account. The passwords are first written to the file at `path` and
+/// synced, so that a crash cannot leave an account whose password is lost.
 pub(super) fn assign(path: &Path, accounts: &mut [Account], to: &Destination) -> anyhow::Result<()> {
     let new: Vec<&mut Account> = accounts.iter_mut().filter(|account| account.hash.is_some()).collect();
     let passwords = complete(path, new.iter().map(|account| account.name.as_str())).with_context(|| {

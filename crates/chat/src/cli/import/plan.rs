@@ -1,7 +1,8 @@
 //! Validates an export and maps its users and conversations to those of the destination chat.
 //!
 //! In a single-user import the file is untrusted, because the user may have written it. Such an import
-//! therefore never makes another user a member or an author, and never claims a group name.
+//! therefore never adds another user as a member, never attributes a message to another user's account, and
+//! never takes up a group name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
@@ -67,7 +68,7 @@ pub(super) struct Conversation {
     /// The name in the file, if the conversation is a group.
     pub(super) name: Option<String>,
     pub(super) header: Header,
-    /// The first message that each member in `header` may see.
+    /// For each member in `header`, the number of the first message that the member may see.
     pub(super) firsts: Vec<u64>,
     people: Vec<String>,
     /// The number of the last message in the file.
@@ -76,8 +77,9 @@ pub(super) struct Conversation {
 }
 
 impl Conversation {
-    /// Whether one of the first `joined` members left and rejoined after message `upto`. The destination chat
-    /// still lists that user as a member, and would show them the messages sent while they were away.
+    /// Whether one of the first `joined` members left and rejoined after message `upto`, where an earlier
+    /// import ended. The destination chat does not know that the member left, so continuing the import would
+    /// show them the messages sent while they were away.
     pub(super) fn has_rejoined(&self, upto: u64, joined: usize) -> bool {
         let next = upto.max(self.header.start) + 1;
         self.messages > 0 && self.last >= next && self.firsts.iter().take(joined).any(|first| *first > next)
@@ -189,8 +191,8 @@ impl Plan {
             self.notes.insert("guests from other clusters get accounts and passwords of their own");
         }
         let is_short = email.as_ref().is_none_or(|email| email.len() <= EMAIL_BYTES_MAX);
-        // The key ignores the user's id in a single-user import, because only exports made by an operator
-        // contain that id, and the key must be the same either way.
+        // In a single-user import, the key ignores the user's ID. Only exports made by an operator contain
+        // that ID, and the key must be the same whoever made the export.
         let key = self.key(&json!(["user", name, id.filter(|_| self.choices.user.is_none())]));
         let hash = (!self.choices.merge.contains(&name)).then(String::new);
         let account = Account { key, name: self.new_name(&name), email, hash };
@@ -230,8 +232,8 @@ impl Plan {
         }
         let form = self.form(&line, to)?;
         let membership = self.key(&members.iter().map(|(key, _)| json!(key.0)).collect()).0;
-        // This value is only used if the conversation has no messages. Otherwise the first message overwrites
-        // it.
+        // `start` keeps this value only if the conversation has no messages. Otherwise `check_message`
+        // overwrites it at the first message.
         let start = line.members.iter().filter_map(|member| member.read).max().unwrap_or(0).min(NUMBER_MAX);
         let conversation = Conversation {
             line: number,
@@ -369,8 +371,8 @@ fn within(count: usize, most: usize, limit: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Validates a name that is only displayed. The check is lenient because other chats may have other naming
-/// rules.
+/// Validates a name that is only displayed. The check is lenient, because the source chat may have different
+/// naming rules.
 fn check_label(name: &str) -> anyhow::Result<()> {
     let fits = (1..=LABEL_BYTES_MAX).contains(&name.len()) && !name.chars().any(char::is_control);
     ensure!(fits, "expected a name of 1 to {LABEL_BYTES_MAX} bytes without control characters, not {name:?}");

@@ -25,7 +25,7 @@ impl<R: Read> Lines<R> {
         Self { from: BufReader::new(Utf8Reader::new(from)), number: 0 }
     }
 
-    /// The next line number, with the parsed line or its error.
+    /// Returns the number of the next non-blank line, and the result of parsing that line.
     pub(super) fn read(&mut self) -> io::Result<Option<(u64, Result<Line, String>)>> {
         loop {
             let mut bytes = Vec::new();

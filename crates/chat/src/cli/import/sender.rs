@@ -22,7 +22,7 @@ pub(super) struct Sender<D> {
 /// The conversation that is being sent, with the messages of its next step.
 struct Open<'p> {
     conversation: &'p Conversation,
-    /// How many members may see these messages.
+    /// How many members may see `texts`. Members are counted in the order in which they joined.
     joined: usize,
     texts: Vec<Text>,
     bytes: usize,
@@ -33,7 +33,8 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         Self { deliver, part: Part::default(), bytes: 0 }
     }
 
-    /// Rereads the file of `plan` and sends the missing parts. Returns the number of messages sent.
+    /// Rereads the file from which `plan` was made, and sends what the chat does not have yet. Returns the
+    /// number of messages sent.
     pub(super) fn send(mut self, from: impl Read, plan: &Plan, missing: &Missing) -> anyhow::Result<u64> {
         for account in &missing.accounts {
             self.push(Step::User(account.clone()))?;
@@ -91,9 +92,9 @@ impl<D: FnMut(Part) -> anyhow::Result<()>> Sender<D> {
         if self.part.0.is_empty() { Ok(()) } else { (self.deliver)(take(&mut self.part)) }
     }
 
-    /// Ends the current part if more members have joined. Each part becomes one record, and servers push a
-    /// record's messages to everyone who is a member after the record is applied. Messages from before the
-    /// join must therefore be in an earlier record.
+    /// Ends the current part if the member count has grown to `joined`. Each part becomes one record, and
+    /// servers push all of a record's messages to the members that the conversation has at the end of that
+    /// record. Messages from before a join must therefore be in an earlier record.
     fn join(&mut self, open: &mut Open<'_>, joined: usize) -> anyhow::Result<()> {
         if joined > open.joined && !open.texts.is_empty() {
             self.push(open.take_step())?;
@@ -120,7 +121,8 @@ impl Open<'_> {
     }
 }
 
-/// The target size of a part. A part that exceeds it by the longest message still fits into a record.
+/// The target size of a part. A part may exceed it by one message of maximum length and still fit into a
+/// record.
 const PART_BYTES: usize = 128 * 1024;
 /// The approximate size of a message, excluding its strings.
 const TEXT_BYTES: usize = 32;

@@ -61,8 +61,8 @@ impl Server {
             Some(entry.part().filter(|_| entry.kind == CHAT_FRONT)?.service)
         };
         match self.agents.front().and_then(front_of) {
-            // No need to wait for confirmation: every server version that supports shards also supports
-            // imports.
+            // The chat is sharded, so `await_capable` is not needed: every server version that supports
+            // shards also supports imports.
             Some(service) => self.agents.retain(|agent| front_of(agent).as_ref() == Some(&service)),
             None => self.await_capable()?,
         }
@@ -94,7 +94,7 @@ impl Server {
         }
     }
 
-    /// Looks up the user or conversation of each step in the chat.
+    /// Asks the chat what it already has of each step's user or conversation.
     pub(super) fn check(&mut self, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
         let mut findings = Vec::new();
         let mut sender = Sender::new(|part: Part| {

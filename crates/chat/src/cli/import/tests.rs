@@ -89,7 +89,7 @@ fn chat_with(name: &str) -> State {
     state
 }
 
-/// The test export, with messages of these lengths appended to the group `tea`.
+/// The test export, with one message of each length in `lengths` appended to the group `tea`.
 fn longer(lengths: &[usize]) -> String {
     let mut more = "\"I leave\"}".to_owned();
     for (number, length) in (10..).zip(lengths) {

@@ -22,10 +22,10 @@ pub(super) struct Batch {
     pub deleted_conversations: Vec<i64>,
     /// Members who have left, as parallel arrays of conversation ids and user ids.
     pub left: (Vec<i64>, Vec<i64>),
-    /// The conversations that are compared with the database. The batch contains their full member lists, and
-    /// asks the database for their last archived message.
+    /// The conversations to compare with the database. For each of them, the transaction writes the full
+    /// member list and queries the last archived message.
     pub compared: Vec<i64>,
-    /// The cursors of the pass over all ids, which say which archived ids the transaction selects next.
+    /// The cursors of the sweep, which determine the archived ids that this transaction selects.
     pub sweep: Sweep,
     rows: usize,
 }
@@ -146,7 +146,7 @@ pub(super) fn without_nul(text: &str) -> Cow<'_, str> {
     if text.contains('\0') { text.replace('\0', "\u{fffd}").into() } else { text.into() }
 }
 
-/// Once a transaction exceeds either limit, no more conversations are added to it. This bounds how long
-/// building it blocks the event loop.
+/// Once a transaction reaches either limit, nothing more is taken from the queue for it. This bounds the time
+/// for which building a transaction blocks the event loop.
 const ROWS_MAX: usize = 4000;
 const BYTES_MAX: usize = 1024 * 1024;

@@ -1,7 +1,6 @@
 //! A message cache for the archive writer of a sharded chat. That writer runs on a front (a client-facing
-//! agent), whose state holds no messages. Reading them from the shards would cost one round trip per
-//! conversation and transaction, so the front caches the messages that arrived since their conversation was
-//! last archived.
+//! agent), whose state holds no messages. Reading them from the shards would cost each transaction one round
+//! trip per conversation, so the front caches new messages until they are archived.
 
 use std::collections::BTreeMap;
 

@@ -56,11 +56,12 @@ struct Change {
     members: BTreeSet<UserId>,
 }
 
-/// The message that will be a conversation's last one in the database after the current transaction commits.
+/// A conversation's last archived message, assuming that the current transaction commits.
 #[derive(Clone, Copy, Debug)]
 struct End {
     sequence: Sequence,
-    /// The message's time in the database. `None` once it has been checked against the chat's copy.
+    /// The message's time according to the database, which has yet to be compared with the time in the chat's
+    /// state. `None` if no comparison is pending.
     unchecked_ms: Option<u64>,
 }
 
@@ -175,8 +176,8 @@ impl Copier {
         }
         unfinished.extend(reply.not_yet_deleted.iter().map(|id| (ConversationId(id.cast_unsigned()), 0)));
         for (id, time_ms) in unfinished {
-            // Estimate how long the remaining messages have waited: they are no older than the last one
-            // copied.
+            // Estimate the age of the remaining messages, for the reported lag. They are no older than the
+            // last message copied.
             let waited = since.get(&id).map_or(Duration::ZERO, |since| now.since(*since));
             let age = Duration::from_millis(unix_ms.saturating_sub(time_ms));
             self.enqueue(Item::Conversation(id), now - waited.min(age));

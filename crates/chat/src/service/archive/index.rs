@@ -62,7 +62,7 @@ impl Candidates {
         Some(candidates)
     }
 
-    /// Whether the index may have older hits.
+    /// Whether the result reached the limit, so that the index may have further, older hits.
     pub(in crate::service) fn has_more(&self) -> bool {
         self.hits.len() >= HITS_MAX.into()
     }
@@ -87,8 +87,8 @@ pub(super) fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Whether a character is a term by itself: emoji, and East and Southeast Asian scripts, most of which do not
-/// separate words with spaces.
+/// Whether a character is a term by itself. This holds for emoji and for the letters of East and Southeast
+/// Asian scripts, most of which do not separate words with spaces.
 fn stands_alone(letter: char) -> bool {
     match letter {
         '\u{2600}'..='\u{27bf}' | '\u{1f000}'.. => true,

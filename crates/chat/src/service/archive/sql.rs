@@ -17,8 +17,8 @@ pub(super) struct Lease {
     /// How many records of the replicated log the last writer had applied.
     pub records: u64,
     token: String,
-    /// The tables' Postgres file node numbers. A change reveals a `TRUNCATE`, which may leave the chat's row
-    /// unchanged.
+    /// The tables' Postgres file node numbers. `TRUNCATE` changes them, so it is detected even if it leaves
+    /// the chat's row in `logs` untouched.
     files: String,
 }
 
@@ -125,8 +125,8 @@ fn fence(lease: &Lease, records: u64) -> Vec<SqlStatement> {
     ]
 }
 
-/// Makes the writer yield in a deadlock with an operator's statement. The writer times out before the one
-/// second after which Postgres detects the deadlock and may abort either side.
+/// Makes the writer lose any deadlock with an operator's statement. The writer gives up after 500 ms, whereas
+/// Postgres detects a deadlock only after one second and may then abort either side.
 const YIELD: &str = "SET LOCAL lock_timeout = '500ms'";
 
 /// Blocks `TRUNCATE`, but not other writers.
@@ -150,8 +150,8 @@ const RENEW: &str = "
     RETURNING 'lease', id, records, token";
 
 /// Retires the chat's archived rows, so that the chat is copied again from scratch. This is allowed at most
-/// once per hour. Otherwise a chat and a running clone of it would fill the database by retiring each other's
-/// rows.
+/// once per hour. Otherwise a chat and a running clone of it would fill the database, because each would keep
+/// retiring the other's rows and writing a new copy.
 const RETIRE: &str = "
     UPDATE ovid_chat.logs l SET retired_at = now() WHERE id = $1 AND NOT EXISTS (
         SELECT FROM ovid_chat.logs
@@ -169,8 +169,8 @@ const PUT_USERS: &str = "
     ON CONFLICT (log, id) DO UPDATE SET name = excluded.name, email = excluded.email, home = excluded.home
     WHERE (u.name, u.email, u.home) IS DISTINCT FROM (excluded.name, excluded.email, excluded.home)";
 
-/// Deleting a long conversation takes several transactions. The newest messages go first, so that the
-/// remainder has no gaps.
+/// Deleting a long conversation takes several transactions. The newest messages are deleted first, so that
+/// the remainder has no gaps.
 const DELETE_CONVERSATIONS: [&str; 4] = [
     "DELETE FROM ovid_chat.members WHERE log = $1 AND conversation = ANY($2)",
     "DELETE FROM ovid_chat.messages WHERE ctid = ANY(ARRAY(

@@ -29,7 +29,7 @@ pub(super) enum Link {
         until: Time,
         method: LogInMethod,
     },
-    /// `pinged_at` is set while a ping is outstanding.
+    /// The client is logged in. `pinged_at` is set while a ping is outstanding.
     LoggedIn {
         dial: u64,
         server: SocketAddr,
@@ -93,8 +93,8 @@ impl Client {
     }
 
     /// Starts a new client instance, to prepare for a [`Client::connect`] to another cluster. The client
-    /// remembers which messages it has received. Messages that the previous cluster may have accepted are
-    /// reported with [`ErrorCode::ClientForgotten`].
+    /// remembers which messages it has received. Messages that were sent but not answered may or may not have
+    /// been accepted, and are reported with [`ErrorCode::ClientForgotten`].
     pub fn start_new_instance(&mut self, now: Time) {
         self.now = now;
         self.hang_up();
@@ -210,7 +210,7 @@ impl Client {
     }
 
     fn log_in(&mut self, dial: u64, server: SocketAddr, method: LogInMethod) {
-        // Checking a token is cheap, so fail over sooner if the server is slow.
+        // Checking a token is cheap, so a healthy server responds quickly and a shorter timeout is enough.
         let timeout =
             if method == LogInMethod::Token { self.options.log_in / 3 } else { self.options.log_in };
         self.link = Link::LoggingIn { dial, server, method, until: self.now + timeout };
@@ -249,11 +249,11 @@ impl Client {
         if let Some(in_flight_max) = welcome.in_flight_max {
             self.send_queue.limit_window(usize::try_from(in_flight_max).unwrap_or(usize::MAX));
         }
-        // If the server does not name its cluster, assume that it is the current one.
+        // If the server does not name its cluster, assume that the cluster has not changed.
         let cluster = welcome.cluster.or_else(|| self.places.current_cluster().cloned()).unwrap_or_default();
         if self.places.enter(cluster) {
-            // This is a different or re-created cluster, which has ignored the client's progress and does not
-            // know this client instance.
+            // This is a different or re-created cluster. It has ignored the progress that the log-in
+            // reported, and does not know this client instance.
             return self.restart_instance();
         }
         if welcome.expected.is_some_and(|expected| expected < self.send_queue.first()) {
@@ -327,7 +327,8 @@ impl Client {
     }
 }
 
-/// The route ids of log-ins and pings. Messages use positive ids, and other requests small negative ones.
+/// The `Route::id` values of log-ins and pings. Messages use positive ids, and other requests small negative
+/// ones.
 pub(super) const LOG_IN: i64 = i64::MIN;
 const PING: i64 = i64::MIN + 1;
 /// The initial and maximum backoff after a round in which all servers failed.

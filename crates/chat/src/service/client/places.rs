@@ -15,8 +15,8 @@ pub struct MessageLocation {
     pub cluster: Bytes,
     /// The message's place in that cluster.
     pub place: Place,
-    /// The cluster in which the message was originally sent and its place there, if that is a different
-    /// cluster and is known.
+    /// The cluster in which the message was originally sent, and its place there. `None` if the origin is
+    /// `cluster` itself or is unknown.
     pub origin: Option<(Bytes, Place)>,
 }
 
@@ -28,15 +28,16 @@ pub(super) struct Places {
     /// The current cluster, once it is known.
     current: Option<Bytes>,
     clusters: BTreeMap<Bytes, BTreeMap<ConversationId, Progress>>,
-    /// Unread messages that a second cluster has delivered again. They are keyed by their original cluster
-    /// and conversation, and sorted by their original sequence number. A duplicate is marked as read when its
-    /// original is.
+    /// Messages that a second cluster delivered again while the original was still unread. They are keyed by
+    /// their original cluster and conversation, and sorted by their original sequence number. A duplicate is
+    /// marked as read together with its original.
     duplicates: BTreeMap<(Bytes, ConversationId), Vec<Duplicate>>,
     /// Conversations whose read mark has to be acknowledged to the current cluster.
     unacknowledged: BTreeSet<ConversationId>,
 }
 
-/// A redelivery at `place` in `cluster` of the message whose original sequence number is `there`.
+/// A message that `cluster` delivered again, at `place`. `there` is its sequence number in its original
+/// cluster.
 #[derive(Debug)]
 struct Duplicate {
     there: Sequence,
@@ -62,7 +63,7 @@ impl Places {
         self.unacknowledged.clear();
     }
 
-    /// Sets the current cluster. Returns `true` if this replaces a different one.
+    /// Sets the current cluster. Returns `true` if a different cluster was current before.
     pub(super) fn enter(&mut self, cluster: Bytes) -> bool {
         if self.current.as_ref() == Some(&cluster) {
             return false;
@@ -192,8 +193,8 @@ impl Places {
     }
 }
 
-/// Drops one duplicate that has a later duplicate in the same conversation. Nothing is lost, because marking
-/// the later one as read also marks everything before it.
+/// Drops one duplicate that is followed by another from the same cluster and conversation. Nothing is lost,
+/// because marking the later one as read also marks everything before it.
 fn drop_redundant(duplicates: &mut Vec<Duplicate>) {
     let conversation_of = |duplicate: &Duplicate| (duplicate.cluster.clone(), duplicate.place.conversation);
     let mut last = BTreeSet::new();
@@ -265,7 +266,7 @@ mod tests {
         go(&mut places, EAST);
         assert_eq!(places.receive(&fetched(1, WEST, (7, 3))), None);
         assert_eq!(places.take_unacknowledged(), []);
-        // The user reads the message only now. `location` is its place in the west.
+        // The user reads the message only after the move. `location` is its place in `WEST`.
         places.mark_read(&location);
         assert_eq!(places.take_unacknowledged(), [position(1, 1)]);
         let location = places.receive(&fetched(2, WEST, (7, 4))).expect("new");
@@ -330,7 +331,7 @@ mod tests {
             assert!(places.receive(&message).is_some());
         }
         assert!(places.clusters.len() <= CLUSTERS_MAX);
-        // The cluster that the client moves to is still remembered.
+        // Although the limit is reached, the client still tracks its progress in a cluster that it moves to.
         go(&mut places, WEST);
         assert!(places.receive(&native(1, 1)).is_some());
         assert_eq!(places.receive(&native(1, 1)), None);
@@ -343,8 +344,8 @@ mod tests {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let (mut places, mut reported, mut waiting) = (Places::default(), Vec::new(), Vec::new());
-            // What each cluster has sent, and what was acknowledged to it. `east` maps the east's sequence
-            // numbers to the west's.
+            // What each cluster has sent, and what was acknowledged to it. `east` holds the original sequence
+            // number of each message that the east has fetched.
             let (mut west_sent, mut west_read) = (0, 0);
             let (mut east, mut east_read): (Vec<u64>, u64) = (Vec::new(), 0);
             let mut here = WEST;

@@ -12,7 +12,7 @@ use super::{Answer, Client, ClientEvent, Place, Sequence};
 use crate::proto::{ErrorCode, Message, MessagesResponse, ReadBy, Response, Route, presence, route};
 
 impl Client {
-    /// Handles frames received on a connection, without their length prefixes.
+    /// Handles frames received on a connection. The caller has removed their length prefixes.
     pub fn frames<'f>(&mut self, now: Time, dial: u64, frames: impl Iterator<Item = &'f [u8]>) {
         self.now = now;
         for frame in frames {
@@ -127,7 +127,7 @@ pub(crate) fn error(response: Response) -> Option<(ErrorCode, String)> {
     let code = ErrorCode::try_from(response.error_code()).unwrap_or(ErrorCode::Unknown);
     match (response.success, code) {
         (Some(true), _) => None,
-        // A failure without a code says nothing about the outcome.
+        // A failure without an error code leaves it unknown whether the request took effect.
         (_, ErrorCode::None) => Some((ErrorCode::Unknown, response.message.unwrap_or_default())),
         (_, code) => Some((code, response.message.unwrap_or_default())),
     }

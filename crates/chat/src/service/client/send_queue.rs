@@ -21,10 +21,10 @@ pub(super) struct SendQueue {
     /// How many messages at the front of `waiting` are in flight on this connection.
     in_flight: usize,
     window: usize,
-    /// Counts restarts from the first message, so that an error from an earlier attempt does not cause
-    /// another restart.
+    /// Incremented whenever sending restarts from the first unanswered message, so that an error from an
+    /// earlier attempt does not cause another restart.
     attempt: u64,
-    /// When sending resumes after the server was busy.
+    /// The time at which sending resumes after a transient error such as "busy".
     retry_at: Option<Time>,
     backoff: Duration,
 }
@@ -73,7 +73,7 @@ impl SendQueue {
         self.retry_at
     }
 
-    /// The number of the first unanswered message or, if there is none, of the next one.
+    /// The number of the first unanswered message or, if there is none, of the next message to be added.
     pub(super) fn first(&self) -> u64 {
         self.first
     }
@@ -196,7 +196,7 @@ impl Outgoing {
     }
 }
 
-/// The route id of a message, which encodes its number and the attempt.
+/// The `Route::id` of a message, which encodes the message number and the attempt.
 fn id(number: u64, attempt: u64) -> i64 {
     ((number << ATTEMPT_BITS) | (attempt % ATTEMPTS)).cast_signed() & i64::MAX
 }

@@ -109,7 +109,7 @@ impl Harness {
         ticket
     }
 
-    /// Takes the messages that the client has sent, as (route id, number, payload).
+    /// Takes the messages that the client has sent, as (`Route::id`, number, payload).
     fn messages(&mut self) -> Vec<(i64, u64, String)> {
         let messages = std::mem::take(&mut self.sent).into_iter().filter_map(|route| match route.payload {
             Some(route::Payload::Message(message)) => {
@@ -418,10 +418,10 @@ fn a_recreated_cluster_is_distinguished_from_its_predecessor() {
     let again = in_cluster(&mut harness, b"two");
     assert_eq!((&again.client, again.have.len()), (&first.client, 1));
     assert_eq!(again.cluster.as_deref(), Some(&b"one"[..]), "its progress is in that cluster");
-    // The log-in reported the client's progress in the old cluster only. The client therefore ignores this
-    // message, which a real server would resend after the next log-in.
+    // The client has changed clusters, so it is logging in again as a new instance. Meanwhile it ignores this
+    // message, which a real server would resend after that log-in.
     harness.receive(&push(2, "for another instance"));
-    // The client logs in again on the same connection.
+    // The second log-in uses the same connection.
     let anew = in_cluster(&mut harness, b"two");
     assert!(anew.client != first.client && anew.have.is_empty());
     assert_eq!(anew.cluster.as_deref(), Some(&b"two"[..]));

@@ -1,5 +1,5 @@
-//! Account queries, which are sent to other clusters about a user who is not registered here. A query asks
-//! whether that cluster holds the user's account (is the user's *home*), or whether a password is correct.
+//! Account queries, which ask other clusters about a user who is not registered here. A query asks whether a
+//! cluster holds the user's account (is the user's *home*), or whether a password is correct.
 
 use crate::proto::{Account, Route, route};
 use crate::service::{Home, Origin};
@@ -11,11 +11,11 @@ pub struct AccountQuery {
     pub token: u64,
     /// The name of the user.
     pub user: String,
-    /// The tag of the only cluster to ask; `None` for all.
+    /// The tag of the only cluster to ask, or `None` to ask all clusters.
     pub only: Option<String>,
     /// The hash of the password that the user supplied, if the query is a password check.
     pub proof: Option<String>,
-    /// Whether to wait even for clusters that were recently unreachable.
+    /// Whether to wait for responses even from clusters that were recently unreachable.
     pub waits: bool,
 }
 

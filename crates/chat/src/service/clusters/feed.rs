@@ -1,5 +1,5 @@
-//! A *feed* is the sending side of a subscription: it streams one user's messages to one other cluster.
-//! A message's *place* is its conversation and its sequence number there.
+//! A *feed* is the sending side of a subscription: it streams one user's messages to one other cluster. A
+//! message's *place* is its conversation and its sequence number in that conversation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -45,8 +45,8 @@ pub(super) enum FeedStep {
     Idle,
 }
 
-/// Whether a conversation is sent to other clusters. Messages that came from another cluster are not
-/// forwarded.
+/// Whether a conversation's messages are sent to other clusters. Messages that came from another cluster are
+/// not forwarded.
 pub(super) fn is_served(conversation: &Conversation) -> bool {
     matches!(conversation.kind(), Kind::Direct(..) | Kind::Group { .. } | Kind::Former { .. })
 }
@@ -82,10 +82,10 @@ impl Feed {
         !known
     }
 
-    /// Records that the other cluster has all messages up to `place`, whether from this feed or from another
-    /// server's. Returns `false` if the feed does not serve that conversation.
+    /// Records that the other cluster has all messages up to `place`, whether it got them from this feed or
+    /// from another server of this cluster. Returns `false` if the feed does not serve that conversation.
     pub(super) fn arrived(&mut self, place: Place, state: &State) -> bool {
-        // Free the window even if the user has since left the conversation.
+        // Remove the messages from those in flight even if the user has since left the conversation.
         if let Some(cursor) = self.cursors.get_mut(&place.conversation) {
             while let Some((sequence, bytes)) = cursor.unconfirmed.front()
                 && *sequence <= place.sequence
@@ -159,7 +159,7 @@ impl Feed {
         Some(self.advance(&wanted, messages, state))
     }
 
-    /// Advances the cursor over messages that were read from the state, and returns those to send.
+    /// Advances the cursor past the messages in `read`, and returns those that have to be sent.
     fn advance(&mut self, wanted: &ReadRequest, read: Messages, state: &State) -> Vec<Message> {
         let conversation = wanted.conversation;
         let found = state.conversation(conversation).filter(|found| is_served(found));

@@ -49,7 +49,8 @@ impl KnownClusters {
         }
     }
 
-    /// Marks a server of the cluster named `tag` as alive. Returns `true` if the server is new.
+    /// Adds a server to the cluster named `tag`, or refreshes its expiry. Returns `true` if the server was
+    /// added.
     pub(super) fn add_server(&mut self, now: Time, tag: &str, server: SocketAddr) -> bool {
         let full = self.clusters.len() >= CLUSTERS_MAX && !self.clusters.contains_key(tag);
         if tag == self.own_tag || check_tag(tag).is_err() || full {

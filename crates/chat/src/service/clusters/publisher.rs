@@ -45,12 +45,12 @@ pub(super) struct Publisher {
 struct Session {
     tag: String,
     feeds: BTreeMap<UserId, Feed>,
-    /// Requested users who do not exist here, with the ids of the requests.
+    /// The names in subscription requests that match no user here, each with its request id.
     absent: BTreeMap<String, i64>,
     /// The connection is being closed.
     is_closing: bool,
     /// Set if the peer is a class server, which pulls instead of subscribing and never acknowledges. Tracks
-    /// what was sent to it.
+    /// the last message sent to that server for each user and conversation.
     pulled: Option<ClassPull>,
 }
 
@@ -296,8 +296,8 @@ impl Publisher {
         }
     }
 
-    /// Handles an account query. The response waits for a barrier, because the user may have just registered
-    /// or changed their password.
+    /// Handles an account query. The response waits for a barrier, so that it reflects a registration or
+    /// password change that was just committed.
     fn on_account_query<M>(&mut self, conn: Conn, request: &Route, out: &mut Outbox<M>) {
         let Some(account) = request.account.clone() else { return };
         if self.queries.len() >= QUERIES_MAX {
@@ -318,8 +318,8 @@ impl Publisher {
         }
     }
 
-    /// Ends the subscriptions to a deleted user. A cluster that subscribes to the same name again is served
-    /// the messages of the name's new owner, if there is one.
+    /// Ends the subscriptions to a deleted user. If the name is registered again, a new subscription to it
+    /// delivers the new owner's messages.
     pub(super) fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         for conn in self.subscribed.remove(&user).unwrap_or_default() {
             let session = self.sessions.get_mut(&conn);
@@ -369,7 +369,7 @@ impl Publisher {
         std::mem::take(&mut self.marks)
     }
 
-    /// Sends a newly appended message to the subscribers of its recipients.
+    /// Sends a newly appended message to the clusters that subscribe to any of its recipients.
     pub(super) fn posted<M>(
         &mut self,
         conversation: ConversationId,
@@ -397,7 +397,8 @@ impl Publisher {
         }
     }
 
-    /// Sends a user's messages until there are no more, the limit is reached, or a range scan is needed.
+    /// Sends a user's messages until there are no more, the limit on messages in flight is reached, or a
+    /// range scan is needed.
     fn pump<M>(&mut self, conn: Conn, user: UserId, state: &State, out: &mut Outbox<M>) {
         loop {
             let feed = self.sessions.get_mut(&conn).and_then(|session| session.feeds.get_mut(&user));

@@ -25,8 +25,8 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchState {
     Nothing,
-    /// A batch has been proposed to the replicated log. Holds its token, and the number of messages that it
-    /// takes from the front of the queue.
+    /// A batch has been proposed to the replicated log. Holds the proposal's token and the number of messages
+    /// in the batch, which are at the front of the queue.
     Proposed(u64, usize),
     /// The batch was not committed, or its outcome is unknown. It will be proposed again at this time.
     Retry(Time),
@@ -50,7 +50,8 @@ impl Pull {
     }
 
     /// Queues the messages that are not imported yet. `progress` looks up how far a conversation has been
-    /// imported. Returns the import progress of each conversation in which a message was skipped.
+    /// imported. Returns the import progress of each conversation for which an already imported message
+    /// arrived.
     pub(super) fn take(
         &mut self,
         messages: Vec<Message>,
@@ -104,8 +105,8 @@ impl Pull {
         matches!(self.batch, BatchState::Proposed(waiting, _) if waiting == token)
     }
 
-    /// Removes the messages that the committed batch imported. Returns `true` if that was the whole batch;
-    /// otherwise the rest stays queued.
+    /// Removes from the queue the messages that were imported when the batch was applied. Returns `true` if
+    /// that was the whole batch; otherwise the rest stays queued.
     pub(super) fn committed(&mut self, effects: &[Effect]) -> bool {
         let BatchState::Proposed(_, count) = self.batch else { return false };
         self.batch = BatchState::Nothing;
@@ -141,7 +142,7 @@ impl Pull {
         matches!(self.batch, BatchState::Paused(_))
     }
 
-    /// When the batch must be proposed again or the subscription renewed.
+    /// The time at which the batch must be proposed again, or at which the subscription must be renewed.
     pub(super) fn due(&self) -> Option<Time> {
         match self.batch {
             BatchState::Retry(at) | BatchState::Paused(at) => Some(at),

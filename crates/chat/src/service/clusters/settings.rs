@@ -8,7 +8,7 @@ use ovid_agent::{Mistake, Setup};
 use sha2::{Digest, Sha256};
 
 /// A secret shared by clusters and their clients. It is never displayed. Comparisons use its hash, so that
-/// their timing reveals nothing about it.
+/// their timing reveals nothing about the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SharedSecret {
     text: String,
@@ -51,8 +51,8 @@ pub struct ClusterSettings {
     pub group_tag: String,
     /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
     pub secret: Option<SharedSecret>,
-    /// The secret that other clusters must present. It lets them fetch any user's messages, so it can be set
-    /// separately from the secret that clients know.
+    /// The secret that other clusters must present. Whoever knows it can fetch any user's messages, which is
+    /// why it can differ from the secret that clients know.
     pub between: Option<SharedSecret>,
     /// The UDP address on which the leader answers discovery requests from clients and clusters.
     pub discovery: Option<SocketAddr>,
@@ -153,7 +153,7 @@ const GROUP_TAG_DEFAULT: &str = "chat";
 /// The longest tag of a cluster, in bytes.
 pub(in crate::service) const TAG_BYTES_MAX: usize = 64;
 const SECRET_BYTES_MAX: usize = 256;
-/// The maximum number of known other clusters.
+/// The maximum number of other clusters that a server remembers.
 pub(in crate::service) const CLUSTERS_MAX: usize = 64;
 /// The maximum number of known addresses per cluster.
 pub(in crate::service) const ADDRESSES_MAX: usize = 16;

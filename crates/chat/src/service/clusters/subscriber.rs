@@ -1,4 +1,5 @@
-//! Subscribes to the messages of online users in other clusters, over one connection per cluster.
+//! Subscribes at other clusters to the messages of users who are online on this server, over one connection
+//! per cluster.
 
 mod connection;
 mod imports;
@@ -34,14 +35,14 @@ pub(super) struct Subscriber {
     /// The users who are online here or recently were, with the names by which other clusters know them.
     users: BTreeMap<UserId, Arc<str>>,
     names: BTreeMap<Arc<str>, UserId>,
-    /// The time at which each offline user's subscriptions expire. Until then, the user's last read marks can
-    /// still be committed and reported to the other clusters.
+    /// The time at which each offline user's subscriptions expire. Until then, read marks from the end of the
+    /// user's session can still be committed and reported to the other clusters.
     going_offline: BTreeMap<UserId, Time>,
     clusters: BTreeMap<String, Cluster>,
     conns: BTreeMap<Conn, String>,
     /// Connections that this server is closing.
     closing: BTreeSet<Conn>,
-    /// The last token given to a dial or a proposal.
+    /// The latest token assigned to a connection attempt or a proposal.
     tokens: u64,
     dials: BTreeMap<u64, String>,
     proposals: Vec<(u64, Command)>,
@@ -158,7 +159,7 @@ impl Subscriber {
         }
     }
 
-    /// Ends all subscriptions to a user.
+    /// Ends the subscriptions to a user's messages in all clusters.
     fn end<M>(&mut self, now: Time, user: UserId, out: &mut Outbox<M>) {
         self.going_offline.remove(&user);
         let Some(name) = self.users.remove(&user) else { return };
@@ -244,7 +245,7 @@ impl Subscriber {
         }
     }
 
-    /// Whether `conn` is one of these outgoing connections.
+    /// Whether `conn` is an outgoing connection to another cluster.
     pub(super) fn owns(&self, conn: Conn) -> bool {
         self.conns.contains_key(&conn) || self.closing.contains(&conn)
     }
@@ -440,15 +441,14 @@ impl Subscriber {
 const TICK: Duration = Duration::from_millis(100);
 /// The timeout for a dial, and separately for the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// A connection that is silent for half of this time is pinged. After the full time it is closed.
+/// A connection is pinged after half this time of silence, and closed after the full time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a user's subscriptions outlive their last session. Batching and committing the last read marks
-/// normally takes less.
+/// How long a user's subscriptions are kept after the user's last session ends. This is normally enough to
+/// batch and commit the read marks from that session.
 const OFFLINE_GRACE: Duration = Duration::from_secs(2);
 /// How long an unused connection stays open.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// After this timeout a proposal's outcome counts as unknown. If the replicated log responds at all, it does
-/// so much sooner.
+/// After this timeout a proposal's outcome counts as unknown. A working replicated log responds much sooner.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(6);

@@ -83,7 +83,7 @@ fn unread_imports_are_not_fetched_again_and_later_reads_are_reported() {
         _ => 0,
     };
     assert_eq!(net.sent[sent..].iter().map(messages).sum::<usize>(), 0);
-    // She reads the messages while no server here has a subscription for her, then comes back online.
+    // She reads the messages while no server in the east has a subscription for her, then comes back online.
     net.offline(EAST, 1, ann[0]);
     run(&mut net, 500);
     net.read(EAST, ann[0], true);
@@ -198,7 +198,7 @@ fn reads_just_before_going_offline_are_reported() {
     }
     net.online(EAST, 0, ann[0]);
     run(&mut net, 200);
-    // Her read mark is committed only after she has left.
+    // Her read mark is committed only after she has gone offline.
     net.offline(EAST, 0, ann[0]);
     run(&mut net, 30);
     net.read_upto(EAST, ann[0], 10);

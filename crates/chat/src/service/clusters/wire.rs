@@ -35,8 +35,8 @@ pub(in crate::service) fn packet(
     })
 }
 
-/// The server that a packet advertises. If the packet has a host name or an unspecified address, the source
-/// address `from` is used instead.
+/// The address of the server that a packet advertises. If the packet has a host name or a wildcard address
+/// such as `0.0.0.0`, the source address `from` is used instead.
 pub(in crate::service) fn server_of(packet: &NetworkDiscoveryPacket, from: IpAddr) -> Option<SocketAddr> {
     let port = u16::try_from(packet.node_port).ok().filter(|port| *port != 0)?;
     let named = packet.node_address.parse::<IpAddr>().ok().filter(|ip| !ip.is_unspecified());

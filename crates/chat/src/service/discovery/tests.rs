@@ -162,7 +162,7 @@ fn only_one_answer_is_sent_if_both_addresses_are_the_same() {
     let from = at("10.9.9.9:8888");
     open.on_event(Time::ZERO, &NetworkEvent::Datagram { port: DISCOVERY_PORT, from, bytes: &bytes });
     assert_eq!(open.sent().len(), 1);
-    // If the packet names a host name or an unusable address, only the datagram's source gets a response.
+    // If the packet's address is a host name or is unusable, only the datagram's source gets a response.
     for name in ["client.example", "0.0.0.0", "224.0.0.1", ""] {
         let packet = NetworkDiscoveryPacket {
             node_address: name.to_owned(),

@@ -22,7 +22,7 @@ pub(in crate::service) struct Operator {
     proposed: u64,
     /// The commands waiting for their records to commit, by record number.
     waiting: BTreeMap<u64, Request>,
-    /// The ids of the linked servers that can apply parts.
+    /// The ids of the connected servers that have confirmed that they support imports.
     capable: BTreeMap<Peer, String>,
 }
 
@@ -32,8 +32,8 @@ impl Operator {
             id: setup.id().to_owned(),
             settings,
             is_alone: setup.log() == LogKeeper::Disk,
-            // The bits are inverted because `Front` draws its own identifying number from the same seed, and
-            // the two numbers must differ.
+            // The bits are inverted because `Front` draws its `life` from the same seed, and the two numbers
+            // must differ.
             life: !setup.rng().number(),
             proposed: 0,
             waiting: BTreeMap::new(),
@@ -64,7 +64,8 @@ impl Operator {
         turn.out.reply(request, answer);
     }
 
-    /// Handles another server's confirmation that it supports imports.
+    /// Handles another server's confirmation that it supports imports. Confirms in return, unless the message
+    /// is itself an `answer`.
     pub(in crate::service) fn confirmed(
         &mut self,
         peer: Peer,
@@ -78,7 +79,7 @@ impl Operator {
         }
     }
 
-    /// Forgets a server's confirmation, because it may restart with a different version.
+    /// Forgets a server's confirmation, because that server may restart with a different version.
     pub(in crate::service) fn link_down(&mut self, peer: Peer) {
         self.capable.remove(&peer);
     }

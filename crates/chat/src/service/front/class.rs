@@ -2,9 +2,9 @@
 //! "The 2017 chat" in `docs/compatibility.md`). Only servers with the attribute `quirks` accept such log-ins.
 //!
 //! That client registers without a password every time it connects, ignores responses, and displays only
-//! messages. A name registered without a password is therefore open to every client that logs in this way.
-//! Such clients cannot use a name that has a password, and clients that send a password cannot use a name
-//! that has none.
+//! messages. Because there is no password to check, any such client can use any name that was registered this
+//! way. Such clients cannot use a name that has a password, and clients that send a password cannot use a
+//! name that has none.
 
 use ovid_agent::Conn;
 
@@ -111,7 +111,7 @@ impl Front {
         self.answer(turn.now, conn, &wire::failed(id, ErrorCode::NotLoggedIn, why));
     }
 
-    /// Resumes the requests that were queued behind a passwordless registration, after it has failed.
+    /// Called when a passwordless registration has failed. Resumes the requests that were queued behind it.
     pub(super) fn abandon_step(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
             client.step = None;

@@ -24,7 +24,7 @@ pub(super) struct Client {
     /// client's further requests are queued in `held`.
     pub(super) is_on_hold: bool,
     pub(super) held: HeldRequests,
-    /// The current step, if it is waiting for a timer, the log or a computation.
+    /// The current step, if the client is waiting for a timer, the log or a computation.
     pub(super) step: Option<StepKey>,
     /// The time of the current request's first retry.
     pub(super) retrying_since: Option<Time>,
@@ -92,14 +92,15 @@ pub(super) struct Session {
     /// The conversation at which backlog delivery resumes.
     pub(super) backlog_from: ConversationId,
     /// For clients that do not acknowledge: the last message sent in each conversation since the client's
-    /// latest request. `outgoing_upto` tracks the messages that are not flushed yet.
+    /// latest request. `outgoing_upto` is the same for messages that are not flushed yet.
     pub(super) pushed_upto: BTreeMap<ConversationId, Sequence>,
     outgoing_upto: BTreeMap<ConversationId, Sequence>,
     /// Encoded messages to send at the end of this turn.
     outgoing_messages: Vec<u8>,
     read_by: BTreeMap<(Arc<str>, ConversationId), Sequence>,
     presence: BTreeMap<Arc<str>, bool>,
-    /// Membership changes by group: `true` for members who joined.
+    /// Pending notifications of membership changes, by group and user. The value is `true` if the user
+    /// joined, and `false` if the user left.
     members: BTreeMap<Arc<str>, BTreeMap<Arc<str>, bool>>,
 }
 
@@ -136,16 +137,16 @@ impl Client {
         }
     }
 
-    /// Whether another request of this size can be held. The limit is lower before log-in, where it only has
-    /// to cover the log-in and the requests pipelined after it.
+    /// Whether another request of this size fits into `held`. The limit is lower before log-in, when the
+    /// queue only has to fit the log-in and the requests pipelined after it.
     pub(super) fn may_hold(&self, bytes: usize) -> bool {
         let bytes_max = if self.session().is_some() { HELD_BYTES_MAX } else { HELD_BYTES_ANONYMOUS_MAX };
         self.held.bytes + bytes <= bytes_max
     }
 
     /// Whether a user is logged in with a class client. Such a client neither waits for responses nor
-    /// retries. Its excess requests are therefore held instead of rejected, and its messages get a response
-    /// only once their outcome is known.
+    /// retries. The server therefore queues its excess requests instead of rejecting them, and never responds
+    /// to its messages with "unknown" after a timeout.
     pub(super) fn is_class_client(&self) -> bool {
         self.session().is_some_and(|session| !session.has_extensions)
     }
@@ -289,7 +290,7 @@ impl Session {
         }
     }
 
-    /// Queues a notification that a user, possibly this session's own, joined or left a group.
+    /// Queues a notification that a user joined or left a group. It may be this session's own user.
     pub(super) fn notify_member(&mut self, group: &Arc<str>, name: &Arc<str>, belongs: bool) {
         if self.has_extensions {
             self.members.entry(Arc::clone(group)).or_default().insert(Arc::clone(name), belongs);
@@ -335,13 +336,14 @@ const LENGTH_BYTES: usize = 4;
 /// Pushing pauses while this many bytes are pending. Must be at least [`ovid_agent::DRAINED_BYTES`], because
 /// the network layer reports that a send buffer has drained only if it held at least that much.
 const CONGESTED_BYTES: usize = 256 * 1024;
-/// The limits on the bytes of held requests, after and before log-in.
+/// The limits on the total size of a client's held requests: the first applies after log-in, the second
+/// before.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const HELD_BYTES_ANONYMOUS_MAX: usize = 64 * 1024;
 /// Requests are rejected while this many bytes are pending.
 const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
-/// No more messages are added to a frame once it reaches this size. The last message may take it past this
-/// size.
+/// No more messages are added to a frame once it reaches this size, so a frame can exceed it by at most one
+/// message.
 const BATCH_BYTES: usize = 32 * 1024;
 /// The frame size for clients that assume that one `recv` returns a whole frame.
 const BATCH_BYTES_QUIRKS: usize = 1024;

@@ -140,9 +140,9 @@ impl Front {
         }
     }
 
-    /// Responds to a request whose outcome this server will never learn. Class clients understand
-    /// only success and failure, and would wait forever, so their connection is closed as if the server had
-    /// crashed.
+    /// Responds to a request whose outcome this server will never learn. A class client understands only
+    /// success and failure, and would wait forever for one of them, so its connection is closed instead, as
+    /// if the server had crashed.
     pub(super) fn answer_unknown(&mut self, turn: &mut Turn<'_>, conn: Conn, id: i64, why: &str) {
         if self.clients.get(&conn).is_some_and(Client::is_class_client) {
             self.hang_up(turn, conn);

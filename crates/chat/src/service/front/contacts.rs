@@ -38,7 +38,7 @@ impl Front {
         self.answer(turn.now, conn, &answer);
     }
 
-    /// Sends the presence of these users to their acquaintances.
+    /// Tells the acquaintances of each of `users` whether that user is online.
     pub(super) fn notify_presence_of(&mut self, now: Time, state: &State, users: Affected) {
         for user in users {
             let Some(name) = state.user(user).map(|user| Arc::clone(&user.name)) else { continue };
@@ -62,8 +62,8 @@ impl Front {
         self.flush_soon(turn.now);
     }
 
-    /// Announces a new group member to the connected members, and sends their presence to the new member. The
-    /// cost is proportional to the number of connected members, not to the number of their acquaintances.
+    /// Announces a new group member to the members connected to this server, and tells the new member which
+    /// members are online. The cost depends only on the group's members, not on their acquaintances.
     pub(super) fn joined(&mut self, turn: &Turn<'_>, group: ConversationId, user: UserId) {
         let Some((name, joined)) = names(turn.state, group, user) else { return };
         let online = self.is_online(user);
@@ -133,8 +133,8 @@ impl Front {
 
 /// Communication with the other servers of this cluster.
 impl Front {
-    /// The announcement of this server's address, sessions and online users. Unless `answer` is set, it asks
-    /// the peer for its own announcement.
+    /// Builds the announcement of this server's address, sessions and online users. Unless `answer` is set,
+    /// the recipient responds with its own announcement.
     pub(super) fn announcement(&self, answer: bool) -> MessengerMessage {
         MessengerMessage::Here {
             clients: if self.readiness == Readiness::UpToDate {

@@ -30,7 +30,7 @@ impl Front {
             Effect::Group { group, change: GroupChange::Left(user) } => self.left(turn, *group, *user),
             Effect::Read { user, upto } => self.notify_read(turn, *user, *upto),
             Effect::Unregistered { user, name, acquaintances } => {
-                // The state has already dropped the user's contacts, so the effect lists them.
+                // The state has already dropped the user's acquaintances, so the effect lists them.
                 if self.is_online(*user) {
                     self.notify(acquaintances, |session| session.notify_presence(name, false));
                     self.flush_soon(turn.now);
@@ -60,7 +60,8 @@ impl Front {
     fn deliver(&mut self, turn: &mut Turn<'_>, from: Option<Conn>, id: ConversationId, message: &Stored) {
         let Some(conversation) = turn.state.conversation(id) else { return };
         let Self { clients, sessions, touched, counts, .. } = self;
-        // Look up the recipient's name lazily, because most members are connected to other servers.
+        // Look up the recipient's name lazily. It is often not needed, because most members are connected to
+        // other servers.
         let (mut to, mut pushed) = (None, 0);
         for member in conversation.members() {
             for conn in sessions.get(&member).into_iter().flatten() {
@@ -151,8 +152,8 @@ impl Front {
                 Reading::Later(token, wanted) => {
                     if let Some(session) = self.clients.get_mut(&conn).and_then(Client::session_mut) {
                         session.is_scanning = true;
-                        // A busy conversation grows during each read from its shard, so rotate through the
-                        // conversations to avoid starving the others.
+                        // In a sharded chat, a busy conversation may grow during each read and never catch
+                        // up. Move on to the next conversation, so that the others are not starved.
                         if turn.state.is_view() {
                             session.backlog_from = ConversationId(wanted.conversation.0 + 1);
                         }
@@ -221,7 +222,8 @@ impl Front {
         if let Some(session) = client.session_mut() {
             match read.next {
                 Some(next) => session.behind.insert(id, Sequence(next.0 - 1)),
-                // The read ended at what was then the last message, and newer ones have arrived since.
+                // The read reached what was the last message when it started, but newer ones have arrived
+                // since.
                 None if last > Some(wanted.upto) => session.behind.insert(id, wanted.upto),
                 None => session.behind.remove(&id),
             };

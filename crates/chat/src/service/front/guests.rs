@@ -9,8 +9,8 @@
 //! password log-ins, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home
 //! cluster is unreachable, the last password that it confirmed is accepted.
 //!
-//! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. They
-//! receive that message in their home cluster.
+//! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. The
+//! guest receives that message in their home cluster.
 
 use std::time::Duration;
 
@@ -56,8 +56,8 @@ impl Front {
         let waits = matches!(kind, StepKind::GuestLogIn(_));
         let token = self.begin_step(now, conn, kind);
         self.account_queries.push(AccountQuery { token, user, only, proof, waits });
-        // Queries are forwarded only after the agent has handled an input, so request an immediate timeout to
-        // cause one.
+        // The agent forwards queued queries only at the end of handling an input. Request an immediate
+        // timeout, so that another input follows.
         self.flush_at.get_or_insert(now);
     }
 
@@ -116,8 +116,8 @@ impl Front {
             {
                 self.reject_credentials(turn, conn, &credentials);
             }
-            // Either the home cluster was re-created with the same tag and does not know this user, or no
-            // cluster knows them.
+            // There are two cases. Either the name was found, but not in the guest's home cluster (perhaps in
+            // a re-created cluster with the same tag), or no cluster knows the name.
             (_, AccountAnswer::Home(..) | AccountAnswer::NotFound { all: true, .. }) => {
                 if has_never_logged_in {
                     self.reject_credentials(turn, conn, &credentials);

@@ -87,8 +87,8 @@ impl Front {
     fn resend_unread(&mut self, turn: &mut Turn<'_>, conn: Conn, unread: &[(ConversationId, Sequence)]) {
         let Some(session) = self.clients.get_mut(&conn).and_then(super::Client::session_mut) else { return };
         for (conversation, first) in unread {
-            // Never move the start of the backlog forward. It may be earlier already, if this session still
-            // lacks messages that the user has read on another client.
+            // Never move the start of the backlog forward. It may already be before the first unread message,
+            // if this session still lacks messages that the user has read on another client.
             let upto = Sequence(first.0 - 1);
             session
                 .behind
@@ -154,8 +154,9 @@ impl Front {
     }
 }
 
-/// Finds one of a user's conversations by name: a user name, a group name, or `name@tag` for another cluster.
-/// `#id` selects by id, which is needed because conversations with deleted users can share a name.
+/// Finds one of a user's conversations by name: a user name, a group name, or `name@tag` for a user or group
+/// in another cluster. `#id` selects by id, which is needed because a deleted user's name can be reused, so
+/// that several conversations share it.
 fn conversation(
     state: &State,
     user: UserId,

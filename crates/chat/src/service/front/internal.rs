@@ -1,5 +1,5 @@
-//! Internal clients. The IRC and HTTP gateway acts as an in-process chat client for each of its users, so the
-//! same log-in, limits, request ordering and delivery rules apply to them.
+//! Internal clients. The IRC and HTTP gateway runs an in-process chat client for each of its users, so those
+//! users are subject to the same rules for log-in, limits, request ordering and delivery as everyone else.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(in crate::service) enum InternalOutput {
 }
 
 impl Front {
-    /// Accepts an internal client, or returns the reason why it cannot.
+    /// Accepts an internal client, or returns the reason for refusing it.
     pub(in crate::service) fn open_internal(
         &mut self,
         turn: &mut Turn<'_>,

@@ -36,7 +36,8 @@ impl Front {
     ) {
         let Some(peer) = self.end_session(turn, conn) else { return };
         let password = user.password.unwrap_or_default();
-        // No user can have this name or password, so reject the log-in without spending memory on throttling.
+        // A malformed name or an overlong password cannot match any user, so reject the log-in without
+        // spending memory on throttling.
         if !is_name(&user.uname) || password.len() > PASSWORD_BYTES_MAX {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
@@ -60,7 +61,8 @@ impl Front {
         address: IpAddr,
         credentials: Credentials,
     ) {
-        // Check the address first: a blocked address must not delay others who log in with the same name.
+        // Check the address first, so that attempts from a blocked address do not delay log-ins with the same
+        // name from elsewhere.
         let by_address = self.failures_by_address.reserve(&network(address), turn.now);
         let at = by_address
             .and_then(|at| Some(at.max(self.failures_by_name.reserve(&credentials.name, turn.now)?)));
@@ -272,7 +274,8 @@ impl Front {
         self.compute(turn, conn, StepKind::ComparePassword(credentials, stored), work);
     }
 
-    /// Continues after a password has matched, unless it was changed during the comparison.
+    /// Continues the log-in or password change after the password has matched. Rejects it if the stored
+    /// password was changed during the comparison.
     fn password_accepted(
         &mut self,
         turn: &mut Turn<'_>,
@@ -346,8 +349,8 @@ fn instance(login: &Login) -> Option<ClientInstance> {
     login.client.as_ref()?[..].try_into().ok().map(ClientInstance)
 }
 
-/// The key by which an address is throttled. For IPv6 this is the /64 prefix, since one user may own all of
-/// it.
+/// The key by which an address is throttled. For IPv6 this is the /64 prefix, since one user may control
+/// every address in it.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -363,8 +366,8 @@ fn have<'l>(state: &State, login: &'l Login) -> &'l [Position] {
     if login.cluster.as_ref().is_none_or(is_own) { &login.have } else { &[] }
 }
 
-/// A new session's backlog. Each conversation resumes after the last message that the client has or, if that
-/// is unknown, after the user's read mark.
+/// A new session's backlog. Each conversation resumes after the last message that the client reports in
+/// `have` or, if it reports none, after the user's read mark.
 fn behind(
     state: &State,
     user: UserId,

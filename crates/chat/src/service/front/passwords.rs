@@ -39,16 +39,16 @@ impl Front {
         if change.old.len() > PASSWORD_BYTES_MAX {
             return self.answer_wrong_credentials(turn.now, conn, id);
         }
-        // A client that missed the response retries with an old password that is no longer valid. Accept the
-        // new password too, to make the request idempotent.
+        // If the change succeeded but the response was lost, the client retries with an old password that is
+        // no longer valid. Accept the new password in its place, to make the request idempotent.
         let mut forms = forms(&change.new);
         forms.extend(self::forms(&change.old));
         let purpose = Purpose::ChangePassword(prepared(&change.new));
         self.admit(turn, conn, peer.ip(), Credentials { id, name, forms, purpose });
     }
 
-    /// Proposes the change once the new password is hashed. The state rejects it if the old password has
-    /// changed meanwhile.
+    /// Proposes the change once the new password is hashed. The state rejects it if the stored password has
+    /// changed since it was checked.
     pub(super) fn propose_password(
         &mut self,
         turn: &mut Turn<'_>,

@@ -36,8 +36,8 @@ impl OtherServers {
         out.send(peer, here);
     }
 
-    /// Resends the full announcement to all servers. This is done when it has changed, and to make the other
-    /// servers send theirs.
+    /// Resends the full announcement to all servers, either because it has changed or to make them respond
+    /// with their own.
     pub(super) fn announce(&self, here: &MessengerMessage, out: &mut Outbox<MessengerMessage>) {
         for peer in &self.links {
             out.send(*peer, here.clone());

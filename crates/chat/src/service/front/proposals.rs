@@ -16,7 +16,8 @@ pub(super) struct Proposals {
     /// The number of the first proposal in `waiting`.
     first: u64,
     waiting: VecDeque<Option<Waiting>>,
-    /// Proposals older than [`REQUEST_TIMEOUT`] whose clients get a response only once the outcome is known.
+    /// Proposals older than [`REQUEST_TIMEOUT`] whose clients keep waiting for the outcome instead of getting
+    /// "unknown".
     overdue: BTreeMap<u64, Waiter>,
 }
 
@@ -35,8 +36,8 @@ pub(in crate::service) enum Waiter {
     Marks(Vec<(UserId, Place)>),
     /// `Clusters` (the part of the server that talks to other clusters), with its token for the proposal.
     Clusters(u64),
-    /// The leader's settings. If the proposal fails and the replicated state still has other settings, they
-    /// are proposed again.
+    /// The leader's own proposal of the cluster key or the limits. If it fails, whichever of them the
+    /// replicated state still lacks is proposed again.
     Settings,
 }
 
@@ -59,7 +60,7 @@ pub(in crate::service) enum OnCommit {
     MessageRefused,
     /// Respond to a password change with a new token.
     PasswordChanged,
-    /// Retry the request, now that the user of another cluster whom it names has a local guest account.
+    /// Retry the request. It names a user of another cluster, who now has a guest account here.
     Retry(Box<crate::proto::Route>),
     /// Log the newly registered client in.
     LogIn(Box<crate::proto::Login>),
@@ -116,7 +117,7 @@ impl Proposals {
         self.overdue.insert(number, waiter);
     }
 
-    /// When the oldest proposal times out.
+    /// The time at which the oldest proposal times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         Some(self.waiting.front()?.as_ref()?.since + REQUEST_TIMEOUT)
     }

@@ -32,7 +32,8 @@ pub(super) fn pad(bytes: &mut Vec<u8>, start: usize) {
 /// Appends an unknown field with `filler` bytes of content.
 fn put_filler(bytes: &mut Vec<u8>, filler: usize) {
     bytes.extend_from_slice(&TAG);
-    // Always use a three-byte varint, so that every total length can be reached.
+    // Always encode the field's length as a three-byte varint. The overhead is then constant, so any larger
+    // frame length can be reached exactly.
     bytes.extend([filler & 0x7f | 0x80, filler >> 7 & 0x7f | 0x80, filler >> 14].map(low_byte));
     bytes.resize(bytes.len() + filler, 0);
 }
@@ -81,7 +82,8 @@ fn low_byte(number: usize) -> u8 {
 /// The tag of the unused length-delimited field 1,000,000.
 const TAG: [u8; 4] = [0x82, 0xa4, 0xe8, 0x03];
 const HEAD_BYTES: usize = TAG.len() + 3;
-/// Adding this many bytes makes the length prefix parse as a field 0 that contains the `Route`.
+/// Adding 0x200 bytes sets b2 to 2, the tag of a length-delimited field 0. b3, the original length, then
+/// makes that field span the `Route`.
 const HIDDEN_BYTES: usize = 0x200;
 /// An upper bound on the padding. In the worst case, a frame is padded up to the next multiple of 64 KiB.
 const PAD_BYTES_MAX: usize = 0x1_0000;

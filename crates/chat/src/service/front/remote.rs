@@ -81,7 +81,7 @@ impl Front {
         self.applied(turn, (self.life(), number), outcome);
         // If the client instance has been forgotten, disconnect an internal client (one that acts for an IRC
         // or web user). Otherwise the web page would restart its message numbers at 1 with the same instance,
-        // which some shards still know.
+        // although some shards still remember higher numbers for it.
         if *outcome == Outcome::Refused(Refused::Forgotten)
             && let Some(conn) = conn.filter(|conn| self.clients.get(conn).is_some_and(|it| it.is_internal))
         {

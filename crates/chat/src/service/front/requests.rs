@@ -29,7 +29,7 @@ impl Front {
         let (in_flight_max, is_class_client) = (self.settings.in_flight_max, client.is_class_client());
         let must_wait =
             client.is_on_hold || client.is_full(in_flight_max) || (is_class_client && client.held.len() > 0);
-        // A ping does not wait for a password check.
+        // A ping is never held, even while an earlier request such as a password check is in progress.
         let waits = must_wait && !is_ping(&route);
         let held_max = in_flight_max * if is_class_client { 16 } else { 2 };
         if needs_response(&route) {
@@ -63,8 +63,8 @@ impl Front {
     /// Handles a request. An unknown user or group is an error only if `is_up_to_date`; otherwise the request
     /// is retried after a barrier.
     pub(super) fn request(&mut self, turn: &mut Turn<'_>, conn: Conn, mut route: Route, is_up_to_date: bool) {
-        // Disconnect the client if the chat was sharded after it connected, because this server does not run
-        // the shards.
+        // If the chat was sharded after this client connected, and this server is not configured for shards,
+        // disconnect the client.
         if turn.state.shards().is_some() && !turn.state.is_view() {
             return self.hang_up(turn, conn);
         }
@@ -236,8 +236,8 @@ impl Front {
         }
     }
 
-    /// Rejects a message. A numbered message must still consume its number through the log, so that later
-    /// messages can be accepted.
+    /// Rejects a message. If the message is numbered, the rejection goes through the log, so that its number
+    /// is consumed and later messages can be accepted.
     fn refuse_message(
         &mut self,
         turn: &mut Turn<'_>,

@@ -16,8 +16,8 @@ use super::remote::Reading;
 use super::{Front, Turn, wire};
 use crate::proto::{ErrorCode, HistoryEnd, SearchRequest, messages_request};
 
-/// The tokens of index queries. They have their own range, so that a late result is not mistaken for a
-/// password computation's.
+/// The tokens of index queries. They have their own range, so that a late result is not mistaken for the
+/// result of a password computation.
 pub(in crate::service) const INDEX_TOKENS: std::ops::Range<u64> = 1 << 55..1 << 56;
 
 /// The searches of one server.
@@ -38,7 +38,7 @@ struct Running {
     search: Search,
     /// The outstanding read.
     reading: Option<ReadRequest>,
-    /// When the search resumes, even if the awaited result has not arrived.
+    /// The time at which the search resumes, even if the awaited result has not arrived.
     resume_at: Time,
     /// The deadline for responding with the results found so far.
     until: Time,

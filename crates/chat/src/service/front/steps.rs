@@ -36,7 +36,7 @@ pub(super) enum StepKind {
     ChangePassword(PasswordUpdate),
     /// The log-in of a user whose account may be in another cluster, the user's *home*.
     GuestLogIn(Box<GuestLogIn>),
-    /// Asking other clusters about an unknown user whom a request names.
+    /// Asking other clusters about a user who is named in a request but unknown here.
     FindRecipient(Box<Route>, String),
     /// Waiting for a barrier before retrying a request that names an unknown user or group.
     RetryRequest(Box<Route>),
@@ -77,7 +77,7 @@ pub(super) struct Registration {
     pub(super) login: Option<Box<Login>>,
 }
 
-/// A password change: the new password replaces the one with `old_hash`.
+/// A password change that takes effect only if the stored hash is still `old_hash`.
 #[derive(Debug)]
 pub(super) struct PasswordUpdate {
     pub(super) id: i64,

@@ -75,7 +75,7 @@ impl TestCluster {
         Self::with(servers, "{}")
     }
 
-    /// Creates a cluster with these attributes in addition to the required ones.
+    /// Creates a cluster whose servers have the attributes `attrs` in addition to the required ones.
     pub(super) fn with(servers: usize, attrs: &str) -> Self {
         let mut cluster = Self::silent(servers, attrs);
         cluster.is_up = true;
@@ -112,8 +112,7 @@ impl TestCluster {
         }
     }
 
-    /// Crashes a server and restarts it from its rows (the key-value pairs of its snapshot) and the later
-    /// records.
+    /// Crashes a server and restarts it from its rows and the log records that follow them.
     pub(super) fn restart(&mut self, server: usize, attrs: &str) {
         self.write_rows(server);
         self.restart_from_rows(server, attrs);
@@ -138,7 +137,7 @@ impl TestCluster {
         self.restart_from_rows(server, "{}");
     }
 
-    /// Replaces a running server's state with another server's snapshot rows. During the restore, the server
+    /// Replaces a running server's state with the rows of the server `by`. During the restore, the server
     /// misses the messages that other servers send to it.
     pub(super) fn replace(&mut self, server: usize, by: usize) {
         self.write_rows(by);
@@ -184,7 +183,7 @@ impl TestCluster {
         }
     }
 
-    /// Appends a record directly, as if an earlier run or release had left it in the log.
+    /// Appends a record directly to the log, as if an earlier run or version of the server had proposed it.
     pub(super) fn record(&mut self, command: Command) {
         self.log.push(Record { life: 0, number: 0, at_ms: 0, command }.encode());
         self.settle();
@@ -406,7 +405,7 @@ impl TestCluster {
         answer
     }
 
-    /// Registers a user and logs in, as a client with the protocol's extensions.
+    /// Registers a user and logs in, using a client that supports the protocol's extensions.
     pub(super) fn user(&mut self, server: usize, name: &str) -> TestClient {
         let client = self.connect(server);
         let answer = self.ask(client, registration(name, Some(login(name))));
@@ -477,7 +476,8 @@ impl Server {
                     self.pending.push_back(Pending::Closed(conn));
                 }
             }
-            // Ignored. In particular, dials lead nowhere, because there are no other clusters.
+            // These requests are ignored. In particular, dials never complete, because there are no other
+            // clusters.
             NetworkRequest::Frames { .. }
             | NetworkRequest::Listen { .. }
             | NetworkRequest::Serve { .. }

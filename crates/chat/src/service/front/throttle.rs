@@ -19,7 +19,7 @@ struct Entry {
 }
 
 impl<K: Ord + Clone> Throttle<K> {
-    /// The first `free` wrong passwords cause no delay.
+    /// Creates a throttle in which the first `free` wrong passwords for each key cause no delay.
     pub(super) fn new(free: u32) -> Self {
         Self { free, entries: BTreeMap::new() }
     }
@@ -58,7 +58,7 @@ impl<K: Ord + Clone> Throttle<K> {
     }
 }
 
-/// The delay after `failures` wrong passwords beyond the free ones.
+/// The delay before the next attempt. `failures` counts only the wrong passwords beyond the first `free`.
 fn delay(failures: u32) -> Duration {
     match failures {
         0 => Duration::ZERO,

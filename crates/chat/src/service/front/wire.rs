@@ -1,5 +1,5 @@
-//! Encodes the `Route` frames sent to clients. The most frequent frames, message pushes and acceptances, are
-//! encoded by hand for speed; tests check that they decode correctly.
+//! Encodes the `Route` frames sent to clients. The two most frequent frames, message pushes and responses to
+//! accepted messages, are encoded by hand for speed; tests check that they decode correctly.
 //!
 //! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A *class client*
 //! is a legacy client that a university class wrote in 2017; see "The 2017 chat" in `docs/compatibility.md`.
@@ -34,7 +34,7 @@ pub(super) fn done(id: i64) -> Route {
     }
 }
 
-/// A definite failure response to request `id`.
+/// A response that says that request `id` has definitely failed.
 pub(super) fn failed(id: i64, code: ErrorCode, why: impl Into<String>) -> Route {
     let response =
         Response { success: Some(false), message: Some(why.into()), error_code: Some(code.into()) };
@@ -46,7 +46,7 @@ pub(super) fn failed(id: i64, code: ErrorCode, why: impl Into<String>) -> Route 
     }
 }
 
-/// A response to request `id` whose outcome is unknown. It reports neither success nor failure.
+/// A response that says that the outcome of request `id` is unknown. It reports neither success nor failure.
 pub(super) fn unknown(id: i64, why: impl Into<String>) -> Route {
     let response =
         Response { success: None, message: Some(why.into()), error_code: Some(ErrorCode::Unknown.into()) };
@@ -101,7 +101,8 @@ pub(super) fn put_posted(id: i64, place: Place, time_ms: u64, quirks: bool, byte
 /// Appends one message, encoded as a field of a `MessagesResponse`. [`put_messages`] wraps these fields in a
 /// frame.
 ///
-/// `to` is the recipient's name: the group, or the user who did not send the message.
+/// `to` is the recipient's name: the group's or, in a direct conversation, the name of the user who is not
+/// the sender.
 pub(super) fn put_message(
     kind: &Kind,
     to: &str,

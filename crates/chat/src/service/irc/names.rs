@@ -27,7 +27,7 @@ pub(super) enum Names {
     Plain,
 }
 
-/// The longest nickname. A name has up to 64 characters, and escaping can double each.
+/// The maximum length of a nickname. A name has up to 64 characters, and escaping can turn each into two.
 pub(super) const NICK_BYTES_MAX: usize = 160;
 const NAME_LETTERS_MAX: usize = 64;
 const TAG_LETTERS_MAX: usize = 16;
@@ -87,7 +87,8 @@ impl Names {
         }
     }
 
-    /// The user name to use for a newly typed nickname. IRC is case-insensitive, so it is lowercased first.
+    /// The user name for a nickname that is being registered or is unknown here. An IRC nickname is
+    /// lowercased first, because IRC is case-insensitive.
     pub(super) fn new_name(self, nick: &str) -> String {
         if self == Self::Irc { self.name_of(&nick.to_ascii_lowercase()) } else { self.name_of(nick) }
     }
@@ -121,7 +122,7 @@ impl Names {
 }
 
 fn escape(name: &str, dot: &str, out: &mut String) {
-    // Other clusters may have longer names with arbitrary characters.
+    // Names from other clusters may be longer than local ones and contain any character.
     for letter in name.chars().take(NAME_LETTERS_MAX) {
         match letter {
             '.' => out.push_str(dot),

@@ -22,8 +22,7 @@ use crate::proto::{
 const REGISTER: &str = "register:";
 const NO_ACCOUNT: &str =
     "Log in by SASL or with a server password. For a new user, put register: before the password";
-/// The error for a nickname such as `ann[west]` if the name `ann` belongs to a different user in this
-/// cluster.
+/// The error for a nickname such as `ann[west]` if the local user `ann` is not a guest from `west`.
 const OTHER_USER: &str = "This name belongs to another user here";
 
 impl Chat<'_, '_> {
@@ -46,7 +45,7 @@ impl Chat<'_, '_> {
             Request::Enter(entry) => return self.enter(client, &entry, events),
             Request::Nick(_) => events.numeric(484, &[], "Your nickname is your name in the chat"),
             Request::Join { channel, .. } => return self.join(client, channel, events),
-            // An IRC client's `PART` only hides a group, but a web client's really leaves it.
+            // An IRC client's `PART` only hides the group, whereas a web client's removes the user from it.
             Request::Part { channel, .. } if client >= WEB_CLIENTS_FROM => {
                 let own = self.user(client).and_then(|user| self.person(client, user));
                 let nick = own.map(|own| own.nick.to_string()).unwrap_or_default();

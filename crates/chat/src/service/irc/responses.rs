@@ -53,7 +53,8 @@ impl Chat<'_, '_> {
         }
         match (pending, error) {
             (Pending::EnterNew { name, password }, Some((ErrorCode::NameTaken, _))) => {
-                // A reconnecting client sends `register:` again, so fall back to a log-in.
+                // The name is taken, probably by this user: a reconnecting client sends `register:` again.
+                // Try to log in instead.
                 self.log_in(client, name, &password, Action::Access, Pending::Enter);
                 return false;
             }
@@ -162,8 +163,8 @@ impl Chat<'_, '_> {
             session.posted(place);
             let has_all = session.has_all_upto(place);
             // The chat marks a user's own message as read only if they have read everything before it. If the
-            // client's previous acknowledgement was still in flight, that did not happen, so acknowledge the
-            // message now.
+            // client's previous acknowledgement was still in flight, the message was left unread, so
+            // acknowledge it now.
             let mark = self.user(client).and_then(|user| self.turn.state.mark(user, place.conversation));
             if has_all && mark < Some(place.sequence) {
                 self.acknowledge(client, vec![place]);
@@ -322,8 +323,8 @@ fn failed(client: Conn, pending: Pending, (code, why): (ErrorCode, String), even
         Pending::Enter | Pending::EnterNew { .. } => events.reply(Event::Rejected(why)),
         Pending::Say { to, is_channel, .. } => {
             let number = match code {
-                // Web clients get the numeric reply 437, on which the web page says that the message can be
-                // sent again.
+                // Web clients get the numeric reply 437, which makes the web page tell the user that the
+                // message can be sent again.
                 ErrorCode::Unknown | ErrorCode::Busy if client >= WEB_CLIENTS_FROM => 437,
                 ErrorCode::NotFound if !is_channel => 401,
                 ErrorCode::TooLong => 417,

@@ -28,8 +28,8 @@ impl Chat<'_, '_> {
         self.seen(client, user, own.is_some_and(|own| own == user || self.shares(own, user)))
     }
 
-    /// Like [`Self::person`]. `is_known` says whether the two users share a conversation or are the same
-    /// user.
+    /// Like [`Self::person`]. `is_known` says whether `user` is the client's user or shares a conversation
+    /// with that user.
     fn seen(&self, client: Conn, user: UserId, is_known: bool) -> Option<Arc<Person>> {
         let own = self.user(client);
         let name = Arc::clone(&self.turn.state.user(user)?.name);
@@ -38,7 +38,7 @@ impl Chat<'_, '_> {
         Some(Arc::new(Person { away, is_online, ..self.named(client, &name, None) }))
     }
 
-    /// A user of whom only the name is known.
+    /// Builds a `Person` from a name alone.
     pub(super) fn named(&self, client: Conn, name: &str, cluster: Option<&str>) -> Person {
         let nick: Arc<str> = Names::of(client).nick_of(name, cluster).into();
         Person {

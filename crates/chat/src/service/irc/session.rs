@@ -1,7 +1,7 @@
 //! The gateway's state for one IRC or web client.
 //!
 //! A `Route` is the protobuf envelope for every request and response of the chat's protocol. A message's
-//! *place* is its conversation and its sequence number there.
+//! *place* is its conversation and its sequence number in that conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,13 +27,13 @@ pub(super) struct Session {
     pub(super) hidden: BTreeSet<ConversationId>,
     /// The last message sent to the client in each conversation. The client has all earlier ones.
     sent: BTreeMap<ConversationId, Sequence>,
-    /// For each conversation, two messages from other users: the last one sent to the client, and the last
-    /// one that the client confirmed.
+    /// For each conversation, the last message sent to the client and the last one that the client confirmed.
+    /// The first counts only messages from other users.
     others: BTreeMap<ConversationId, (Sequence, Sequence)>,
     /// Message numbering, for web clients only.
     pub(super) numbers: Option<Numbers>,
-    /// The client's own accepted messages that are preceded by messages which have not been sent to the
-    /// client yet.
+    /// The client's own messages that were accepted before the earlier messages of their conversation had
+    /// been sent to the client.
     own: BTreeSet<(ConversationId, Sequence)>,
 }
 
@@ -93,7 +93,7 @@ pub(super) struct Numbered {
     tries: u32,
 }
 
-/// How often a message is retransmitted before its sender is told that the outcome is unknown.
+/// How many times a message is retransmitted before its sender is told that the outcome is unknown.
 const TRIES_MAX: u32 = 4;
 
 impl Numbers {
@@ -185,7 +185,7 @@ impl Session {
     }
 
     /// Notes that the client has confirmed a message. Returns the place up to which the client has all
-    /// messages. That place is later than `place` if only the client's own messages follow it.
+    /// messages. That is later than `place` if the only messages after `place` are the client's own.
     pub(super) fn confirmed(&mut self, place: Place) -> Place {
         let (last, confirmed) = self.others.entry(place.conversation).or_default();
         *confirmed = place.sequence.max(*confirmed);
@@ -193,7 +193,7 @@ impl Session {
         if *last <= *confirmed { Place { sequence: sent.max(place.sequence), ..place } } else { place }
     }
 
-    /// Whether the client has confirmed everything before this message, which it sent itself.
+    /// Whether the client has confirmed everything that precedes its own message at this place.
     pub(super) fn has_all_upto(&self, Place { conversation, sequence }: Place) -> bool {
         let is_confirmed = self.others.get(&conversation).is_none_or(|(last, confirmed)| last <= confirmed);
         is_confirmed && self.sent.get(&conversation) == Some(&sequence)
@@ -222,8 +222,8 @@ impl Session {
 
     /// Records that the client's own message was accepted.
     pub(super) fn posted(&mut self, Place { conversation, sequence }: Place) {
-        // Start an unknown conversation at 0 rather than at this message, because the response may have
-        // overtaken older messages from others.
+        // If the conversation is not tracked yet, start it at 0 rather than at this message, because the
+        // response may have overtaken older messages from others.
         let sent = self.sent.entry(conversation).or_default();
         if sequence.0 == sent.0 + 1 {
             *sent = sequence;

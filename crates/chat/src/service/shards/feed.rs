@@ -3,9 +3,9 @@
 //!
 //! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
-//! All members are probed on each tick. A reply shows that the member reaches a majority and is up to date,
-//! so the same probes both select the member and serve as read barriers. Requests without a reply are resent
-//! on the next tick.
+//! The front probes all members on each tick. A member replies only if it reaches a majority and is up to
+//! date, so the probes serve both to select a member and as read barriers. Requests without a reply are
+//! resent on the next tick.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -32,20 +32,21 @@ pub(super) struct Feed {
     /// The position up to which the view has applied this shard's records. `inbox` holds the next records.
     pub(super) position: u64,
     pub(super) inbox: VecDeque<(Record, Receipt)>,
-    /// The last probe round whose position the view has reached. `rounds` holds the later rounds and their
-    /// positions.
+    /// The last probe round that the view has caught up with. `rounds` holds the later rounds, each with the
+    /// log position that the shard reported.
     round: u64,
     rounds: VecDeque<(u64, u64)>,
     /// Pending reads by token, each with the time at which it was sent.
     reads: BTreeMap<u64, (ReadRequest, Option<Time>)>,
-    /// The conversations whose copy update was proposed since the last tick and has not been applied yet.
+    /// The conversations for which an update of the copy was proposed since the last tick and is not applied
+    /// yet.
     pub(super) copying: BTreeSet<ConversationId>,
 }
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// Downloading the summary (the shard's state without messages): the bytes so far, and when the last part
-    /// arrived.
+    /// Downloading the summary (the shard's state without messages). Holds the bytes so far, and the time at
+    /// which the last part arrived.
     Loading(Vec<u8>, Time),
     /// The summary is complete, but cannot be merged until the view has reached this version of the
     /// directory.
@@ -122,9 +123,9 @@ impl Feed {
         self.current == Some(member)
     }
 
-    /// Selects the member to use, and returns whether it changed. A working member is replaced by a preferred
-    /// one only while no proposal is in flight (`is_idle`), because a later proposal through the new member
-    /// could overtake the one in flight.
+    /// Selects the member to use, and returns whether the choice changed. A working member is replaced by one
+    /// of lower rank only while no proposal is in flight (`is_idle`), because a later proposal through the
+    /// new member could overtake the one in flight.
     pub(super) fn choose(&mut self, now: Time, is_idle: bool) -> bool {
         let latest = self.members.values().map(|(_, at)| *at).max().unwrap_or(now);
         self.members.retain(|_, (_, at)| latest <= *at + LAG_MAX);
@@ -262,7 +263,7 @@ impl Feed {
 }
 
 const PORT: Port = Port(1);
-/// A member is not used if its last reply is this much older than another member's.
+/// A member is not used if its last reply is older than another member's by more than this.
 const LAG_MAX: Duration = Duration::from_millis(1200);
 const SUMMARY_TIMEOUT: Duration = Duration::from_secs(5);
 const ROUNDS_MAX: usize = 16;

@@ -1,10 +1,11 @@
-//! The agent that serves the clients of a sharded chat. It stands in for the log of an inner [`Messenger`]:
-//! it forwards the proposals, barriers and reads to the shards, and keeps the inner state up to date.
+//! The agent that serves the clients of a sharded chat. It wraps a [`Messenger`] and takes the place of that
+//! messenger's log: it forwards proposals, barriers and reads to the shards, and keeps the messenger's state
+//! up to date.
 //!
 //! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
 //! **Routes.** `1/<shard>.<rank>` leads to one member of a shard; both numbers start at 1. All other routes
-//! lead to other fronts, which exchange presence.
+//! lead to other fronts, with which this one exchanges presence.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,16 +42,19 @@ pub struct ShardFront {
     divided: usize,
     /// Whether the view includes all shards, so that clients can be served.
     is_loaded: bool,
-    /// Whether the directory, a copy or a member has changed since the router was notified.
+    /// Whether the directory, a copy, or the member in use for a shard has changed since the router was last
+    /// notified.
     has_changed: bool,
     router: Router,
-    /// The latest probe round. `barriers` holds each pending barrier's required round and token.
+    /// The latest probe round. `barriers` holds each pending barrier as the round that it waits for and its
+    /// token.
     round: u64,
     barriers: VecDeque<(u64, u64)>,
     tick_at: Time,
-    /// When this front's lease to write the archive expires. The directory's leader grants it.
+    /// The time at which this front's lease to write the archive expires. The directory's leader grants the
+    /// lease.
     archives_until: Time,
-    /// The shards that did not answer at the last tick, counted from 1.
+    /// The shards that had no responsive member at the last tick, numbered from 1.
     silent: Vec<usize>,
     loads: u64,
     warnings: u64,
@@ -202,8 +206,8 @@ impl ShardFront {
         }
     }
 
-    /// Starts or stops writing the archive. A view that lacks some shards must not be archived, because their
-    /// data would be deleted from the database.
+    /// Starts or stops writing the archive. A view that lacks some shards must not be archived, because the
+    /// archive would then delete those shards' data from the database.
     fn follow_archiver(&mut self, now: Time) {
         let should = self.is_loaded && now < self.archives_until;
         if let Some(archive) = self.chat.archive.as_mut().filter(|archive| archive.is_leading() != should) {
@@ -216,7 +220,7 @@ impl ShardFront {
         self.feeds.iter().for_each(|feed| feed.probe(self.round, out));
     }
 
-    /// Selects a shard's member, and requests the data that the view needs from it.
+    /// Selects the member to use for a shard, and requests from it the data that the view needs.
     fn choose_member(&mut self, now: Time, shard: usize, out: &mut Outbox<MessengerMessage>) {
         if self.feeds[shard].choose(now, self.router.is_idle(shard)) {
             self.router.member_lost(now, shard);
@@ -335,9 +339,9 @@ impl ShardFront {
             | (_, Some(Command::Shard(ShardCommand::Copy { version, .. }))) => {
                 !view.lacks_directory(*version)
             }
-            // An `After` record waits until the view has reached a position in another shard. It is ignored
-            // during loading, because that shard's summary may itself be waiting for later directory records.
-            // This is safe, because no client is connected then.
+            // An `After` record waits until the view has reached a position in another shard. It does not
+            // wait during loading, because the other shard's summary may itself be waiting for later
+            // directory records, which would deadlock. This is safe, because no client is connected then.
             (_, Some(Command::Shard(ShardCommand::After { shard, position }))) if self.is_loaded => {
                 self.feeds.get(*shard).is_none_or(|other| other.position >= *position)
             }
@@ -425,8 +429,8 @@ impl ShardFront {
         self.carry_out(now, out);
     }
 
-    /// Carries out the inner `Messenger`'s outputs. This must happen before the view changes, because they
-    /// contain ids looked up in it.
+    /// Carries out the inner `Messenger`'s outputs. This must happen before the view changes, because the
+    /// outputs contain ids that were looked up in the current view.
     fn carry_out(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         let Messenger { front, state: view, archive, .. } = &mut self.chat;
         for output in self.outputs.drain() {
@@ -434,8 +438,8 @@ impl ShardFront {
                 Output::Propose { record: bytes } => {
                     let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
                     if matches!(record.command, Command::Shard(ShardCommand::Import(_))) {
-                        // No tracking is needed, because `ovid chat import` resends a part that gets no
-                        // response.
+                        // The router need not track this proposal, because `ovid chat import` resends a part
+                        // that gets no response.
                         self.feeds[0].propose(&record, out);
                         continue;
                     }
@@ -471,5 +475,6 @@ const UNSUPPORTED: [(&str, &str); 6] = [
 ];
 const TICK: Duration = Duration::from_millis(500);
 const TICK_LOADING: Duration = Duration::from_millis(100);
-/// Links to the members in one server process come up together, so a short delay combines them into one tick.
+/// Links to all members hosted by one server come up at almost the same time. This short delay lets one tick
+/// handle them all.
 const TICK_AFTER_LINK: Duration = Duration::from_millis(10);

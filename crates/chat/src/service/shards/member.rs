@@ -29,13 +29,13 @@ pub struct Member {
     state: State,
     /// The reason why the state is unusable, if it is.
     failure: Option<String>,
-    /// The most recent records, ending at the state's position.
+    /// The most recently applied records. The last one is at the state's current position.
     recent: VecDeque<(Bytes, Receipt)>,
     recent_bytes: usize,
     recent_bytes_max: usize,
     fronts: BTreeMap<Peer, Follower>,
-    /// Whether a barrier is outstanding. There is one at a time, and it covers the probes that arrived before
-    /// it.
+    /// Whether a barrier is outstanding. There is at most one, and it covers the probes that arrived before
+    /// it was requested.
     awaits_barrier: bool,
     /// Outstanding range scans, each with its front, that front's incarnation, the front's token and the
     /// request.
@@ -52,7 +52,7 @@ pub struct Member {
 struct Follower {
     life: u64,
     heard_at: Time,
-    /// The rank of this member among the front's routes, once it has probed.
+    /// The rank of this member among the front's routes. It is known once the front has sent a probe.
     rank: Option<usize>,
     /// The probe rounds covered by the current barrier and by the next one.
     probe: Option<u64>,
@@ -249,8 +249,8 @@ impl Member {
                 (front.fetch, front.summary) = (Some(after), None);
                 self.flush_at = Some(now);
             }
-            // Send no summary until the chat is sharded, because a view cannot apply the records from before
-            // that.
+            // The directory sends no summary until it has recorded that the chat is sharded, because a view
+            // cannot apply records from before that point.
             Request::Summary { .. } if self.shard == 0 && self.state.shards().is_none() => {}
             Request::Summary { attempt, offset } => {
                 let summary = match front.summary.take() {
@@ -305,8 +305,8 @@ impl Member {
         self.ask_barrier(out);
     }
 
-    /// The front that should write the archive, which is the nearest live one, that is, the one that gives
-    /// this member the best rank. `None` unless this member leads the directory.
+    /// The front that should write the archive: the nearest live one, meaning the one for which this member
+    /// has the lowest rank. `None` unless this member is the directory's leader.
     fn archiver(&self, now: Time) -> Option<Peer> {
         let alive = self.fronts.iter().filter(|(_, front)| now <= front.heard_at + ARCHIVER_LEASE);
         let nearest = alive.filter_map(|(peer, front)| Some((front.rank?, *peer))).min();
@@ -350,8 +350,8 @@ pub(super) const ARCHIVER_LEASE: Duration = Duration::from_secs(3);
 const RECENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The approximate memory overhead of a buffered record.
 const RECORD_OVERHEAD_BYTES: usize = 96;
-/// No more records are added to a reply once it reaches this size. The last record may take it past this
-/// size.
+/// No more records are added to a reply once it reaches this size, so a reply can exceed it by at most one
+/// record.
 const REPLY_BYTES: usize = 1024 * 1024;
 const SCANS_MAX: usize = 4096;
 /// The highest allowed value of `members_max`, because a chat group's member list must fit into one record.

@@ -1,4 +1,4 @@
-//! Routes a front's client proposals to their shards, preserving the order within each connection.
+//! Routes the proposals of a front's clients to their shards, preserving the order within each connection.
 //!
 //! The module `service::shards` explains the terms *front*, *view*, *directory* and *copy*.
 //!
@@ -21,8 +21,8 @@ use crate::service::{
 #[derive(Debug, Default)]
 pub(super) struct Router {
     lanes: BTreeMap<Conn, Lane>,
-    /// The lanes that may be able to make progress. `blocked` holds those waiting for the directory, a copy
-    /// or a member.
+    /// The lanes that may be able to make progress. `blocked` holds the lanes that wait for a change in the
+    /// directory or a copy, or for a usable shard member.
     ready: BTreeSet<Conn>,
     blocked: BTreeSet<Conn>,
     /// The proposals in flight, by number.
@@ -42,8 +42,8 @@ struct Lane {
     /// The number of proposals in flight. `last` describes the most recent one.
     in_flight: usize,
     last: Option<(Track, Option<Numbered>)>,
-    /// A client instance that has sent its first message but is not known to any shard yet. This marks it as
-    /// new, rather than forgotten.
+    /// A client instance that has sent its first message but is not known to any shard yet. Without this,
+    /// such an instance could not be told apart from one that the shards have forgotten.
     new_instance: Option<(UserId, ClientInstance)>,
 }
 
@@ -55,7 +55,8 @@ struct Proposal {
     /// The directory's version and newest conversation at the time when the recipient's name was looked up.
     version: u64,
     newest: ConversationId,
-    /// Whether the directory has been asked to create the conversation since the last tick.
+    /// Whether the directory has been asked, since the last tick, to create the conversation that this
+    /// message needs.
     is_beginning: bool,
 }
 
@@ -142,7 +143,8 @@ impl Router {
         self.results.push_back((number, result));
     }
 
-    /// Retries the blocked lanes after the directory, a copy or a shard's member has changed.
+    /// Retries the blocked lanes after a change in the directory, in a copy, or in the member used for a
+    /// shard.
     pub(super) fn unblock(&mut self, view: &State) {
         self.ready.append(&mut self.blocked);
         let copied = self.copying.iter().filter(|(_, (group, version))| view.is_copied(*group, *version));
@@ -176,8 +178,8 @@ impl Router {
             {
                 self.bytes -= bytes;
                 lane.bytes -= bytes;
-                // This proposal was never sent. Its outcome is still unknown if it is a numbered message,
-                // because an earlier transmission may have been accepted.
+                // This proposal was never sent. If it is a numbered message, its outcome is nevertheless
+                // unknown, because the client may have sent the same message before and had it accepted.
                 let why = if numbered(&record.command).is_some() { unknown() } else { Refusal::Busy };
                 self.results.push_back((record.number, Err(why)));
             }

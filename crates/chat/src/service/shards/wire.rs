@@ -15,8 +15,8 @@ use crate::service::{Messages, ReadRequest, Stored};
 /// A message of a sharded chat. `life` is the front's incarnation number.
 #[derive(Clone, PartialEq, Eq)]
 pub enum ShardMessage {
-    /// Announces that the sender is a front. Other fronts reply with their own `Hello`, in which `answer` is
-    /// set so that it gets no reply.
+    /// Announces that the sender is a front. Other fronts reply with their own `Hello`, with `answer` set to
+    /// prevent a further reply.
     Hello {
         answer: bool,
     },
@@ -62,8 +62,9 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// `shards` is the shard count if the member belongs to the directory and knows it, and 0 otherwise. Only
-    /// the directory's leader sets `archives`, which says whether this front writes the archive.
+    /// The reply to a probe. `shards` is the shard count if the member belongs to the directory and knows the
+    /// count, and 0 otherwise. Only the directory's leader sets `archives`, which says whether the receiving
+    /// front is to write the archive.
     Probed {
         round: u64,
         rank: usize,

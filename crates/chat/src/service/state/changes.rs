@@ -1,6 +1,6 @@
-//! Change tracking and id iteration for the archive, the chat's copy in Postgres. Changes are recorded
-//! wherever rows are marked dirty, so no command's changes can be missed. The recorded changes are not part
-//! of the replicated state.
+//! Change tracking and id iteration for the archive, the chat's copy in Postgres. Changes are recorded by the
+//! same code that marks rows as dirty, so no change can be missed. The recorded changes are not part of the
+//! replicated state.
 //!
 //! *Rows* are the key-value pairs in which the state is stored on disk.
 

@@ -1,8 +1,8 @@
 //! Deduplication of messages. A *client instance* is one run of a client, and it numbers its messages
 //! consecutively. Each instance's messages are accepted exactly once, in the order of their numbers.
 //!
-//! A permanently rejected message still consumes its number, so a delayed copy of it cannot displace another
-//! message.
+//! A permanently rejected message still consumes its number. If the number were reused, a delayed copy of the
+//! rejected message could be accepted in place of the new one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,9 +25,9 @@ pub(super) struct Clients {
 pub(super) struct Client {
     /// The next expected message number.
     next: u64,
-    /// The number of the log record that last used this instance. Only the order among instances matters, so
-    /// it is not updated while this instance is already the most recently used. In a shard this is a Lamport
-    /// timestamp.
+    /// The number of the log record that last used this instance or, in a shard, a Lamport timestamp. Only
+    /// the order among instances matters, so the value is not updated while this instance is already the most
+    /// recently used.
     used: u64,
     /// The most recent permanently rejected messages, in ascending order. They are kept so that a
     /// retransmission is not reported as accepted.
@@ -126,8 +126,8 @@ impl Clients {
         }
     }
 
-    /// Consumes a number in a shard, along with the earlier numbers that went to other shards. Does nothing
-    /// if the number is already consumed or the rejection is transient.
+    /// Consumes a message number in a shard, along with all earlier numbers, whose messages went to other
+    /// shards. Does nothing if the number is already consumed or `refused` is a transient error.
     pub(super) fn consume_number(
         &mut self,
         user: UserId,
@@ -151,17 +151,17 @@ impl Clients {
         self.note_number(user, instance, stamp, refused, clients_max);
     }
 
-    /// The most recent `used` value of any instance.
+    /// The highest `used` value of any instance.
     pub(super) fn clock(&self) -> u64 {
         self.by_use.last_key_value().map_or(0, |(used, _)| *used)
     }
 
-    /// When this instance was last used.
+    /// The instance's `used` value, which orders instances by their last use.
     pub(super) fn used(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         self.known.get(&(user, instance)).map(|client| client.used)
     }
 
-    /// Whether an instance of `user` that was used here after `since` may have been evicted.
+    /// Whether this state may have evicted an instance of `user` whose `used` value was above `since`.
     pub(super) fn may_have_forgotten(&self, user: UserId, since: u64, clients_max: usize) -> bool {
         (self.known.len() >= clients_max && self.by_use.range(..=since).next().is_none())
             || self.of(user).take_while(|(used, _)| *used > since).count() >= INSTANCES_PER_USER_MAX
@@ -180,7 +180,7 @@ impl Clients {
     }
 
     /// Makes room for a new client instance. A user with too many instances loses their own least recently
-    /// used one, so they cannot evict other users' instances.
+    /// used one, so that one user cannot evict everyone else's instances.
     fn make_room(&mut self, user: UserId) {
         if self.of(user).count() >= INSTANCES_PER_USER_MAX
             && let Some((used, key)) = self.of(user).min()

@@ -18,7 +18,7 @@ pub struct Conversation {
     pub(super) time_ms: u64,
     /// Sorted by user id.
     pub(super) members: Vec<Member>,
-    /// The starts of all stored pages, ascending.
+    /// The number and time of each stored page's first message, in ascending order.
     pub(super) pages: VecDeque<PageStart>,
     /// The last page, if messages can still be appended to it.
     pub(super) open: Option<OpenPage>,
@@ -55,7 +55,7 @@ impl Conversation {
         &self.kind
     }
 
-    /// The last message; 0 if there never was one.
+    /// The number of the last message, or 0 if there never was one.
     pub fn last(&self) -> Sequence {
         self.last
     }
@@ -65,7 +65,7 @@ impl Conversation {
         self.pages.front().map_or(Sequence(self.last.0 + 1), |page| page.first)
     }
 
-    /// When the last message was accepted, in milliseconds since 1970 (UTC).
+    /// The time at which the last message was accepted, in milliseconds since 1970 (UTC).
     pub fn time_ms(&self) -> u64 {
         self.time_ms
     }

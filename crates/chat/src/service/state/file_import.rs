@@ -3,10 +3,10 @@
 //! Import progress is kept forever, so repeating an import does not bring back deleted users and groups, or
 //! members who have left.
 //!
-//! In a sharded chat, only the *directory* accepts imports. This is the first shard, which holds all users
-//! and conversations. If two users already have their conversation in another shard, the imported messages
-//! cannot be added to it. Instead, each user gets a *closed copy* of the imported conversation, which looks
-//! as if the other user had unregistered.
+//! In a sharded chat, imports are accepted only by the *directory*, the first shard, which has an entry for
+//! every user and conversation. If two users already have a conversation whose messages are in another shard,
+//! the directory cannot add imported messages to it. Instead, each user gets a *closed copy* of the imported
+//! conversation, which looks as if the other user had unregistered.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub(super) enum FromFile {
 pub(super) struct Cursor {
     id: ConversationId,
     membership: [u8; 16],
-    /// How many of its members have joined.
+    /// How many of the conversation's members have been imported.
     joined: usize,
     /// The last imported message, by its number in the file.
     upto: u64,
@@ -100,7 +100,8 @@ impl State {
         effects
     }
 
-    /// A closed copy of the conversation for each member, or none if it can be imported directly.
+    /// Returns one closed copy of the conversation per member, or an empty list if the conversation can be
+    /// imported directly.
     fn closed_copies(&self, header: &Header) -> Vec<Header> {
         let (Form::Direct, Some(first), Some(last)) =
             (&header.form, header.members.first(), header.members.last())
@@ -185,8 +186,8 @@ impl State {
         if joining.iter().any(is_crowded) { Err(Refused::Crowded) } else { Ok(()) }
     }
 
-    /// Creates the conversation, or finds the one that these users already have. Returns `None` if they have
-    /// been deleted.
+    /// Creates the conversation, or finds the one that these users already have. Returns `None` if the users
+    /// that it needs have been deleted.
     fn begin_from_file(
         &mut self,
         header: &Header,
@@ -229,7 +230,7 @@ impl State {
         Ok(Some(id))
     }
 
-    /// Adds members to a group. The first member acts as the creator until the real creator joins.
+    /// Adds members to a group. The first member counts as the group's creator until the real creator joins.
     fn join_from_file(
         &mut self,
         group: ConversationId,
@@ -249,7 +250,8 @@ impl State {
         }
     }
 
-    /// Appends messages, and advances the read marks of the members who had read everything before them.
+    /// Appends messages. Members who had read all earlier messages have their read marks advanced as far as
+    /// the file says.
     fn append_from_file(
         &mut self,
         id: ConversationId,
@@ -271,8 +273,8 @@ impl State {
         for Text { number, author, author_name, time_ms, timestamp, payload } in texts {
             let sender = author.and_then(|key| self.user_from_file(key));
             let name = sender.map_or_else(|| author_name.into(), |user| self.users[&user].name.clone());
-            // Clients deduplicate a message from another cluster by its place there, so invent a unique place
-            // for each such message.
+            // Clients deduplicate a message from another cluster by its place in that cluster. The file does
+            // not give that place, so invent a unique one.
             let there =
                 (sender.is_none() && matches!(header.form, Form::Foreign { .. })).then_some(RemotePlace {
                     cluster: Some(ClusterIdentity(header.key.0)),
@@ -319,7 +321,7 @@ impl State {
     }
 }
 
-/// The messages for a closed copy, in which only the member's own messages are linked to an account.
+/// The messages for a closed copy. Only those written by the copy's one member keep their link to an account.
 fn texts_of_copy(copy: &Header, texts: &[Text]) -> Vec<Text> {
     let is_member = |author: &SourceKey| copy.members.iter().any(|(member, _)| member == author);
     texts.iter().map(|text| Text { author: text.author.filter(is_member), ..text.clone() }).collect()

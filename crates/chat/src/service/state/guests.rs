@@ -45,8 +45,8 @@ impl State {
                 }
                 return Ok(vec![Effect::Registered(user)]);
             }
-            // The previous guest with this name was deleted in the home cluster. The new one must not inherit
-            // anything.
+            // The name now has a different id in the home cluster, so the previous guest was deleted there.
+            // The new guest must not inherit anything.
             gone = self.unregister(user)?;
         }
         let hash = hash.unwrap_or_else(|| HASH_UNKNOWN.to_owned());

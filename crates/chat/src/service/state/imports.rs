@@ -1,8 +1,8 @@
 //! Imports messages from other clusters. Each message is imported once, and local read marks are mapped back
 //! to places in the source cluster.
 //!
-//! A message's *place* is its conversation and its sequence number there. A *read mark* is the last message
-//! that a user has read in a conversation.
+//! A message's *place* is its conversation and its sequence number in that conversation. A *read mark* is the
+//! last message that a user has read in a conversation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -164,7 +164,7 @@ impl Import {
 }
 
 impl State {
-    /// Returns a lookup of the user's import progress for each conversation of the cluster `from`.
+    /// Returns a function that gives the user's import progress for a conversation of the cluster `from`.
     pub fn imported(&self, user: UserId, from: &Origin) -> impl Fn(ConversationId) -> Progress {
         let source = Source::of(from);
         move |there| {
@@ -230,9 +230,9 @@ impl State {
         })
     }
 
-    /// Checks whether a batch can be imported. A batch is imported completely or not at all. If the inbox has
-    /// room for one message, it accepts the whole batch, unless that would evict unread messages from the
-    /// history.
+    /// Checks whether a batch can be imported. A batch is imported completely or not at all. If the user is
+    /// below the limit on unread messages, the whole batch is accepted even if it exceeds that limit, unless
+    /// it would evict unread messages from the history.
     fn check_import(&self, source: &Source, user: UserId, messages: &[Imported]) -> Result<(), Refused> {
         let (mut begun, mut counted, mut coming) = (BTreeSet::new(), BTreeSet::new(), BTreeMap::new());
         for message in messages {
@@ -318,6 +318,6 @@ fn foreign_name(cluster: &Arc<str>, user: UserId, message: &Imported) -> Option<
 /// The longest remote user or group name. Other clusters may have different naming rules; messages with
 /// longer names are skipped.
 const FOREIGN_NAME_BYTES_MAX: usize = 256;
-/// How many unread messages per import have their source place tracked. An untracked message is reported as
-/// read only together with the next tracked one.
+/// The maximum number of unread messages per `Import` whose source place is tracked. An untracked message is
+/// reported as read only together with the next tracked one.
 pub(super) const IMPORTED_PLACES_MAX: usize = 16;

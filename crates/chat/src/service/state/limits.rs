@@ -9,9 +9,9 @@ use ovid_agent::codec::encoded;
 pub struct Limits {
     /// The maximum size of a message's payload, in bytes.
     pub payload_bytes_max: usize,
-    /// The maximum number of messages after the recipient's read mark in a direct conversation, including the
-    /// recipient's own. Further messages are rejected. A group has no such limit; instead, its older messages
-    /// stop counting as unread.
+    /// The maximum number of messages after the recipient's read mark in a direct conversation, including
+    /// messages that the recipient sent. Further messages are rejected. A group accepts further messages; its
+    /// older ones stop counting as unread instead.
     pub unread_max: u64,
     /// The number of messages kept per conversation. Older ones are removed a page at a time.
     pub history_max: u64,

@@ -12,7 +12,7 @@ use crate::service::Origin;
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The command was applied, now or by an earlier record.
+    /// The command has taken effect, either now or through an earlier record that it repeats.
     Done(Vec<Effect>),
     /// Nothing changed, except that a message number may have been consumed.
     Refused(Refused),
@@ -38,7 +38,8 @@ pub enum Effect {
     Posted { conversation: ConversationId, message: Stored },
     /// The message was accepted by an earlier record.
     Repeated,
-    /// A user's read mark advanced to this place. Posting advances the sender's own mark without this effect.
+    /// A user's read mark advanced to this place. Posting a message can also advance the sender's mark, but
+    /// does not produce this effect.
     Read { user: UserId, upto: Place },
     /// A step of a file import was rejected. The earlier steps were applied, and the later ones were not.
     StepRefused(Refused),
@@ -110,7 +111,8 @@ pub enum Refused {
     /// The password was changed by another request in the meantime.
     #[error("the password was changed in the meantime")]
     OtherPassword,
-    /// In a sharded chat, the recipient's name must be looked up again. The message number is not consumed.
+    /// In a sharded chat, the recipient has changed since its name was looked up. The message number is not
+    /// consumed, so the message can be retried.
     #[error("the receiver has just changed: send the message again")]
     Changed,
 }

@@ -1,5 +1,5 @@
-//! A page: one snapshot row (a key-value pair on disk) that holds consecutive messages of a conversation.
-//! [`Pages`](super::pages::Pages) manages the life cycle of pages.
+//! A page: one row that holds consecutive messages of a conversation. [`Pages`](super::pages::Pages) manages
+//! the life cycle of pages.
 
 use bytes::Bytes;
 use ovid_agent::WireError;
@@ -64,7 +64,7 @@ pub(super) fn read_page(first: Sequence, bytes: &Bytes) -> Result<Vec<Stored>, W
     Ok(messages)
 }
 
-/// When the first message of a page was accepted.
+/// The time at which the first message of a page was accepted.
 pub(super) fn page_time(bytes: &[u8]) -> Result<u64, WireError> {
     Reader::copying(bytes).number()
 }

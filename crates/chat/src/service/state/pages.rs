@@ -84,9 +84,9 @@ impl Pages {
         self.trim(id, conversation, history_max);
     }
 
-    /// Closes a conversation's open page. This is needed when the clock jumps, for two reasons. Time must not
-    /// decrease within a page. And a page that was started while the clock was far in the past must not get
-    /// messages with the correct time.
+    /// Closes a conversation's open page because the clock has jumped. After a jump backwards, this keeps
+    /// times from decreasing within a page. After a jump forwards, it keeps correctly timed messages out of a
+    /// page whose start time is far in the past.
     pub(super) fn close_open(&mut self, id: ConversationId, conversation: &mut Conversation) {
         if let Some(page) = conversation.open.take() {
             self.open_bytes -= page.accounted_bytes();
@@ -94,8 +94,8 @@ impl Pages {
         }
     }
 
-    /// Closes the oldest open pages until the rest fit the limit. Calls `evicted` for each affected
-    /// conversation.
+    /// Closes the oldest open pages until the rest fit within `open_bytes_max`. Calls `evicted` for each
+    /// affected conversation.
     pub(super) fn evict(
         &mut self,
         conversations: &mut BTreeMap<ConversationId, Conversation>,
@@ -129,7 +129,7 @@ impl Pages {
         }
     }
 
-    /// Schedules the removal of a page that was restored without its conversation.
+    /// Schedules the removal of a restored page whose conversation no longer exists.
     pub(super) fn remove_page_later(&mut self, id: ConversationId, first: Sequence) {
         self.to_remove.entry(id).or_default().push_back(first);
         self.kept += 1;
@@ -204,7 +204,8 @@ impl Pages {
         OpenPage { stamp: self.opened, messages: 0, bytes, dirty: true }
     }
 
-    /// Closes a page that was already taken out of its conversation and out of `open_bytes`.
+    /// Closes a page. The caller has already taken it out of its conversation and subtracted it from
+    /// `open_bytes`.
     fn close(&mut self, id: ConversationId, conversation: &Conversation, page: OpenPage) {
         self.open.remove(&page.stamp);
         if page.dirty
@@ -216,7 +217,7 @@ impl Pages {
     }
 
     /// Removes pages whose messages are all beyond the history limit. Removes only a few per call, because
-    /// lowering the limit can make many pages expire.
+    /// lowering the limit can make many pages expire at once.
     fn trim(&mut self, id: ConversationId, conversation: &mut Conversation, history_max: u64) {
         let horizon = conversation.last.0.saturating_sub(history_max);
         for _ in 0..TRIMMED_MAX {
@@ -240,8 +241,8 @@ impl Pages {
 
 const PAGE_MESSAGES_MAX: usize = 64;
 /// The size limit of a page. It is just below 16 KiB, so that the row with its key and checksum fills the
-/// space that the database allocates for it. By contrast, a 4 KiB row would fill only half of
-/// its allocation.
+/// space that the database allocates for it. Other sizes can waste space: a 4 KiB row fills only half of its
+/// allocation.
 const PAGE_BYTES_MAX: usize = 16_000;
 /// How many pages of deleted conversations are removed per record.
 const SWEPT_MAX: usize = 16;

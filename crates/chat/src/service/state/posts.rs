@@ -1,7 +1,7 @@
 //! Posts messages and advances read marks.
 //!
 //! A *read mark* is the last message that a user has read in a conversation. A message's *place* is its
-//! conversation and its sequence number there.
+//! conversation and its sequence number in that conversation.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ impl State {
         taken
     }
 
-    /// Consumes the client's number for a message that its server has rejected, so that the client's later
+    /// Consumes the number of a message that the receiving server has rejected, so that the client's later
     /// messages can be accepted.
     pub(super) fn refuse(
         &mut self,
@@ -199,10 +199,10 @@ impl State {
     }
 }
 
-/// The time to store for a message proposed at `at_ms`, given the previous message's time `last_ms`. Small
-/// clock skew between servers must not make times decrease. If `last_ms` is far ahead, however, it came from
-/// a wrong clock, and the new message keeps its own time. If `at_ms` comes from a clock that was never set,
-/// it cannot lower the time.
+/// The time to store for a message proposed at `at_ms`, given the previous message's time `last_ms`. This is
+/// normally the later of the two, so that small clock skew between servers does not make times decrease. If
+/// `last_ms` is far ahead of `at_ms`, it is assumed to come from a wrong clock and `at_ms` is used, unless
+/// `at_ms` itself comes from a clock that was never set.
 pub(super) fn next_message_time(last_ms: u64, at_ms: u64) -> u64 {
     let is_set = at_ms >= CLOCK_SET_FROM_MS;
     if is_set && last_ms > at_ms + CLOCK_SKEW_MS_MAX { at_ms } else { last_ms.max(at_ms) }
@@ -210,5 +210,6 @@ pub(super) fn next_message_time(last_ms: u64, at_ms: u64) -> u64 {
 
 /// The largest clock skew between a cluster's servers that counts as normal.
 const CLOCK_SKEW_MS_MAX: u64 = 60_000;
-/// 9 September 2001. A clock with an earlier time was never set: machines without a battery start in 1970.
+/// 9 September 2001. A clock that shows an earlier time is assumed never to have been set, since machines
+/// without a clock battery start in 1970.
 const CLOCK_SET_FROM_MS: u64 = 1_000_000_000_000;

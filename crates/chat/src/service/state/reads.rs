@@ -38,7 +38,8 @@ pub enum ReadResult {
     Look {
         /// The range scan that loads the messages' pages.
         look: RangeScan,
-        /// The request, narrowed to the current state. Pass it to [`State::finish_read`] with the rows.
+        /// The request, narrowed to the messages that exist and are visible. Pass it to
+        /// [`State::finish_read`] with the rows.
         wanted: ReadRequest,
     },
 }
@@ -47,8 +48,9 @@ pub enum ReadResult {
 pub struct Messages {
     /// The messages, in sequence order.
     pub messages: Vec<Stored>,
-    /// Where to continue: the next [`ReadRequest::from`], or [`ReadRequest::upto`] when reading backwards.
-    /// `None` at the end of the range. More messages may follow even if `messages` is empty.
+    /// Where to continue: the value for [`ReadRequest::from`] in the next request, or for
+    /// [`ReadRequest::upto`] when reading backwards. `None` at the end of the range. More messages may follow
+    /// even if `messages` is empty.
     pub next: Option<Sequence>,
 }
 
@@ -132,9 +134,9 @@ impl<'a> RangeReader<'a> {
         let pages = &conversation.pages;
         let mut first = wanted.from.max(Sequence(since.0 + 1)).max(conversation.first());
         let mut last = wanted.upto.min(conversation.last);
-        // Narrow the range to the pages that can hold the requested times. The first such message may be on
-        // the last page that starts before `since_ms`. Pages are scanned linearly, because a wrong clock can
-        // leave them out of time order.
+        // Narrow the range to the pages that can hold the requested times. The first message at or after
+        // `since_ms` may be on the last page that starts before it. Pages are scanned linearly, because a
+        // wrong clock can leave them out of time order.
         let later = pages.iter().position(|page| page.time_ms >= wanted.since_ms).unwrap_or(pages.len());
         let begin = pages.iter().take(later).max_by_key(|page| page.time_ms).or(pages.front())?;
         first = first.max(begin.first);
@@ -215,8 +217,8 @@ impl<'a> RangeReader<'a> {
         }
     }
 
-    /// Reads a page's messages from the current position on. If the page containing that position was lost,
-    /// skips ahead to this page.
+    /// Reads a page's messages, starting at `self.position`. If that position is on an earlier page that was
+    /// lost, skips ahead to this page.
     fn add_page(&mut self, first: Sequence, bytes: &Bytes) {
         // A page that cannot be decoded is skipped like a missing one.
         let Ok(messages) = read_page(first, bytes) else { return };

@@ -1,7 +1,7 @@
 //! Encodes the state as rows (the key-value pairs of an incremental snapshot), and restores it from them.
 //!
-//! Each key is a prefix followed by ids. Each item below gives the parts of a key and, after the colon, the
-//! value:
+//! Each key is a prefix followed by ids. Each item below lists a key's prefix and ids and, after the colon,
+//! the value:
 //! - `F`, source key: the user or conversation created by a file import, and its import progress.
 //! - `Sc`, conversation: in shards other than the first, the version of that shard's copy of the
 //!   conversation.
@@ -63,7 +63,7 @@ impl Dirty {
         }
     }
 
-    /// Marks a conversation dirty. `None` means that it was removed.
+    /// Marks a conversation dirty. `conversation` is `None` if it was removed.
     pub(super) fn conversation(&mut self, id: ConversationId, conversation: Option<&mut Conversation>) {
         self.notify_archive(id, None);
         if !conversation.is_some_and(|conversation| std::mem::replace(&mut conversation.dirty, true)) {
@@ -71,7 +71,7 @@ impl Dirty {
         }
     }
 
-    /// Marks a member's row dirty. `None` means that the member has left.
+    /// Marks a member's row dirty. `member` is `None` if the user has left.
     pub(super) fn mark(&mut self, id: ConversationId, user: UserId, member: Option<&mut Member>) {
         self.notify_archive(id, Some(user));
         if !member.is_some_and(|member| std::mem::replace(&mut member.dirty, true)) {
@@ -143,9 +143,9 @@ impl State {
         if last { self.restored() } else { Ok(()) }
     }
 
-    /// Serialises the state as a sequence of row keys and values, from which a client-facing agent of a
-    /// sharded chat builds its view of the state. Omits the messages and the progress of imports from other
-    /// clusters.
+    /// Serialises the state as a sequence of row keys and values. In a sharded chat, a front (a client-facing
+    /// agent) builds its view from these summaries. The messages and the progress of imports from other
+    /// clusters are omitted.
     pub(in crate::service) fn summary(&self) -> Bytes {
         let mut bytes = Vec::new();
         let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
@@ -295,7 +295,8 @@ impl State {
         };
         self.pages.kept += 1;
         conversation.pages.push_back(PageStart { first, time_ms: page_time(bytes)? });
-        // Only the last page can be open, so each later page replaces the bytes of the one before it.
+        // Only the last page can be open, but it is not known yet which page is last. Keep each page's bytes
+        // until a later page replaces them.
         if let Some(page) = &mut conversation.open {
             page.bytes.clear();
             page.bytes.extend_from_slice(bytes);
@@ -309,7 +310,8 @@ impl State {
             self.names.insert(Arc::clone(&user.name), NameOwner::User(*id));
         }
         for (id, conversation) in &mut self.conversations {
-            // Skip this in shards other than the first, which hold copies of conversations but no users.
+            // Add the conversation to its members' user entries, except in shards other than the first, which
+            // hold copies of conversations but no users.
             for member in conversation.members.iter().filter(|_| self.sharding.copies.is_empty()) {
                 let user = self.users.get_mut(&member.user);
                 user.ok_or_else(|| {

@@ -1,15 +1,15 @@
 //! The state and commands specific to a sharded chat. See [`shards`](super::super::shards) for the design.
 //!
 //! The first shard is the *directory*. It has all users and conversations, and a [`Roster`] for each
-//! conversation whose messages are in another shard. That shard has a *copy* of the conversation, and knows
-//! users only by id.
+//! conversation whose messages are in another shard. That other shard has a *copy* of the conversation, and
+//! knows users only by id.
 //!
 //! **Invariants.**
 //! - A conversation stays in the shard in which it was created.
 //! - A copy's version only increases, and is kept after the conversation is deleted, so a late update changes
 //!   nothing.
-//! - A conversation that is closed (accepts no more messages) consumes no message numbers, because its
-//!   recipient's name may now refer to a conversation in another shard.
+//! - A message to a closed conversation (one that accepts no more messages) does not consume its number. The
+//!   recipient's name may now lead to a conversation in another shard, where the message can be retried.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -44,7 +44,8 @@ pub enum ShardCommand {
         position: u64,
     },
     /// In the directory: consumes the number of a message that has no recipient. Fails if the sender has a
-    /// conversation newer than `newest`, because another front may have posted the same message there.
+    /// conversation newer than `newest`, because another front may have posted a retransmission of the
+    /// message to that conversation.
     Refuse {
         from: UserId,
         number: MessageNumber,
@@ -82,8 +83,8 @@ pub struct ShardPost {
 pub struct MessageNumber {
     pub instance: ClientInstance,
     pub number: u64,
-    /// Whether the front knows that all lower numbers are consumed. If not, the previous message was sent to
-    /// this same shard.
+    /// Whether the front knows that all lower numbers are consumed. If `false`, the previous message is still
+    /// in flight to this same shard, which must check the order itself.
     pub is_next: bool,
     /// A Lamport timestamp, which orders the uses of client instances across shards.
     pub stamp: u64,
@@ -143,14 +144,14 @@ impl State {
         self.sharding.rosters.get(&conversation).map_or(0, |roster| roster.shard)
     }
 
-    /// Whether this directory lacks a change that `shard` has already copied from it. In that case no front
-    /// (client-facing agent) could apply both logs consistently.
+    /// Whether this directory lacks a change that `shard` has already copied, as can happen after a restore
+    /// from backups. In that case no front (client-facing agent) could apply both logs consistently.
     pub(crate) fn is_behind(&self, shard: &Self) -> bool {
         self.lacks_directory(shard.newest_copy())
     }
 
-    /// Applies only the records that [`Self::is_behind`] needs, so that memory does not grow with the
-    /// messages.
+    /// Applies a record only if [`Self::is_behind`] depends on it. Messages and read marks are skipped, so
+    /// that memory use stays small.
     pub(crate) fn apply_without_messages(&mut self, at_ms: u64, command: Command) {
         if !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }) {
             self.apply(at_ms, command);
@@ -315,7 +316,8 @@ impl State {
         let Some(kind) = kind else { return self.end_conversation(id) };
         let conversation = self.conversations.entry(id).or_insert_with(|| Conversation::new(kind.clone()));
         conversation.kind = kind;
-        // A member who left and rejoined between two updates must not see the messages sent in between.
+        // Treat a member who has rejoined since the last update as having left, so that they are added anew
+        // and do not see the messages sent while they were away.
         let has_left = |user: &UserId| joined.get(user).is_none_or(|at| *at > before);
         for user in conversation.members().filter(has_left).collect::<Vec<_>>() {
             conversation.remove_member(user);

@@ -306,7 +306,7 @@ fn a_new_user_inherits_nothing_from_the_previous_owner_of_the_name() {
     assert_eq!(state.conversations_of(new).count(), 0);
     assert_eq!(state.direct(new, bob), None);
     assert_eq!(read_all(&state, &Disk::default(), ReadRequest::all(new, place.conversation)), []);
-    // An acknowledged message reaches its recipient even though the sender has unregistered.
+    // An accepted message reaches its recipient even though the sender has unregistered.
     assert_eq!(state.unread(bob).collect::<Vec<_>>(), [(place.conversation, Sequence(1))]);
     assert_eq!(read_all(&state, &Disk::default(), ReadRequest::all(bob, place.conversation)).len(), 1);
     assert_eq!(state.name_of(place.conversation, bob).as_deref(), Some("ann"));
@@ -358,7 +358,7 @@ fn a_time_is_found_with_one_range_scan() {
         let missing = 100 - times.len() as u64;
         let begin = if backwards { since_ms + missing } else { since_ms };
         assert_eq!(times, (begin..begin + 100 - missing).collect::<Vec<_>>());
-        // Messages of a partly read page are left for the next read.
+        // The scan may stop up to one page short, and leave the remaining messages for the next read.
         assert!(missing < 64 && (missing == 0 || found.next.is_some()), "{missing} are missing");
     }
 }

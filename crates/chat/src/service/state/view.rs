@@ -10,7 +10,7 @@
 //! **Invariants.**
 //! - The view applies each directory change before the copy update that results from it
 //!   ([`State::lacks_directory`]).
-//! - A new member sees no message that was accepted before the copy included that member.
+//! - A new group member sees no message that was accepted before the group's copy included that member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use super::{
 /// The state that a view holds in addition to the directory's state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    /// The client instances of the other shards.
+    /// The client instances known to each shard other than the directory.
     clients: BTreeMap<usize, Clients>,
     /// The conversations whose copies lag behind the directory, by shard.
     stale: BTreeSet<(usize, ConversationId)>,
@@ -104,7 +104,8 @@ impl State {
         self.sharding.copies.values().copied().max().unwrap_or_default()
     }
 
-    /// Whether a copy of this version must wait for more directory records.
+    /// Whether this state has not yet reached the directory version `version`. A copy with that version must
+    /// then wait for more directory records.
     pub(in crate::service) fn lacks_directory(&self, version: u64) -> bool {
         version > self.sharding.version
     }
@@ -132,7 +133,8 @@ impl State {
         command: Command,
         receipt: Receipt,
     ) -> Outcome {
-        // A view counts the records of all shards, each once.
+        // A view's record count is the total over all shards. Set it here, so that a record counts once
+        // whether or not it goes through `apply`.
         let records = self.numbers.records + 1;
         let outcome = self.follow_command(shard, at_ms, command, receipt);
         self.numbers.records = records;
@@ -195,7 +197,8 @@ impl State {
         roster.is_none_or(|roster| self.sharding.copied(id) >= roster.version.min(version).max(1))
     }
 
-    /// Whether a shard still accepts messages for a conversation that was closed in or before this version.
+    /// Whether some conversation that the directory closed in or before this version still accepts messages
+    /// in its shard.
     pub(in crate::service) fn is_closing(&self, version: u64) -> bool {
         self.sharding.view.as_ref().and_then(|view| view.closing.first()).is_some_and(|at| *at <= version)
     }
@@ -236,8 +239,8 @@ impl State {
         Some(refused.map_or_else(|| Outcome::Done(vec![Effect::Repeated]), Outcome::Refused))
     }
 
-    /// A client instance's next message number across all shards. `None` if one shard may have forgotten the
-    /// instance after accepting a later message than any that the other shards remember.
+    /// A client instance's next message number across all shards. `None` if the instance is unknown, or if a
+    /// shard may have accepted its latest message and then forgotten the instance.
     pub(super) fn expected_in_shards(&self, user: UserId, instance: ClientInstance) -> Option<u64> {
         let latest = self.all_clients().filter_map(|clients| clients.used(user, instance)).max()?;
         let clients_max = self.limits.clients_max;
@@ -258,8 +261,8 @@ impl State {
         }
     }
 
-    /// Consumes a message's number if its shard did. Returns the outcome that applies if the message was not
-    /// appended.
+    /// Consumes a message's number in the view if the shard consumed it. Returns the outcome to report unless
+    /// the receipt says that the message was appended.
     fn follow_number(
         &mut self,
         shard: usize,
@@ -298,7 +301,7 @@ impl State {
     }
 
     /// The equivalent of [`State::append`] for a view that is applying a file import. If the directory trims
-    /// old messages meanwhile, the view still counts them until the next message is posted.
+    /// old messages during the import, the view regards them as stored until the next message is posted.
     pub(super) fn append_to_view(
         &mut self,
         id: ConversationId,

@@ -1,15 +1,16 @@
 //! Checks that acknowledged messages are delivered, and that every message eventually gets a response.
 //!
-//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
-//! never acknowledges messages.
+//! A *native client* is ovid's own client. A *class client* is the legacy client from 2017, which never
+//! acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::journal::{ClientId, Observation, Place, Received, Room};
 use super::Rule;
 
-/// Messages that a server has acknowledged reach every recipient with a native client, in either cluster. A
-/// client that has one message of a conversation receives all later ones, in whichever cluster it is.
+/// Messages that a server has acknowledged reach every recipient who has a native client, in either cluster.
+/// Once a client has received a message of a conversation, it also receives all later ones, whichever cluster
+/// it is connected to.
 pub(in crate::sim) struct Delivered {
     members: BTreeMap<String, BTreeSet<String>>,
     /// The users with native clients, which send acknowledgements.
@@ -18,26 +19,26 @@ pub(in crate::sim) struct Delivered {
     /// The cluster in which each message was acknowledged.
     acknowledged: BTreeMap<String, usize>,
     placed: BTreeMap<Place, String>,
-    /// The groups to which all their members have been added.
+    /// The groups whose members have all been added.
     complete: BTreeSet<(usize, String)>,
     by_user: BTreeSet<(String, String)>,
     by_client: BTreeMap<(ClientId, Room), (String, BTreeSet<u64>)>,
     /// The messages that each client has shown, in any cluster.
     shown: BTreeMap<ClientId, BTreeSet<String>>,
-    /// The groups that users have left, or may have left.
+    /// The user, cluster and group of each departure from a group, including unconfirmed departures.
     left: BTreeSet<(String, usize, String)>,
-    /// The names that may have belonged to more than one user. A message for one owner does not reach the
-    /// next.
+    /// The names that may have belonged to more than one user. A message sent to such a name does not reach
+    /// the name's next owner.
     deleted: BTreeSet<String>,
     closing: bool,
-    /// The cluster that is unreachable at the end.
+    /// The cluster that is unreachable at the end of the run.
     lost: Option<usize>,
 }
 
 struct Written {
     by: String,
     to: String,
-    /// For a group message, the clusters in which the group already had all its members.
+    /// For a group message, the clusters in which the group had all its members when the message was sent.
     complete: BTreeSet<usize>,
     is_last: bool,
 }
@@ -64,7 +65,7 @@ impl Delivered {
         }
     }
 
-    /// The recipients of a message that was accepted in this cluster.
+    /// The users who must receive the message `text`, which was accepted in `cluster`.
     fn receivers(&self, text: &str, cluster: usize) -> Vec<&String> {
         let Some(written) = self.written.get(text) else { return Vec::new() };
         let receivers: Vec<&String> = match self.members.get(&written.to) {
@@ -86,8 +87,8 @@ impl Delivered {
         receivers.into_iter().filter(awaits).collect()
     }
 
-    /// Checks a user's final move to another cluster. It happens long after the last messages were sent, so
-    /// all of them must have arrived.
+    /// Checks that `user` has received every message before their final move to another cluster. That move
+    /// happens long after the last messages were sent, so none can still be in flight.
     fn check_final_move(&self, user: &String) -> Result<(), String> {
         for (text, cluster) in &self.acknowledged {
             let has = self.by_user.contains(&(user.clone(), text.clone()));
@@ -191,7 +192,8 @@ impl Rule for Delivered {
 pub(in crate::sim) struct Answered {
     open: BTreeMap<String, ClientId>,
     known: BTreeSet<(usize, String)>,
-    /// The messages sent after all faults have ended, to users who are known in the cluster.
+    /// The messages that must be accepted: those sent after all faults have ended, to a user whom the
+    /// sender's cluster knows.
     last: BTreeSet<String>,
     /// The names of users who may have been deleted.
     deleted: BTreeSet<String>,

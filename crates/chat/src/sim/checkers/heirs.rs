@@ -1,4 +1,4 @@
-//! Checks users who register the name of a deleted user.
+//! Checks what a user receives after registering the name of a deleted user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ pub(in crate::sim) struct Heirs {
     written: BTreeMap<String, (String, String)>,
     /// The cluster in which each message was accepted.
     accepted: BTreeMap<String, usize>,
-    /// The messages that existed when a deletion was requested. Later messages are left out, because they may
-    /// already be meant for the name's new owner even before the deletion is confirmed.
+    /// For each unconfirmed deletion, the user's messages at the time of the request. Later messages are left
+    /// out, because they may already be meant for the name's new owner.
     pending: BTreeMap<(String, usize), BTreeSet<String>>,
     /// The messages that later owners of a name must not receive, by name and cluster.
     forbidden: BTreeMap<(String, usize), BTreeSet<String>>,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::journal::{ClientId, HistoryRead, Observation, Place, Received};
 use super::Rule;
 
-/// A conversation's history has no gaps, has each message at its position, and contains every message that
-/// the client had already shown to its user.
+/// A conversation's history has no gaps, agrees with the positions at which messages were acknowledged and
+/// delivered, and contains every message that the requesting client had already shown to its user.
 #[derive(Default)]
 pub(in crate::sim) struct History {
     placed: BTreeMap<Place, String>,
@@ -15,7 +15,7 @@ pub(in crate::sim) struct History {
     /// per client because another client of the same user may use a server that lags.
     shown: BTreeMap<(ClientId, String), BTreeMap<Place, usize>>,
     seen: usize,
-    /// The groups that users have left, or may have left.
+    /// The user, cluster and group of each departure from a group, including unconfirmed departures.
     left: BTreeSet<(String, usize, String)>,
     /// The names of deleted users. Such a name can be registered again, so it may belong to several users in
     /// one run.
@@ -23,10 +23,12 @@ pub(in crate::sim) struct History {
 }
 
 impl History {
+    /// Checks the result of one history request.
     fn looked(&self, looked: &HistoryRead) -> Result<(), String> {
         let HistoryRead { client, user, cluster, of, begun, messages } = looked;
         let what = || format!("{user} reads the history of {of} in cluster {cluster}");
         let name = of.split('@').next().unwrap_or_default();
+        // Whether both names have had only one owner.
         let is_one = !self.deleted.contains(user) && !self.deleted.contains(name);
         for pair in messages.windows(2).filter(|_| is_one) {
             let (before, after) = (pair[0].0, pair[1].0);
@@ -47,6 +49,7 @@ impl History {
         }
         let shown = self.shown.get(&(*client, of.clone())).into_iter().flatten();
         let mut shown = shown.filter(|(_, at)| *at < begun).map(|(place, _)| place);
+        // Whether a position lies within the returned history.
         let there = |place: &Place| {
             let ends = messages.first().zip(messages.last());
             ends.is_some_and(|(first, last)| (first.0..=last.0).contains(place))

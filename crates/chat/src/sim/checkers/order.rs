@@ -1,5 +1,5 @@
-//! Checks that each message has one position, follows its client's earlier messages, and reaches only its
-//! recipients.
+//! Checks that each message has one position, is ordered after earlier messages from the same client, and
+//! reaches only its recipients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use super::super::TAGS;
 use super::super::journal::{ClientId, Observation, Place, Received, Room, Writer};
 use super::Rule;
 
-/// A message is accepted once, in one cluster. In another cluster it has one position for each recipient for
-/// whom it was fetched. No position holds two messages.
+/// A message is accepted once, in one cluster. If another cluster fetches the message, it gets one position
+/// there per recipient. No position holds two messages.
 #[derive(Default)]
 pub(in crate::sim) struct Once {
     /// The cluster in which each message was accepted.
@@ -18,10 +18,10 @@ pub(in crate::sim) struct Once {
     places: BTreeMap<(String, usize, Option<String>), Place>,
     texts: BTreeMap<Place, String>,
     writers: BTreeMap<String, String>,
-    /// The names that may have belonged to more than one user, because a deletion was requested and may take
-    /// effect at any later time. Their messages may have two positions: a message fetched for one owner may
-    /// be fetched again for the next, and a client that is unaware of the change retransmits its pending
-    /// messages.
+    /// The names whose deletion was requested. The deletion may take effect at any later time, so each name
+    /// may have belonged to more than one user. Messages to or from these names may have two positions, for
+    /// two reasons: a message fetched for one owner may be fetched again for the next, and a client that is
+    /// unaware of the change of owner retransmits its pending messages.
     deleted: BTreeSet<String>,
 }
 
@@ -37,6 +37,7 @@ impl Once {
     fn check_place(&mut self, text: &str, reader: Option<&String>, place: Place) -> Result<(), String> {
         let key = (text.to_owned(), place.0.cluster, reader.cloned());
         let before = self.places.entry(key).or_insert(place);
+        // Whether a name has had only one owner.
         let is_one = |user: &String| !self.deleted.contains(user);
         if *before != place && reader.or_else(|| self.writers.get(text)).is_none_or(is_one) {
             let of = reader.map_or(String::new(), |reader| format!(", fetched for {reader}"));
@@ -92,7 +93,7 @@ impl Rule for Once {
 /// get their positions in the order in which it sent them.
 #[derive(Default)]
 pub(in crate::sim) struct Order {
-    /// By connection and conversation: the last message that arrived.
+    /// The position of the last message received, by connection and conversation.
     last_received: BTreeMap<(ClientId, u64, Room), u64>,
     writers: BTreeMap<String, Writer>,
     /// By client and conversation: the position of each message.
@@ -100,8 +101,8 @@ pub(in crate::sim) struct Order {
 }
 
 impl Order {
-    /// Stops checking the order of an abandoned message. It may still be accepted at any time, because its
-    /// client sends the next one without waiting.
+    /// Stops checking the order of an abandoned message. Its client no longer waits for it, so it may still
+    /// be accepted after that client's later messages.
     fn gave_up(&mut self, text: &str) {
         let Some(writer) = self.writers.remove(text) else { return };
         for ((client, _), positions) in &mut self.positions {
@@ -161,7 +162,7 @@ pub(in crate::sim) struct Strangers {
 }
 
 impl Strangers {
-    /// `members` are all users who may ever belong to each group.
+    /// `members` lists, for each group, every user who may ever belong to it.
     pub(in crate::sim) fn new(members: BTreeMap<String, BTreeSet<String>>) -> Self {
         Self { members, written: BTreeMap::new(), left: BTreeMap::new(), seen: 0 }
     }
@@ -246,8 +247,8 @@ impl Rule for Shown {
     }
 }
 
-/// Servers never forget a client instance, because their limit exceeds the number of clients in a run. Users
-/// with the correct password can always log in.
+/// Servers never forget a client instance, because they can remember more instances than a run has clients.
+/// Users with the correct password can always log in.
 pub(in crate::sim) struct Remembered;
 
 impl Rule for Remembered {

@@ -1,7 +1,7 @@
 //! Checks presence notifications.
 //!
-//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
-//! never acknowledges messages.
+//! A *native client* is ovid's own client. A *class client* is the legacy client from 2017, which never
+//! acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub(in crate::sim) struct Presence {
     /// The clients that are logged in, with their cluster and user.
     online: BTreeMap<ClientId, (usize, String)>,
     presence: BTreeMap<ClientId, BTreeMap<String, bool>>,
-    /// The deleted users whose offline notification each client is still owed.
+    /// For each client, the deleted users about whom it is still owed an offline notification.
     missing: BTreeMap<ClientId, BTreeSet<String>>,
     /// The clients that have requested presence after all faults have ended.
     asked: BTreeSet<ClientId>,
@@ -31,8 +31,8 @@ impl Presence {
 }
 
 impl Presence {
-    /// Notes which clients are owed an offline notification for a deleted user: those that consider the user
-    /// online. They need the notification, because later presence lists omit that user.
+    /// Records which clients are owed an offline notification for the deleted user `gone`: those that
+    /// consider `gone` online. They need the notification because later presence lists omit deleted users.
     fn user_deleted(&mut self, gone: &str, cluster: usize) {
         for (client, (at, user)) in &self.online {
             let considers_it_online =
@@ -80,6 +80,7 @@ impl Rule for Presence {
 
     fn settled(&self, current_clients: &dyn Fn(ClientId) -> bool) -> Result<(), String> {
         let online = || self.online.iter().filter(|(client, _)| current_clients(**client));
+        // The users who are really online, each with their cluster.
         let there: BTreeSet<(usize, &str)> =
             online().map(|(_, (cluster, user))| (*cluster, user.as_str())).collect();
         for (client, (cluster, user)) in online().filter(|(_, (_, user))| self.native.contains(user)) {

@@ -1,7 +1,7 @@
-//! Checks read marks. A read mark is the last message that a user has read in a conversation.
+//! Checks read marks. A read mark is the position of the last message that a user has read in a conversation.
 //!
-//! A *native client* is ovid's own client, as opposed to a *class client*, the legacy client from 2017 that
-//! never acknowledges messages.
+//! A *native client* is ovid's own client. A *class client* is the legacy client from 2017, which never
+//! acknowledges messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,8 +10,8 @@ use super::super::journal::{ClientId, Observation, Place, Received, Room};
 use super::super::user::is_group;
 use super::Rule;
 
-/// A read mark never decreases on a connection. It never exceeds what the reader's clients have acknowledged,
-/// in that cluster or in one that fetched the messages.
+/// The read marks reported on one connection never decrease. A read mark covers only messages that the
+/// reader's clients have acknowledged, either in the mark's cluster or in a cluster that fetched them.
 pub(in crate::sim) struct Marks {
     /// The users with native clients, which send acknowledgements.
     acknowledging: BTreeSet<String>,
@@ -21,8 +21,7 @@ pub(in crate::sim) struct Marks {
     placed: BTreeMap<Place, String>,
     /// The positions of fetched messages, by text and by the user for whom they were fetched.
     fetched: BTreeMap<(String, String), BTreeSet<Place>>,
-    /// The groups to which all their members have been added. Messages sent before that point need not reach
-    /// every member.
+    /// The groups whose members have all been added. Messages sent before then need not reach every member.
     complete: BTreeSet<(usize, String)>,
     /// The names that may have belonged to more than one user.
     deleted: BTreeSet<String>,
@@ -52,7 +51,7 @@ impl Marks {
         self.acknowledged.get(&(user.to_owned(), room)).copied().unwrap_or_default()
     }
 
-    /// Finds a message from another user, at or before `upto`, that none of this user's clients has
+    /// Finds a message from someone else, at or before `upto`, that none of the clients of `user` has
     /// acknowledged in any cluster.
     fn unread(&self, user: &str, upto: Place) -> Option<&String> {
         let behind = (upto.0, self.acknowledged(user, upto.0) + 1)..=upto;
@@ -70,6 +69,7 @@ impl Marks {
         self.placed.range(behind).map(|(_, text)| text).find(is_unread)
     }
 
+    /// Checks a notification that `user` has read up to `upto`.
     fn marks(&mut self, client: ClientId, connection: u64, user: &str, upto: Place) -> Result<(), String> {
         let marks = self.marks.entry((client, connection, user.to_owned(), upto.0)).or_default();
         if upto.1 < *marks {
@@ -125,7 +125,8 @@ impl Rule for Marks {
     }
 }
 
-/// Messages that a class client received before a request count as read, and are not delivered again.
+/// When a class client sends a request, the messages that it has already received count as read and are not
+/// delivered again.
 #[derive(Default)]
 pub(in crate::sim) struct ClassReads {
     visits: BTreeMap<ClientId, Visit>,
@@ -134,6 +135,7 @@ pub(in crate::sim) struct ClassReads {
     asked: BTreeSet<ClientId>,
 }
 
+/// A client's progress through the redelivery check.
 #[derive(Default)]
 struct Visit {
     again: bool,

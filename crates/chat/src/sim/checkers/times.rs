@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::super::journal::{Observation, Received};
 use super::Rule;
 
-/// Once all servers' wall clocks are correct, new messages get correct times, whatever the times of earlier
-/// messages.
+/// Once all servers' wall clocks are correct, new messages get correct timestamps, even if earlier messages
+/// have wrong ones.
 #[derive(Default)]
 pub(in crate::sim) struct Times {
     /// The wall-clock time at which all clocks became correct.
@@ -36,6 +36,6 @@ impl Rule for Times {
     }
 }
 
-/// The tolerated error of a timestamp. It is longer than the time that a run continues after the clocks are
-/// corrected, and shorter than any injected clock error.
+/// The tolerated error of a timestamp. It exceeds the remaining length of a run after the clocks are
+/// corrected, but is smaller than any injected clock error.
 const OFF_MS_MAX: i64 = 600_000;

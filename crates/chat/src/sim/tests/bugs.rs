@@ -11,7 +11,8 @@ use prost::Message as _;
 use crate::proto::{Message, MessagesResponse, Position, Route, route};
 use crate::service::{Command, Messenger, MessengerMessage, Record, UserId};
 
-/// An injected bug, named after the duty that the server neglects.
+/// An injected bug. Each variant is named after what the server fails to do, and its comment describes the
+/// buggy behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FailsTo {
     /// Acknowledges and pushes messages before they are committed.
@@ -20,7 +21,7 @@ pub(super) enum FailsTo {
     WaitForAcknowledgements,
     /// Does not store read marks.
     StoreReadMarks,
-    /// Sends messages to all users.
+    /// Sends each message to all connected users.
     SeparateUsers,
     /// Accepts retransmitted messages as new ones.
     Deduplicate,
@@ -67,10 +68,12 @@ pub(super) struct Broken {
     messenger: Messenger,
     fails: FailsTo,
     conns: BTreeSet<Conn>,
-    /// The connections to other clusters, each with its number.
+    /// The connections to other clusters, numbered in the order in which they were opened.
     dialled: BTreeMap<Conn, u64>,
     dials: u64,
+    /// The records that were applied before they were committed.
     early: BTreeSet<Vec<u8>>,
+    /// For each connection, the push that is held back until after the next one.
     held: BTreeMap<Conn, Bytes>,
     frames: u64,
 }
@@ -135,7 +138,7 @@ impl Broken {
             }
             (FailsTo::RemoveMembers, Ok(Command::RemoveMember { .. }))
             | (FailsTo::DeleteUsers, Ok(Command::Unregister { .. })) => {
-                // The request is answered as if it had been carried out.
+                // Propose a no-op instead, so that the request is answered as if it had been carried out.
                 let record = Record::decode(&record).expect("the record was decoded above");
                 out.propose(Record { command: Command::Read { marks: Vec::new() }, ..record }.encode());
             }
@@ -303,7 +306,7 @@ fn decoded(bytes: &[u8]) -> Vec<Route> {
     frames.map(|frame| Route::decode(frame).expect("a Route")).collect()
 }
 
-/// The messages of a push.
+/// The messages in a frame that pushes messages to a client.
 fn messages_mut(route: &mut Route) -> &mut [Message] {
     match &mut route.payload {
         Some(route::Payload::MessagesResponse(pushed)) => &mut pushed.messages,
@@ -321,7 +324,7 @@ fn places(route: &Route) -> Vec<Position> {
     }
 }
 
-/// Removes the last message of a page, unless it is the only one.
+/// Removes the last message of a history page, unless it is the only one.
 fn drop_last(route: &mut Route) {
     if let (Some(route::Payload::MessagesResponse(page)), true) =
         (&mut route.payload, route.history_end.is_some())
@@ -331,7 +334,7 @@ fn drop_last(route: &mut Route) {
     }
 }
 
-/// The read marks of a route, each reduced by one.
+/// Returns a frame with the read marks of `route`, each reduced by one.
 fn one_back(route: &Route) -> Route {
     let mut read_by = route.read_by.clone();
     for read in &mut read_by {

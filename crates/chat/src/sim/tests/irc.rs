@@ -13,22 +13,24 @@ use super::super::{Chat, IRC_PORT, MessengerScenario, SERVERS, Setting, address}
 
 const STEP: Duration = Duration::from_millis(20);
 
-/// An IRC client that sends numbered messages to the other client. It sends each message as soon as the
-/// server has echoed the previous one.
+/// An IRC client that sends numbered messages to the test's other client. It sends each message as soon as
+/// the server has echoed the previous one.
 struct Client {
     name: &'static str,
     other: &'static str,
     server: usize,
     conn: Option<Conn>,
     dial_at: Option<Time>,
+    /// Whether the user still has to register.
     is_new: bool,
+    /// Whether the client is logged in.
     is_in: bool,
     written: u64,
     /// The messages that the server has accepted.
     accepted: BTreeSet<u64>,
     /// The messages that have arrived, by their ids.
     received: BTreeMap<String, u64>,
-    /// The last message received on this connection.
+    /// The number of the last message received on the current connection.
     last: u64,
 }
 
@@ -49,6 +51,7 @@ impl Client {
         }
     }
 
+    /// Handles a line from the server, and returns the line to send in response, if any.
     fn line(&mut self, line: &str) -> Option<String> {
         if let Some((_, token)) = line.split_once("PING :") {
             return Some(format!("PONG :{token}"));
@@ -169,7 +172,7 @@ impl Run {
     }
 }
 
-/// Returns the number of server crashes and of accepted messages.
+/// Runs one simulation. Returns the number of server crashes and the number of accepted messages.
 fn run(seed: u64) -> (u64, usize) {
     let mut run = Run::new(seed);
     let mut down: Option<(Peer, Time)> = None;

@@ -47,14 +47,15 @@ enum Stage {
     },
 }
 
-/// The timers of this client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Dial,
     /// The server has not responded, so the client fails over.
     Silence,
     Ping,
+    /// The client moves to the next cluster in which the user has yet to log in.
     Tour,
+    /// The client takes the next step of the redelivery check.
     Visit,
 }
 
@@ -99,7 +100,7 @@ impl Class {
         self.requests
     }
 
-    /// Sends a message if the client is logged in.
+    /// Sends a message, or does nothing if the client is not logged in.
     pub(super) fn write(&mut self, to: &str, bytes: usize, out: &mut Outbox<NoMessage>) {
         let Stage::Online { conn } = self.stage else { return };
         let (text, payload) = self.observer.new_message(to, bytes);

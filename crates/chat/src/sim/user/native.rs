@@ -1,5 +1,5 @@
-//! A simulated user with ovid's own (*native*) client. The user carries out the client's outputs, and records
-//! both the client's network traffic and the events that the client reports.
+//! A simulated user with ovid's own (*native*) client. The user executes the client's outputs, and records
+//! the client's network traffic and the events that the client reports.
 
 mod group_setup;
 mod pending;
@@ -29,7 +29,7 @@ pub(in crate::sim) struct Native {
     /// The dial number of each connection. `conns` is the inverse.
     dials: BTreeMap<Conn, u64>,
     conns: BTreeMap<u64, Conn>,
-    /// The unique identifiers of pending messages, by the client's tickets.
+    /// The unique identifier of each pending message, by the ticket that the client issued for it.
     texts: BTreeMap<u64, String>,
     /// Whether the client acknowledges shown messages automatically. If not, this user acknowledges them
     /// later.
@@ -38,21 +38,23 @@ pub(in crate::sim) struct Native {
     group_setup: Option<GroupSetup>,
     pending_requests: BTreeMap<u64, PendingRequest>,
     timers: Timers<Timer>,
-    /// Whether the client instance is being replaced, so its pending messages are expected to be reported as
-    /// refused.
+    /// Whether the client instance is being replaced, in which case its pending messages are expected to be
+    /// reported as refused.
     is_moving: bool,
-    /// Whether the user may have been deleted, in which case failed log-ins and forgotten instances are
-    /// expected.
+    /// Whether the user may have been deleted. If so, it is no error if a log-in fails or the servers forget
+    /// the client instance.
     deletes: bool,
 }
 
-/// The timers of this client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Timer {
     Connect,
     Acknowledge,
+    /// Continues the group setup.
     Make,
+    /// Moves to the next cluster in which the user has yet to log in.
     Tour,
+    /// Requests the presence of the user's contacts.
     Who,
     Recreate,
     Away,
@@ -141,9 +143,9 @@ impl Native {
         self.carry_out(now, out);
     }
 
-    /// Schedules a move to the other cluster and back. The move comes late enough that all messages that can
-    /// arrive in this cluster have arrived. Its purpose is to collect the messages that the other cluster
-    /// fetched earlier, which are waiting there.
+    /// Schedules a move to the other cluster and back, to collect the messages that the other cluster fetched
+    /// for this user earlier. The move is late enough that the current cluster has delivered every message
+    /// that it can.
     pub(super) fn visit_clusters(&mut self, now: Time) {
         self.set(now, Timer::Away, (AWAY_MS, AWAY_MS));
         self.set(now, Timer::Back, (BACK_MS, BACK_MS));
@@ -348,7 +350,7 @@ fn conversation_of(user: &str, message: &Message) -> String {
     format!("{other}{at}")
 }
 
-/// The delays after which a user visits the other cluster and returns from it. Both exceed the longest
-/// reconnect backoff between clusters.
+/// The delays after which a user moves to the other cluster (`AWAY_MS`) and returns (`BACK_MS`). Both exceed
+/// the longest reconnect backoff between clusters.
 const AWAY_MS: u64 = 30_000;
 const BACK_MS: u64 = 55_000;

@@ -78,8 +78,8 @@ impl View {
         let mut members: BTreeMap<String, Member> =
             rows.map(|row| (row.name.clone(), self.member(row))).collect();
         for subscription in overlay.subscriptions(now) {
-            // Clients of other daemons are not members here, so attribute their subscriptions to their
-            // daemon.
+            // A subscriber may be a client of another daemon. Such a client is not in the member list, so
+            // attribute its subscriptions to its daemon.
             let is_member = members.contains_key(&subscription.member_name);
             let owner = if is_member { &subscription.member_name } else { &subscription.origin };
             let Some(member) = members.get_mut(owner) else { continue };
@@ -213,10 +213,10 @@ impl View {
         self.flush(now, out);
     }
 
-    /// Flushes the outputs that any input may have produced.
+    /// Executes the event handlers' pending outputs, and answers the blocking queries that are due.
     pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         while let Some(output) = self.handlers.next_output() {
-            // These overlays have no queries, so handlers never respond.
+            // gossiperl overlays have no queries, so handlers never output a response.
             if let HandlerOutput::Work { token, work } = output {
                 out.compute(token, work);
             }

@@ -37,8 +37,8 @@ const PREFIX_BYTES: usize = 5;
 const NOT_FOUND: &str = "5";
 const UNIMPLEMENTED: &str = "12";
 
-/// Builds the call for `target`, which is `host:port` or `host:port/service`. The error explains an invalid
-/// target.
+/// Builds the call for `target`, which is `host:port` or `host:port/service`. Returns an error message if the
+/// target is invalid.
 pub(super) fn request(target: &str, encrypted: bool) -> Result<Fetch, String> {
     let (address, service) = target.split_once('/').unwrap_or((target, ""));
     hosts::socket_of(address)

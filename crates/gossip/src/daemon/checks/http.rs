@@ -24,7 +24,7 @@ struct Target {
     host: String,
     /// The path and query string.
     path: String,
-    /// `name:password`.
+    /// The URL's credentials, as `name:password`.
     user: Option<String>,
 }
 
@@ -111,7 +111,8 @@ pub(super) fn request(
     Ok(fetch)
 }
 
-/// The follow-up request, if the response is a redirect.
+/// Returns the follow-up request if the response is a redirect. `redirects` is the number of redirects
+/// followed so far.
 pub(super) fn redirected(
     request: &Fetch,
     response: &HttpResponse,

@@ -9,8 +9,8 @@ pub(super) type RunResult = (Status, String);
 /// every check.
 pub(super) const OUTPUT_BYTES_MAX: usize = 1024;
 
-/// Returns the tail of a check's output, with a note if anything was cut off. `written` is the length of the
-/// whole output, of which `bytes` may be only the end.
+/// Returns the tail of a check's output, with a note if anything was cut off. `bytes` may already be only the
+/// end of the output, whose full length is `written`.
 pub(super) fn tail(bytes: &[u8], written: u64) -> String {
     let text = String::from_utf8_lossy(bytes);
     let text = text.trim_end();

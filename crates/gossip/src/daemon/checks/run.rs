@@ -18,7 +18,7 @@ use crate::daemon::model::Status;
 #[derive(Debug)]
 pub(super) struct Run {
     token: u64,
-    /// When the run is abandoned.
+    /// The time at which the run is abandoned.
     pub(super) limit: Time,
     conn: Option<Conn>,
     /// The number of connection attempts so far.
@@ -27,9 +27,9 @@ pub(super) struct Run {
     request: Option<(Box<Fetch>, u8, Time)>,
 }
 
-/// How long after its timeout a run is abandoned. Normally the runtime that executes the command or request
-/// enforces the timeout and reports it. The extra time is needed because the run may first be queued behind
-/// other work.
+/// How long after its timeout a command or request is abandoned. This is only a fallback, because the runtime
+/// that executes the work normally enforces the timeout itself. The extra time allows for waiting in the
+/// runtime's queue.
 const GRACE: Duration = Duration::from_secs(60);
 /// The maximum number of connection attempts per run if the target is a host name. A name may resolve to
 /// several addresses, and each attempt uses the next address.

@@ -83,8 +83,8 @@ impl Service {
     }
 }
 
-/// Repeatedly changes the service's behaviour while connections break and stall. Each change is followed by a
-/// period without faults, after which the announced statuses must be correct.
+/// Repeatedly changes the service's behaviour. Each change is followed by a period in which connections break
+/// and stall, and then by a period without faults, after which the announced statuses must be correct.
 fn changes(seed: u64) {
     let mut rng = Rng::new(seed);
     let mut settings = Settings::new(rng.number(), Carrier::Stream);

@@ -83,7 +83,7 @@ impl Host {
         }
     }
 
-    /// The local output of the only check.
+    /// The latest output of the host's only check, whether or not it has been announced.
     fn output(&self) -> String {
         self.checks.results().next().expect("one").output.clone()
     }

@@ -1,4 +1,4 @@
-//! Anti-entropy: two members exchange the state that one of them lacks.
+//! Anti-entropy: two members compare their state, and each sends what the other lacks.
 //!
 //! The membership table is divided into 64 buckets, each with a digest. If a member's table has differed from
 //! its peers' for a while, it sends its bucket digests to one peer in a `Buckets` message. The peer replies
@@ -14,11 +14,12 @@ use super::digest::bucket_of;
 use super::packet::{BUCKETS, Item, Part, SummaryEntry};
 use super::{Cluster, ClusterEvent, MemberId};
 
-/// Digests differ briefly after every change while the rumour spreads. Wait this long before syncing.
+/// How long digests must differ before a sync starts. They differ briefly after every change, while the
+/// rumour spreads.
 const GRACE: Duration = Duration::from_millis(250);
 /// The minimum interval between exchanges started by one member.
 pub(super) const INTERVAL: Duration = Duration::from_millis(400);
-/// The maximum number of members in one request.
+/// The maximum number of members whose entries are requested in one message.
 const WANTED_MAX: usize = 20_000;
 
 impl Cluster {
@@ -55,7 +56,8 @@ impl Cluster {
         }
     }
 
-    /// Compares a peer's summary with our table: pushes our newer entries and requests the peer's.
+    /// Compares a peer's summary with our table. Pushes the entries that are newer here, and requests those
+    /// that are newer at the peer.
     pub(super) fn reconcile(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<SummaryEntry>) {
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
@@ -95,7 +97,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a peer the changes after the versions that it requested.
+    /// Answers a peer's request: for each member in `wanted`, sends its state and the changes to its items
+    /// since the given version.
     pub(super) fn send_wanted(&mut self, now: Time, peer: MemberId, wanted: &[(MemberId, u64)]) {
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (member, version) in wanted.iter().take(WANTED_MAX) {
@@ -122,7 +125,7 @@ impl Cluster {
         Part::Items { member, from, to: entry.items.version, items }
     }
 
-    /// Applies a delta of a member's items (the key-value pairs that it publishes).
+    /// Applies a delta of a member's items, which leads from version `from` to version `to`.
     pub(super) fn apply_items(
         &mut self,
         now: Time,
@@ -163,8 +166,8 @@ impl Cluster {
         }
     }
 
-    /// Requests `member`'s items from `peer`. Several peers may have advertised the same version, so only one
-    /// is asked at a time.
+    /// Requests `member`'s items from `peer`, unless they were requested recently. Several peers may have
+    /// advertised the same version, and asking one of them is enough.
     pub(super) fn want(&mut self, now: Time, peer: MemberId, member: MemberId, version: u64) {
         let asked = self.wanted.get(&member);
         if asked.is_some_and(|at| now.since(*at) < REQUEST_RETRY_INTERVAL) {

@@ -1,5 +1,5 @@
-//! Bootstraps simulated clusters with a complete membership table, because letting ten thousand members join
-//! through the protocol would take longer than the rest of the experiment.
+//! Starts the members of a simulated cluster with a complete membership table. Letting ten thousand members
+//! join through the protocol would take longer than the rest of the experiment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

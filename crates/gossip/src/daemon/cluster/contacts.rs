@@ -1,5 +1,5 @@
-//! Discovery: sends `Hello` to the local network and to the seeds, which are the members that the operator
-//! configured as entry points to the cluster.
+//! Discovery: sends `Hello` to the local network and to the seeds. Seeds are the members that the operator
+//! has configured as entry points to the cluster.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -30,7 +30,7 @@ struct Contact {
     attempts: u32,
 }
 
-/// A `Hello` to send. Without an address it is sent by multicast.
+/// A `Hello` to send. If `to` is `None`, it is sent by multicast.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Greeting {
     pub(super) to: Option<SocketAddr>,
@@ -40,8 +40,8 @@ pub(super) struct Greeting {
 
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(15);
-/// Each `Hello` carries a number that the reply echoes, normally the index of a seed. This value marks a
-/// `Hello` that is not for a seed.
+/// The number in a `Hello` that is not addressed to a seed. Each `Hello` carries a number that the reply
+/// echoes, normally the index of the seed.
 pub(super) const NOT_A_SEED: u32 = u32::MAX;
 /// The number that marks a multicast `Hello`.
 pub(super) const MULTICAST: u32 = u32::MAX - 1;

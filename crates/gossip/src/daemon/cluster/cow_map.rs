@@ -15,8 +15,8 @@ pub(super) struct CowMap<K, V> {
 
 #[derive(Clone, Debug)]
 struct Leaf<K, V> {
-    /// A lower bound for this leaf's keys, above all keys of the previous leaf. Stored inline so that a
-    /// search does not dereference `entries`.
+    /// A lower bound for this leaf's keys that is greater than every key of the previous leaf. It is stored
+    /// inline so that a search does not dereference `entries`.
     floor: K,
     entries: Arc<Vec<(K, V)>>,
 }

@@ -27,7 +27,8 @@ impl Digests {
         self.0[bucket_of(member)] ^= u32::try_from(hash >> 32).expect("the upper half of a u64 fits in u32");
     }
 
-    /// The digest of the whole table. It depends on bucket order, so that equal buckets do not cancel out.
+    /// The digest of the whole table. Each bucket is weighted by its position, so that two equal bucket
+    /// digests do not cancel out as they would with XOR.
     pub(super) fn whole(&self) -> u32 {
         self.0.iter().fold(0, |sum: u32, digest| sum.wrapping_mul(31).wrapping_add(*digest))
     }

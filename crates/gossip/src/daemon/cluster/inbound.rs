@@ -140,7 +140,7 @@ impl Cluster {
     }
 
     fn acknowledge(&mut self, now: Time, peer: MemberId, from: SocketAddr, ping: u64) {
-        // Network coordinates, which estimate latency, change slowly, so only some acks carry them.
+        // Only some acks carry this member's network coordinate, because it changes slowly.
         let coordinate = self.rng.below(8) == 0;
         let coordinate = (coordinate || ping < 8).then(|| self.position.coordinate());
         let mut contents = Part::Ack { ping, digest: self.digest(), coordinate }.encoded();
@@ -151,9 +151,9 @@ impl Cluster {
         self.send_with_rumours(now, peer, from, contents);
     }
 
-    /// Handles a report that this member's packets come from `address`. The host's address may have changed,
-    /// or the host may just have several addresses. Two members must therefore report the same address before
-    /// this member adopts it.
+    /// Handles a report that this member's packets come from `address`. One report does not prove that the
+    /// host's address has changed, because the host may have several addresses. This member therefore adopts
+    /// the address only after two members have reported it.
     fn observed_address(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
         let own = self.members.get(self.own).expect("the local member is in the table").record.clone();
         if !self.settings.moves || own.address == address || address.ip().is_loopback() {
@@ -177,8 +177,8 @@ impl Cluster {
         u64::try_from(now.since(self.started_at).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Resolves a name conflict: the member with the longer uptime keeps the name. Otherwise the two would
-    /// keep replacing each other.
+    /// Resolves a name conflict: the member with the longer uptime keeps the name. Without this rule, the two
+    /// members would keep replacing each other in the table.
     fn resolve_name_conflict(&mut self, now: Time, (peer, by): (MemberId, SocketAddr), uptime_ms: u64) {
         if (uptime_ms, peer) > (self.uptime_ms(now), self.own) {
             self.has_left = true;

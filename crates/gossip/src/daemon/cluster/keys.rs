@@ -1,16 +1,16 @@
 //! Packet encryption and replay protection. Each packet is sealed (encrypted and authenticated), and only its
 //! intended receiver accepts it, at most once.
 //!
-//! The layout is `[key hint and flags, 1 byte][sender, 8][sequence number, 6][ciphertext][tag, 16]`, using
-//! AES-256-GCM.
+//! Packets are sealed with AES-256-GCM. The layout is `[key hint and flags, 1 byte][sender, 8][sequence
+//! number, 6][ciphertext][tag, 16]`.
 //!
 //! **Invariants.**
 //! - No two packets use the same key and nonce. On every start, a member picks a random id. It seals with a
 //!   key derived from the cluster key and that id. The nonce is the packet's sequence number.
-//! - Replaying a packet has no effect. The receiver has already seen its sequence number. Other members, and
-//!   the receiver itself after a restart, cannot open it because the receiver's id is authenticated with the
-//!   packet. The exception is `Hello`, which any holder of the key can open, and receivers merely reply to
-//!   it.
+//! - Replaying a packet has no effect. The receiver rejects a sequence number that it has already seen. The
+//!   receiver's id is authenticated with the packet, so no other member can open the packet, nor can the
+//!   receiver after a restart. The exception is `Hello`: any holder of the key can open it, but only replies
+//!   to it and stores nothing.
 //! - During key rotation a member has several keys. It seals with the primary key and opens with any key.
 
 use std::fmt;
@@ -84,7 +84,7 @@ pub(super) struct Opened<'p> {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReplayWindow {
     newest: u64,
-    /// Bit `n` stands for `newest - n`.
+    /// Bit `n` is set if sequence number `newest - n` has been received.
     seen: u128,
 }
 
@@ -206,8 +206,8 @@ impl Keyring {
             let keys = self.keys.iter().zip(&self.hints);
             keys.filter(|(_, hint)| **hint == header[0] & HINT).map(|(key, _)| key)
         };
-        // A failed in-place decryption destroys the packet, so keys that share a hint are first tried on
-        // copies.
+        // A failed in-place decryption destroys the packet. If several keys have the packet's hint, try each
+        // on a copy first.
         let key = if hinted().nth(1).is_none() {
             hinted().next()?
         } else {

@@ -18,9 +18,10 @@ pub(super) struct Entry {
     pub(super) record: Arc<Record>,
     pub(super) incarnation: u64,
     pub(super) state: MemberState,
-    /// When the local member saw this member enter its current state.
+    /// The time at which the local member saw this member enter its current state.
     pub(super) since: Time,
-    /// When a failed or departed member is reaped. All members reap it at about the same time.
+    /// The time at which the entry is removed, if the member has failed or left. All members remove it at
+    /// about the same time.
     pub(super) forget_at: Time,
     /// In simulations, the tables of all members share this allocation.
     pub(super) items: Arc<Items>,
@@ -81,7 +82,8 @@ impl Items {
         self.put(key.into(), Item { version: self.version, value });
     }
 
-    /// The delta after version `from`: its base version (0 for a full copy) and the changed items.
+    /// The changes after version `from`. Returns the version on which they are based, which is 0 for a full
+    /// copy, and the changed items.
     pub(super) fn since(&self, from: u64) -> (u64, Vec<(Arc<str>, Item)>) {
         let from = if from < self.floor { 0 } else { from };
         let is_new = |item: &Item| item.version > from && (from > 0 || item.value.is_some());
@@ -122,7 +124,7 @@ impl Items {
             }
         }
         if from == 0 {
-            // A full copy contains no tombstones, so earlier removals are unknown.
+            // A full copy contains no tombstones, so this replica cannot tell others about earlier removals.
             self.floor = self.floor.max(to);
         }
         self.version = to;
@@ -130,7 +132,7 @@ impl Items {
         Some(changed.into_iter().map(|(_, key)| key).collect())
     }
 
-    /// The items to carry over when a member restarts. Clients see the old values until the new values
+    /// The items to carry over when a member restarts, so that clients see the old values until the new ones
     /// arrive.
     pub(super) fn of_next_life(&self) -> Self {
         let mut items = self.items.clone();

@@ -15,8 +15,9 @@ pub(super) const BUCKETS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Part {
-    /// A request to identify the member at an address. Any holder of the cluster key can decrypt it, and it
-    /// can be replayed, so receivers store nothing from it. `Welcome` echoes the number `greeting`.
+    /// Asks whichever member is at the destination address to identify itself. Any holder of the cluster key
+    /// can decrypt a `Hello`, and it can be replayed, so receivers store nothing from it. `Welcome` echoes
+    /// the number `greeting`.
     Hello {
         greeting: u32,
     },
@@ -30,7 +31,7 @@ pub(super) enum Part {
     YouAreAt {
         address: SocketAddr,
     },
-    /// The receiver uses the same name as the sender, which has been up for `uptime_ms`.
+    /// The receiver has the same name as the sender. `uptime_ms` is the sender's uptime.
     NameTaken {
         uptime_ms: u64,
     },
@@ -64,8 +65,7 @@ pub(super) enum Part {
         to: u64,
         items: Vec<(Arc<str>, Item)>,
     },
-    /// The sender has a member's items (its published key-value pairs) up to this version, but they are too
-    /// large to include in this packet.
+    /// The sender has a member's items up to this version, but they are too large to include in this packet.
     Newer {
         member: MemberId,
         version: u64,
@@ -115,7 +115,7 @@ pub struct Record {
     pub address: SocketAddr,
 }
 
-/// A value that a member owns.
+/// A versioned value that a member publishes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Item {
     pub(super) version: u64,

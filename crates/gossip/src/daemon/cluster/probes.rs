@@ -1,14 +1,15 @@
 //! Failure detection: tracks outstanding probes and indirect probe requests.
 //!
 //! The members form a ring, ordered by id, and each member watches (regularly probes) its two successors.
-//! Every member is therefore watched by two others, and a failure is noticed within one probe interval. (SWIM
-//! picks targets at random, so some failures go unnoticed for three intervals or more.) A member also probes
-//! a random member occasionally, to compare digests. An unanswered probe is retried, first directly and then
-//! indirectly, before the target is suspected ([`Attempt`]).
+//! Every member is therefore watched by two others, and a failure is noticed within one probe interval.
+//! (SWIM, by contrast, picks targets at random, so some failures go unnoticed for three intervals or more.) A
+//! member also probes a random member occasionally, to compare digests. An unanswered probe is retried before
+//! the target is suspected ([`Attempt`]): first directly, and then indirectly through other members, called
+//! *helpers*.
 //!
-//! Lifeguard (Dadgar, Phillips and Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
-//! Detection", DSN-W 2018): a member that is slow itself waits longer before it suspects others.
-//! [`LocalHealth`] is its local health score.
+//! As in Lifeguard, a member that is itself slow waits longer before it suspects others (Dadgar, Phillips and
+//! Currey, "Lifeguard: Local Health Awareness for More Accurate Failure Detection", DSN-W 2018).
+//! [`LocalHealth`] is Lifeguard's local health score.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use super::MemberId;
 #[derive(Debug)]
 pub(super) struct Probes {
     probes: BTreeMap<MemberId, Probe>,
-    /// The deadlines of indirect probes run for other members, by target and requester.
+    /// The deadlines of the indirect probes that this member runs on behalf of others, by target and
+    /// requester.
     ping_reqs: BTreeMap<(MemberId, MemberId), Time>,
     pub(super) next_at: Time,
     pub(super) turn: u32,
@@ -40,8 +42,7 @@ struct Probe {
     previous: Option<(u64, Time)>,
     deadline: Time,
     attempt: Attempt,
-    /// How many helpers were sent a `PingReq` and have not replied at all. A helper is a member that is asked
-    /// to probe the target indirectly.
+    /// How many helpers were sent a `PingReq` and have not replied at all.
     missing_nacks: u8,
 }
 
@@ -51,9 +52,9 @@ struct Probe {
 pub(super) enum Attempt {
     First,
     Second,
-    /// Also probes indirectly, through helpers.
+    /// The member pings the target again, and also asks helpers to probe it.
     Third,
-    /// Uses a new set of helpers, in case the previous helpers' links are broken.
+    /// The member asks a new set of helpers, in case the previous ones have broken links.
     Fourth,
 }
 
@@ -139,7 +140,8 @@ impl Probes {
         self.probes.insert(member, probe);
     }
 
-    /// Completes the probe of `member`: any packet from it proves that it is alive.
+    /// Completes the probe of `member` because a packet from it has arrived. Any packet proves that it is
+    /// alive.
     pub(super) fn heard(&mut self, member: MemberId) {
         if self.probes.remove(&member).is_some_and(|probe| probe.attempt == Attempt::First) {
             self.health.better();
@@ -149,7 +151,7 @@ impl Probes {
         }
     }
 
-    /// Measures the round-trip time, if `number` is one of the probe's last two pings.
+    /// Measures the round-trip time, if `number` is the sequence number of one of the probe's last two pings.
     pub(super) fn measure_rtt(&mut self, now: Time, member: MemberId, number: u64) -> Option<Duration> {
         let probe = self.probes.get(&member)?;
         let packets = [Some((probe.number, probe.sent_at)), probe.previous];
@@ -207,7 +209,7 @@ impl Probes {
             } else {
                 self.probes.remove(&member);
                 self.watch_count = (self.watch_count * 2).min(WATCHED_MAX);
-                // Missing nacks suggest that the local member is the one that is isolated.
+                // If helpers did not even send a nack, the local member may be the one that is isolated.
                 if probe.missing_nacks > 0 {
                     self.health.worse();
                 }
@@ -223,7 +225,8 @@ impl Probes {
         overdue
     }
 
-    /// Extends all probe deadlines after a local stall, so that other members are not blamed for it.
+    /// Extends all probe deadlines after the local process has stalled, so that the stall does not make it
+    /// suspect other members.
     pub(super) fn delay_all(&mut self, by: Duration) {
         self.probes.values_mut().for_each(|probe| probe.deadline = probe.deadline + by);
     }

@@ -1,8 +1,9 @@
 //! The queue of rumours, which are the updates to gossip. Each member forwards an update to a few others,
 //! which do the same.
 //!
-//! The queue records which members have changed, not encoded messages, so a packet always carries the latest
-//! state. A member that misses a rumour catches up soon afterwards through anti-entropy.
+//! The queue records only which members have changed. Updates are encoded when they are sent, so a packet
+//! always carries the latest state. A member that misses a rumour catches up soon afterwards through
+//! anti-entropy.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,29 +18,29 @@ pub(super) struct Rumours {
     rumours: BTreeMap<MemberId, Rumour>,
     /// Where the next packet starts in the queue, so that rumours are sent round-robin.
     cursor: MemberId,
-    /// When the next gossip round is due. A round sends packets that carry only rumours.
+    /// The time at which the next gossip round is due. A round sends packets that carry only rumours.
     pub(super) round_at: Option<Time>,
     /// The number of gossip rounds so far.
     pub(super) rounds: usize,
     /// The earliest time for the next round.
     next_round_min: Time,
-    /// Whether the last packet had no room for all rumours.
+    /// Whether the last packet was too full to hold all the rumours.
     was_full: bool,
 }
 
 /// The pending updates about one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rumour {
-    /// The remaining transmissions of the member's state.
+    /// How many more times the member's state will be transmitted.
     pub(super) state: u8,
-    /// The member's items (its published key-value pairs) are gossiped if they are newer than this version.
-    /// `items` is the number of their remaining transmissions.
+    /// The member's items that are newer than this version are gossiped.
     pub(super) items_from: u64,
+    /// How many more times those items will be transmitted.
     pub(super) items: u8,
 }
 
-/// How many times each member transmits a rumour: to its two successors in the ring of member ids and to four
-/// random members. This reaches almost every member.
+/// How many times each member transmits a rumour. The rumour goes to the member's two successors in the ring
+/// of member ids and to four random members, which is enough to reach almost every member.
 const TRANSMISSIONS: u8 = 6;
 /// A short delay that batches rumours arriving at about the same time.
 const BATCH_DELAY: Duration = Duration::from_millis(4);
@@ -84,8 +85,8 @@ impl Rumours {
     }
 
     /// Passes each rumour to `write` once. The rumour about the local member `own` comes first, because it
-    /// may refute a suspicion. `write` returns the parts that it wrote, and their remaining transmissions are
-    /// decremented.
+    /// may refute a suspicion. `write` returns which parts of the rumour it wrote, and each of those parts
+    /// uses up one transmission.
     pub(super) fn offer(&mut self, own: MemberId, mut write: impl FnMut(MemberId, &Rumour) -> Written) {
         let successors = self.rumours.range((Bound::Included(self.cursor), Bound::Unbounded));
         let others = successors.chain(self.rumours.range(..self.cursor)).map(|(member, _)| *member);

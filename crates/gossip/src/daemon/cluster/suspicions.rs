@@ -1,8 +1,8 @@
 //! Suspicion timers: how long each suspected member has to refute the suspicion before it is declared dead.
 //!
 //! As in Lifeguard (Dadgar, Phillips and Currey, DSN-W 2018), the timeout starts long and shrinks with each
-//! independent confirmation. An isolated member therefore takes a long time to declare others dead, while a
-//! real failure is confirmed quickly.
+//! independent confirmation. An isolated member gets no confirmations, so it takes a long time to declare
+//! others dead, whereas a real failure is confirmed quickly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,8 +31,8 @@ const CONFIRMATIONS: usize = 2;
 /// The maximum timeout as a multiple of the minimum. It applies while there are no confirmations.
 const TIMEOUT_MULTIPLIER_MAX: u32 = 5;
 
-/// Extra time that a member waits before declaring a suspect dead if it has not probed the suspect itself,
-/// because it may have missed the refutation. The members whose own probes failed therefore declare the
+/// Extra time before a member declares a suspect dead if it has not probed that suspect itself. Such a member
+/// may simply have missed the refutation. The delay lets the members whose own probes failed declare the
 /// suspect dead first.
 const UNPROBED_DELAY: Duration = Duration::from_millis(1500);
 
@@ -41,8 +41,8 @@ impl Suspicions {
         Self { own, suspicions: BTreeMap::new(), ends: BTreeSet::new() }
     }
 
-    /// Notes that the members in `by` suspect `member`. Returns whether the suspicion or any confirmation is
-    /// new.
+    /// Records that the members in `by` suspect `member`. Returns whether the suspicion or any confirmation
+    /// is new.
     pub(super) fn add(
         &mut self,
         now: Time,
@@ -71,7 +71,8 @@ impl Suspicions {
             let ends_at = suspicion.since
                 + match needed.saturating_sub(confirmations) {
                     0 => shortest,
-                    // The first of two confirmations removes ln(2) / ln(3), or 63%, of the extra time.
+                    // With one of two confirmations, the timeout is ln(2) / ln(3), or 63%, of the way from
+                    // `longest` to `shortest`.
                     1 if needed == CONFIRMATIONS => (longest * 37 + shortest * 63) / 100,
                     _ => longest,
                 };

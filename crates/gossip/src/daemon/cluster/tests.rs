@@ -71,7 +71,7 @@ fn an_isolated_member_causes_no_false_positives_in_others() {
 fn a_member_finds_the_others_after_all_of_them_have_restarted() {
     for seed in 0..20 {
         let mut network = Network::joined(seed, 20);
-        // After restarting, the others have new ids. They do not know this member, and cannot decrypt the
+        // Restart all members except member 7. They get new ids, do not know member 7, and cannot decrypt the
         // packets that it addresses to their old ids.
         let others = || (0..20).filter(|member| *member != 7);
         others().for_each(|member| network.sim.kill(member));

@@ -17,8 +17,8 @@ use super::transport::CONTENTS_MAX;
 use super::{Cluster, ClusterEvent, MemberId, REAP_INTERVAL};
 use crate::daemon::model::MemberState;
 
-/// The fanout of a gossip round: one of this member's successors in the ring of member ids, plus random
-/// members.
+/// How many members a gossip round sends to. One is a successor of this member in the ring of member ids, and
+/// the rest are random.
 const FANOUT: usize = 3;
 /// How many members are asked to probe an unresponsive member indirectly.
 const INDIRECT_CHECKS: usize = 3;
@@ -120,8 +120,8 @@ impl Cluster {
         self.set_state(now, member, MemberState::Failed, Duration::ZERO);
     }
 
-    /// Called when a packet arrives. Revives the members that were declared dead while this member was
-    /// isolated, since they may be alive.
+    /// Revives the members that were declared dead while this member was isolated, since they may be alive.
+    /// Called whenever a packet arrives.
     pub(super) fn end_isolation(&mut self, now: Time) {
         for member in std::mem::take(&mut self.failed_while_isolated) {
             let was_failed = self.members.change(member, |entry| {
@@ -238,8 +238,7 @@ impl Cluster {
     }
 
     /// Sends rumours to one ring successor and a few random members, mostly in this rack. With random targets
-    /// alone, a rumour would miss one member in 400. Such a member almost always gets the rumour from its
-    /// predecessors in the ring instead.
+    /// alone, a rumour would miss one member in 400. Sending to successors almost always closes that gap.
     pub(super) fn gossip_round(&mut self, now: Time) {
         let neighbours = self.watched(WATCHED);
         self.rumours.rounds = self.rumours.rounds.wrapping_add(1);

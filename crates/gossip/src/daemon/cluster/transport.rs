@@ -20,13 +20,13 @@ pub enum Transmission {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Sent over TCP, either because the packet is too large for a datagram or because the receiver is given
-    /// by a host name, which only TCP connections resolve.
+    /// A packet to send over TCP. Either it is too large for a datagram, or its receiver is given by a host
+    /// name, which only TCP connections resolve.
     Stream {
         to: SocketAddr,
         bytes: Bytes,
     },
-    /// Sent to everyone on the local network.
+    /// A packet to send to everyone on the local network.
     Multicast {
         bytes: Bytes,
     },
@@ -48,10 +48,11 @@ pub(super) struct Transport {
 pub(super) struct PeerState {
     datagrams: ReplayWindow,
     streams: ReplayWindow,
-    /// When the last packet arrived. `address` is the source of the last datagram.
+    /// The time at which the last packet arrived.
     pub(super) last: Time,
+    /// The source address of the last datagram.
     pub(super) address: Option<SocketAddr>,
-    /// When the peer was last asked to send its member record, or told to refute a claim about it.
+    /// The time at which the peer was last asked to send its member record or to refute a claim about itself.
     pub(super) prompted_at: Option<Time>,
     /// The key that sealed the peer's last packet.
     key: Key,
@@ -76,15 +77,15 @@ pub struct PacketCounters {
     pub excessive: u64,
 }
 
-/// The largest payload that avoids IP fragmentation on common networks.
+/// The largest packet contents, in bytes, that avoid IP fragmentation on common networks.
 pub(super) const CONTENTS_MAX: usize = 1_400 - SEAL_BYTES;
 /// A response of up to this many datagrams is sent over UDP. If a datagram is lost, the next anti-entropy
 /// exchange repairs the loss.
 const DATAGRAMS_MAX: usize = 8;
 /// Over TCP, parts are batched into packets of up to this size.
 const STREAM_BYTES: usize = 256 << 10;
-/// The maximum number of packets per second that are accepted from each member, so that no other member can
-/// overload this one.
+/// The maximum number of packets per second that this member accepts from each peer, so that no peer can
+/// overload it.
 const PACKETS_MAX: u32 = 5_000;
 
 impl Transport {
@@ -165,8 +166,8 @@ impl Transport {
         may
     }
 
-    /// Forgets a member's source address, because it has moved or was removed. Its replay windows are kept,
-    /// so that old packets cannot resurrect it.
+    /// Forgets a member's source address, because the member has moved or was removed. Its replay windows are
+    /// kept, so that replayed packets cannot resurrect the member.
     pub(super) fn forget_address(&mut self, member: MemberId) {
         if let Some(peer_state) = self.peers.get_mut(&member) {
             peer_state.address = None;
@@ -178,8 +179,8 @@ impl Transport {
         self.peers.retain(|_, peer_state| now.since(peer_state.last) < time);
     }
 
-    /// Picks the key for a packet to `member`. A member that missed a key rotation knows only the old key, so
-    /// every second packet uses the key that the member last used.
+    /// Picks the key for a packet to `member`. A member that missed a key rotation knows only the old key. So
+    /// if `member` last used a key other than our primary key, every second packet uses that key.
     fn key_for(&mut self, member: MemberId) -> Key {
         let first = self.keyring.first();
         let Some(peer_state) = self.peers.get_mut(&member) else { return first };
@@ -275,5 +276,5 @@ impl PeerState {
     }
 }
 
-/// The minimum interval between prompts, which ask a member to send its record or to refute a claim about it.
+/// The minimum interval between two prompts to the same member. See `Transport::may_prompt`.
 const PROMPT_INTERVAL: Duration = Duration::from_millis(300);

@@ -11,12 +11,12 @@ use super::packet::{MemberUpdate, Part, Record, UpdateKind};
 use super::{Cluster, ClusterEvent, MemberId, REAP_INTERVAL};
 use crate::daemon::model::MemberState;
 
-/// A report that a suspected member has failed is accepted immediately only if the failure is this recent.
-/// Otherwise the two sides of a healed partition would declare each other dead, although both are alive.
+/// A report that a suspected member has failed is accepted immediately only if the failure is this recent. If
+/// old reports were accepted too, the two sides of a healed partition would declare each other dead, although
+/// both are alive.
 const RECENT_FAILURE: Duration = Duration::from_secs(10);
-/// The largest incarnation number that is accepted. Incarnation numbers start at the Unix time in
-/// milliseconds, far below this limit. The limit leaves room for a refutation, which needs a higher number
-/// than the update that it refutes.
+/// The largest incarnation number that is accepted. Without a limit, an update could carry a number too high
+/// to refute. Real incarnation numbers start at the Unix time in milliseconds, far below this limit.
 const INCARNATION_MAX: u64 = 1 << 62;
 /// The maximum length of a member or rack name, in bytes.
 pub(super) const NAME_BYTES_MAX: usize = 128;
@@ -127,15 +127,15 @@ impl Cluster {
         };
         let Some(record) = record.filter(is_valid) else { return };
         let keep = self.settings.keep(state);
-        // Do not add a dead member that is about to be reaped (removed from the table), because the other
-        // members reap it at about the same time. The margin allows for the rounding of ages.
+        // Do not add a dead member that is about to be removed from the table, because the other members
+        // remove it at about the same time. The margin allows for the rounding of ages.
         if age.saturating_add(REAP_INTERVAL * 2) >= keep && state != MemberState::Alive
             || !self.may_have_name(now, member, incarnation, &record)
         {
             return;
         }
         let name = record.name.clone();
-        // Keep the items from before the member's restart until it publishes new items.
+        // If this is a restart of a known member, keep its old items until it publishes new ones.
         let previous = Arc::make_mut(&mut self.names)
             .insert(name.clone(), member)
             .and_then(|previous| self.drop_member(previous));
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     /// Resolves name conflicts and returns whether `member` gets the name. The higher incarnation number
-    /// wins, except that the local member never gives up its name here.
+    /// wins, unless the local member has the name: only `resolve_name_conflict` makes it give the name up.
     fn may_have_name(&mut self, now: Time, member: MemberId, incarnation: u64, record: &Record) -> bool {
         let Record { name, address, .. } = record;
         let Some(holder) = self.names.get(name).copied().filter(|holder| *holder != member) else {
@@ -233,8 +233,8 @@ impl Cluster {
     }
 
     /// The minimum suspicion timeout. It grows with the cluster size, because a false positive costs more in
-    /// a larger cluster. It stops growing at 100 members, because gossip reaches even ten thousand members in
-    /// a fraction of that timeout.
+    /// a larger cluster. It stops growing at 100 members, because the timeout is by then several times longer
+    /// than gossip needs to reach even ten thousand members.
     fn suspicion_timeout_min(&self) -> Duration {
         let members = self.members.alive().clamp(10, 100);
         self.settings.suspicion * members.ilog2() / 10_u32.ilog2()
@@ -253,7 +253,7 @@ impl Cluster {
         self.push_event(ClusterEvent::Member(member));
     }
 
-    /// Sends a member our view of its state, so that it can refute it.
+    /// Sends `member` the state that we have recorded for it, so that it can refute that state.
     pub(super) fn prompt_refutation(&mut self, now: Time, member: MemberId) {
         if self.transport.may_prompt(now, member)
             && let Some(at) = self.address_of(member)

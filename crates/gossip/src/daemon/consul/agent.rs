@@ -181,7 +181,7 @@ fn register_service(
         }
     }
     let replaces_checks = flag(request, "replace-existing-checks")?;
-    // A service that re-registers stays in maintenance mode.
+    // Replacing the checks would remove the maintenance check, so add it again to stay in maintenance mode.
     let maintenance = directory.check(own, &maintenance_id(&definition.service.id));
     if let Some(check) = maintenance.filter(|_| replaces_checks) {
         definition.checks.push(maintenance_check(check.service.clone(), check.notes.clone()));
@@ -277,7 +277,7 @@ fn maintenance(
     Ok(if is_on { execute(Command::DeregisterCheck { check }) } else { Outcome::Respond(done()) })
 }
 
-/// Maintenance mode is a check that stays critical until it is removed.
+/// Builds the check that represents maintenance mode. It stays critical until it is removed.
 fn maintenance_check(service: String, reason: String) -> CheckDefinition {
     let what = if service.is_empty() { "Node" } else { "Service" };
     CheckDefinition {

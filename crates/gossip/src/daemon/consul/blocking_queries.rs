@@ -27,7 +27,7 @@ pub(super) struct BlockingQueries {
     /// The pending queries, each with the index that its client has seen. They are sorted by topic, so that
     /// each topic's current index is looked up only once.
     by_topic: BTreeSet<(Topic, u64, Exchange)>,
-    /// The directory's index when the queries were last checked.
+    /// The directory's index at the time when the queries were last checked.
     seen: u64,
 }
 
@@ -62,7 +62,7 @@ impl BlockingQueries {
         Ok(Outcome::Wait)
     }
 
-    /// Removes and returns the requests whose topic has changed or that have timed out.
+    /// Removes and returns the requests that have timed out or whose topic has changed.
     pub(super) fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpRequest)> {
         let mut due: Vec<Exchange> = Vec::new();
         if directory.index() != self.seen {

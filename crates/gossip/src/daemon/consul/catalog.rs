@@ -104,8 +104,8 @@ fn instances<'a>(
     Ok(allowed)
 }
 
-/// Responds with a member and its services, which are formatted as a map or a list. As in Consul, the
-/// response for an unknown member is `null`.
+/// Responds with a member and its services. The services form a list if `as_list` is set, and a map
+/// otherwise. As in Consul, the response for an unknown member is `null`.
 fn node(
     directory: &Directory,
     request: &HttpRequest,
@@ -249,8 +249,8 @@ fn params(request: &HttpRequest, name: &str) -> Vec<String> {
     values.map(|(_, value)| value.into_owned()).collect()
 }
 
-/// Sorts by estimated round-trip time from the member that the `near` parameter names; `_agent` and `_ip`
-/// mean this member. Entries with an unknown distance come last.
+/// Sorts `entries` by estimated round-trip time from the member named in the `near` parameter. The names
+/// `_agent` and `_ip` stand for this member. Entries with an unknown distance come last.
 fn sort_by_distance<T>(
     directory: &Directory,
     request: &HttpRequest,

@@ -1,6 +1,6 @@
 //! Parses service and check definitions in Consul's format, from API requests and service files.
 //!
-//! Unsupported fields are rejected by name instead of being silently ignored.
+//! An unsupported field is not silently ignored, but causes an error that names it.
 
 use std::time::Duration;
 
@@ -81,8 +81,8 @@ fn weights(fields: &Fields<'_>) -> Result<Weights, FieldError> {
     Ok(Weights { passing, warning: weights.number("Warning")?.unwrap_or(1) })
 }
 
-/// Parses the checks in `Check` and `Checks`. A check without an id gets one from the service id and its
-/// position.
+/// Parses the checks in `Check` and `Checks`. A check without an id gets one that is built from the service
+/// id and the check's position in the list.
 fn checks_of(fields: &Fields<'_>, service: &Service) -> Result<Vec<CheckDefinition>, FieldError> {
     let mut values = Vec::new();
     if fields.is_used("Check") {

@@ -121,7 +121,8 @@ impl<'a> Fields<'a> {
         entries.collect()
     }
 
-    /// A duration, given as a string such as `1m30s` or as nanoseconds. `None` if it is missing or zero.
+    /// A duration, given as a string such as `1m30s` or as a number of nanoseconds. `None` if it is missing
+    /// or zero.
     pub fn duration(&self, name: &str) -> Result<Option<Duration>, FieldError> {
         let duration = match self.value(name) {
             None => return Ok(None),

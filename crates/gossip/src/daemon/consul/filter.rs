@@ -45,8 +45,8 @@ pub(super) enum FilterError {
 
 const TEXT_BYTES_MAX: usize = 4096;
 const DEPTH_MAX: usize = 32;
-/// The maps with user-defined keys. A filter that selects a missing key in one of them is not an error: it
-/// just does not match.
+/// The maps with user-defined keys. It is not an error for a filter to select a key that such a map lacks:
+/// the key's value counts as absent.
 const MAPS: [&str; 7] = [
     "Meta",
     "NodeMeta",
@@ -108,6 +108,7 @@ fn find<'a>(entry: &'a Value, path: &[String]) -> Result<Option<&'a Value>, Filt
     let mut value = entry;
     for (depth, name) in path.iter().enumerate() {
         let Some(inner) = value.get(name) else {
+            // Whether the missing name is a key in a map with user-defined keys.
             let is_users = depth > 0 && MAPS.contains(&&*path[depth - 1]) && value.is_object();
             return if is_users { Ok(None) } else { Err(FilterError::NoField(path.join("."))) };
         };
@@ -275,7 +276,7 @@ impl Parser {
         }
     }
 
-    /// A field such as `Service.Meta.rack` or `Service.Meta["a.b"]`.
+    /// Parses a selector, which names a field, such as `Service.Meta.rack` or `Service.Meta["a.b"]`.
     fn selector(&mut self) -> Result<Vec<String>, FilterError> {
         const EXPECTED: &str = "a field";
         let mut path: Vec<String> = match self.take() {

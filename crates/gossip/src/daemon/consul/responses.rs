@@ -45,7 +45,7 @@ struct Weights {
     warning: u16,
 }
 
-/// An entry of `catalog/service`, which flattens the node's and the service's fields.
+/// An entry of a `catalog/service` response: the fields of a node and of its service in one flat object.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct FlatService<'a> {
@@ -184,7 +184,7 @@ impl<'a> Check<'a> {
         Self::with_service(member, check, instance.map(|instance| instance.service))
     }
 
-    /// Builds the entry for a check and its service, if it has one.
+    /// Builds the entry for a check. `service` is the service that the check belongs to, if any.
     fn with_service(
         member: &'a Member,
         check: &'a model::Check,

@@ -424,7 +424,7 @@ fn script_checks_can_be_registered_if_allowed() {
     let [Command::RegisterCheck { check }] = &daemon.commands[..] else { panic!("{:?}", daemon.commands) };
     assert_eq!((&*check.id, check.status), ("disk", Status::Critical));
     assert!(matches!(&check.probe, Probe::Script { command, .. } if *command == ["df", "/"]));
-    // The check has no service, so it makes all of the member's services critical.
+    // The check belongs to no service, so its critical status applies to all of the member's services.
     assert_eq!(daemon.nodes("/v1/health/service/web?passing"), [""; 0]);
     assert_eq!(daemon.refusal("PUT", "/v1/agent/check/pass/disk", "").0, 400);
 }

@@ -1,4 +1,4 @@
-//! A case-insensitive index of services by name.
+//! A case-insensitive lookup table of services by name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +8,15 @@ use super::super::model::Service;
 pub(super) struct Names {
     /// Keyed by lowercase name.
     named: BTreeMap<String, Named>,
-    /// The index of the most recent change that removed the last instance of any name. (The directory numbers
-    /// its changes with an increasing index.) Unknown names report this index, so that a name's index never
-    /// decreases.
+    /// The directory's index at the most recent change that removed the last instance of a name. Unknown
+    /// names report this index, so that a name's index does not decrease when the name disappears.
     vanished: u64,
 }
 
 /// The instances that share a service name.
 #[derive(Debug)]
 pub(super) struct Named {
-    /// The name as its first instance spelled it.
+    /// The name in the spelling with which its first instance was registered.
     pub(super) shown: String,
     /// The member name and service id of each instance.
     pub(super) instances: BTreeSet<(String, String)>,
@@ -68,7 +67,7 @@ impl Names {
         self.replace(member, service, None, index);
     }
 
-    /// Removes `former`. Its replacement `new` has already been added and may have the same name.
+    /// Removes `former`. Its replacement `new`, if any, has already been added and may have the same name.
     pub(super) fn replace(&mut self, member: &str, former: &Service, new: Option<&Service>, index: u64) {
         let key = former.name.to_ascii_lowercase();
         let Some(named) = self.named.get_mut(&key) else {

@@ -55,8 +55,8 @@ pub(in crate::daemon) fn event(id: u128, name: &str) -> Event {
     }
 }
 
-/// Three members that each run a service `web`. The service is passing on `a` and warning on `b`, and member
-/// `c` has failed. `a` and `b` also run a service `db`.
+/// A directory with three members that each run a service `web`. Its status is passing on `a` and warning on
+/// `b`. Member `c` has failed. `a` and `b` also run a service `db`.
 pub(in crate::daemon) fn directory() -> Directory {
     let mut directory = Directory::new("a", "dc1");
     for (name, address, seconds) in

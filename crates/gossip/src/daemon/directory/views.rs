@@ -154,7 +154,7 @@ impl<'a> Instance<'a> {
 }
 
 impl<'a> Name<'a> {
-    /// The name as its first instance spelled it.
+    /// The name in the spelling with which its first instance was registered.
     pub fn text(self) -> &'a str {
         &self.0.shown
     }
@@ -202,8 +202,7 @@ pub fn liveness(member: &Member) -> &'static Check {
     }
 }
 
-/// A member's tags, preceded by its rack as the tag `rack`, unless the member already has a tag with that
-/// name.
+/// A member's tags. If the member has a rack and no tag named `rack`, the rack is added as the first tag.
 pub fn metadata(member: &Member) -> impl Iterator<Item = (&str, &str)> {
     let shows_rack = !member.rack.is_empty() && !member.tags.contains_key("rack");
     let rack = shows_rack.then_some(("rack", &*member.rack));

@@ -34,7 +34,7 @@ impl LookupResult {
 }
 
 impl Dns {
-    /// Looks up the name whose `labels` precede the domain.
+    /// Looks up the name that consists of `labels` followed by the domain.
     pub(super) fn find(
         &mut self,
         directory: &Directory,
@@ -106,8 +106,8 @@ impl Dns {
             .filter(|instance| tag.as_ref().is_none_or(|tag| instance.has_tag(tag)))
             .collect();
         if matching.is_empty() {
-            // A tag may contain dots. The tag `v1.2` creates the name `v1.2.NAME`, so its parent `2.NAME`
-            // exists as an empty non-terminal.
+            // A tag may contain dots. For example, the tag `v1.2` creates the name `v1.2.NAME`, whose parent
+            // `2.NAME` must then exist as an empty non-terminal.
             let has_descendants = tag.is_some_and(|tag| {
                 let mut tags = healthy.iter().flat_map(|instance| &instance.service.tags);
                 tags.any(|known| is_below(known, &tag))
@@ -141,8 +141,8 @@ impl Dns {
         }
     }
 
-    /// An instance's SRV target and its address. There is no address if the service was registered with a
-    /// host name.
+    /// An instance's SRV target and the target's IP address. There is no address if the service was
+    /// registered with a host name.
     fn target(&self, directory: &Directory, instance: Instance<'_>) -> Option<(Name<Bytes>, Option<IpAddr>)> {
         let ip = match instance.host() {
             Host::Ip(ip) => ip,
@@ -151,7 +151,7 @@ impl Dns {
         let member = &*instance.member.name;
         let of_member =
             instance.service.address.is_empty().then(|| self.member_name(directory, member)).flatten();
-        // A member's name may not be valid in DNS. Fall back to `HEX.addr`, which always is.
+        // A member's name may be invalid as a DNS name. In that case use `HEX.addr`, which is always valid.
         let target = of_member.or_else(|| self.in_overlay(directory, &[&hex(ip), ADDR]))?;
         Some((target, Some(ip)))
     }
@@ -161,7 +161,7 @@ impl Dns {
         self.in_overlay(directory, &labels)
     }
 
-    /// Builds a name that includes the cluster name, or omits the cluster name if that would be invalid.
+    /// Builds the name `LABELS.CLUSTER.DOMAIN`, or `LABELS.DOMAIN` if the former is invalid.
     fn in_overlay(&self, directory: &Directory, labels: &[&str]) -> Option<Name<Bytes>> {
         let labels = labels.iter().copied();
         let overlay = directory.overlay().split('.');
@@ -245,8 +245,8 @@ fn texts(member: &Member) -> impl Iterator<Item = Data> {
     })
 }
 
-/// Splits `[TAG.]NAME` into name and tag. Both may contain dots, so the split is ambiguous. The name is the
-/// shortest suffix that names an existing service.
+/// Splits `[TAG.]NAME` into name and tag. Both may contain dots, which makes the split ambiguous, so this
+/// picks the shortest suffix that names an existing service.
 fn split(directory: &Directory, labels: &[&str]) -> (String, Option<String>) {
     let splits = (0..labels.len()).rev().map(|start| {
         let (tag, name) = labels.split_at(start);

@@ -82,7 +82,7 @@ fn a_service_has_the_addresses_of_its_healthy_instances() {
         "v1.web.service.ovid",
     ] {
         let seen = ask(&directory, name, Rtype::A);
-        // The owner name echoes the query, including its case.
+        // The name in each record repeats the queried name, including its case.
         assert_eq!(seen.answers, [format!("{name} A 10.0.0.1"), format!("{name} A 10.0.0.2")]);
     }
     assert_eq!(
@@ -291,8 +291,8 @@ fn invalid_queries_get_an_error_or_no_response() {
     assert_eq!(rcode(ask(&good[..20])), 1);
     let update = [&good[..2], &[5 << 3], &good[3..]].concat();
     assert_eq!(rcode(ask(&update)), 4);
-    // EDNS version 1 gets BADVERS (16). Its low bits in the header are 0, and the OPT record carries the high
-    // bits.
+    // EDNS version 1 gets the response code BADVERS (16). The header carries the code's low bits, which are
+    // 0, and the OPT record carries its high bits.
     let version = good.len() - 5;
     let newer = [&good[..version], &[1], &good[version + 1..]].concat();
     let answer = ask(&newer).expect("an answer");

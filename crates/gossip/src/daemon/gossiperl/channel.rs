@@ -1,5 +1,5 @@
-//! The layer below all messages of a gossiperl overlay (a cluster): encryption, deduplication, statistics and
-//! the send queue.
+//! The layer through which a gossiperl overlay (a cluster) sends and receives all messages. It handles
+//! encryption, deduplication, statistics and the send queue.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ struct Seen {
     order: VecDeque<MessageHash>,
 }
 
-/// The apparent clock skew that rounding and network delay alone can cause.
+/// The largest apparent clock skew that rounding and network delay alone can cause.
 const CLOCK_SKEW_SECONDS: i64 = 2;
 const QUEUE_MAX: usize = 16_384;
 const SEEN_MAX: usize = 16_384;
@@ -109,8 +109,8 @@ impl Channel {
         i64::try_from(self.calendar.unix_ms(now) / 1_000).unwrap_or(i64::MAX)
     }
 
-    /// Converts a heartbeat timestamp from another daemon's clock to the local clock. `clock` is the time, on
-    /// that daemon's clock, at which it sent the message.
+    /// Converts a heartbeat timestamp from another daemon's clock to the local clock. `clock` is what that
+    /// daemon's clock showed when it sent the message.
     ///
     /// Small clock differences are ignored. The result is never later than the original timestamp, so a
     /// heartbeat cannot become newer as it circulates between daemons.
@@ -197,8 +197,8 @@ pub(super) fn hash_of(envelope: &[u8]) -> MessageHash {
     *Sha256::digest(envelope).first_chunk().expect("a hash has 32 bytes")
 }
 
-/// Splits a list into chunks that each fit in a packet alongside `overhead` bytes of other fields. Returns at
-/// least one chunk.
+/// Splits `values` into chunks, each small enough for a packet that also holds `overhead` bytes of other
+/// fields. Returns at least one chunk.
 pub(super) fn parts<V: Value>(values: Vec<V>, packet_bytes_max: usize, overhead: usize) -> Vec<Vec<V>> {
     // Subtract the IV, the MAC, the padding and the envelope. Only three quarters of the remaining space is
     // usable, because the envelope's payload is encoded as base64.

@@ -1,10 +1,11 @@
 //! Packet encryption in the protocol of gossiperl, an older gossip daemon: AES-256-CBC, with the
 //! initialisation vector (IV) at the start of the packet.
 //!
-//! gossiperl cannot detect tampering. It ignores everything after the first Thrift struct in a packet, so
-//! ovid daemons append an HMAC there, which only ovid daemons verify. gossiperl also switches keys
-//! immediately, which cuts off members that still have the old key. In ovid, an old key stays valid for
-//! [`OVERLAP`].
+//! ovid improves on gossiperl in two ways:
+//! - gossiperl cannot detect tampering, so ovid daemons append an HMAC that other ovid daemons verify. This
+//!   is compatible because gossiperl ignores everything after the first Thrift struct in a packet.
+//! - gossiperl switches keys immediately, which cuts off members that still have the old key. In ovid, an old
+//!   key stays valid for [`OVERLAP`].
 
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub const OVERLAP: Duration = Duration::from_secs(60 * 60);
 pub const PACKET_BYTES_MAX: usize = 65_507;
 
 const IV_BYTES: usize = 16;
-/// The length of the MAC that follows the struct.
+/// The length of the MAC that follows a packet's Thrift struct.
 pub(super) const MAC_BYTES: usize = 16;
 /// The maximum number of keys, including the newest.
 const KEYS_MAX: usize = 4;
@@ -61,7 +62,8 @@ impl fmt::Debug for Key {
 pub struct Opened<T> {
     pub content: T,
     pub key: KeyId,
-    /// Whether the packet has a valid MAC, meaning that an ovid daemon sent it and it is unmodified.
+    /// Whether the packet has a valid MAC, which means that it is from an ovid daemon and has not been
+    /// modified.
     pub is_signed: bool,
 }
 
@@ -167,7 +169,8 @@ impl Key {
 /// Generates unpredictable, unique values: IVs, message ids and tokens.
 pub struct Nonces {
     secret: Hmac<Sha256>,
-    /// A value that differs on every start, so that outputs stay unique even if the secret is reused.
+    /// A value that differs on every start of the daemon, so that the generated values stay unique even if
+    /// the secret is reused.
     start: u64,
     used: u64,
 }

@@ -1,5 +1,5 @@
-//! Serves local client programs that use a cluster (an overlay, in gossiperl's terms) through gossiperl's
-//! protocol.
+//! Serves the local client programs that speak gossiperl's protocol. gossiperl calls a cluster an
+//! overlay.
 //!
 //! **Messages.** A client sends a digest (gossiperl's heartbeat message) every two seconds, and considers
 //! itself connected while it gets acks. Its first digest binds its name to its secret. A client subscribes to
@@ -45,7 +45,7 @@ pub struct Row {
     pub name: String,
     pub state: State,
     pub address: SocketAddr,
-    /// When the member was last heard from, in Unix seconds.
+    /// The time at which the member was last heard from, in Unix seconds.
     pub heartbeat: i64,
 }
 
@@ -57,7 +57,7 @@ pub struct LocalClients {
     /// The other members, if the overlay uses ovid's native protocol.
     members: BTreeMap<String, Row>,
     happened: VecDeque<Happened>,
-    /// When an error was last sent to each address.
+    /// For each address, the time at which the last error was sent to it.
     errors: BTreeMap<SocketAddr, Time>,
     checks: Checks,
 }
@@ -147,8 +147,9 @@ impl LocalClients {
         self.happened.pop_front()
     }
 
-    /// Delivers another member's event to local subscribers. A message from a gossiperl client is delivered
-    /// unchanged. Any other payload is wrapped as field 1 of a Thrift struct. Duplicates are ignored.
+    /// Delivers another member's event to local subscribers, unless it is a duplicate. If the event holds a
+    /// message from a gossiperl client, that message is delivered unchanged. Any other payload is wrapped as
+    /// field 1 of a Thrift struct.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }
@@ -368,7 +369,7 @@ pub(super) fn message_of(event: &Event) -> Published {
 
 /// Why a client's request is rejected.
 struct Rejection<'a> {
-    /// The type of the message.
+    /// The type of the rejected message.
     entity: &'static str,
     name: &'a str,
     reply_id: &'a str,

@@ -2,8 +2,9 @@
 //! include gossiperl daemons.
 //!
 //! **Problem.** Every two seconds, each daemon sends a digest (a heartbeat message) to another daemon, whose
-//! ack lists the members that it has heard from. gossiperl trusts all of this. As a result, stale information
-//! overwrites newer information, a forged ack adds members, and a fast clock hides a failure.
+//! ack lists the members that it has heard from. gossiperl accepts every ack without checking it. As a
+//! result, stale information overwrites newer information, a forged ack adds members, and a fast clock hides
+//! a failure.
 //!
 //! **State.** The members with their last heartbeat on the local clock, the unacknowledged digests, and other
 //! daemons' subscriptions.
@@ -11,17 +12,17 @@
 //! **Invariants.**
 //! - A daemon becomes a member only after it has acknowledged a digest sent to its address. Nobody can add
 //!   nonexistent members, and a replayed packet cannot change an address.
-//! - A heartbeat is accepted only if it is newer than the known heartbeat. Relaying never moves it forward,
-//!   so daemons cannot keep a dead member alive among themselves.
+//! - A heartbeat is accepted only if it is newer than the known heartbeat. Relaying a heartbeat never makes
+//!   it newer, so daemons cannot keep a dead member alive among themselves.
 //! - ovid daemons sign their packets. Once a daemon has sent a signed packet, unsigned packets in its name
 //!   are ignored.
-//! - A received message is delivered once to local clients and is never relayed, because the publisher's
-//!   daemon sends it directly to every daemon that has subscribers.
+//! - A published message from another daemon is delivered once to local clients and is never relayed, because
+//!   the publisher's daemon sends it directly to every daemon that has subscribers.
 //!
 //! Source: gossiperl 1.2 and its observed traffic. **Differences** that gossiperl daemons can see:
 //! - Acks are split over several packets.
-//! - Acks sent to gossiperl omit members without a recent heartbeat, because gossiperl would overwrite its
-//!   newer information.
+//! - Acks sent to gossiperl omit members without a recent heartbeat, because gossiperl would let such a stale
+//!   entry overwrite its newer information.
 //! - A long-silent member is probed before it is quarantined (gossiperl's term for suspected).
 //! - Seeds (configured addresses to join through) that are not currently members are retried occasionally, so
 //!   that a partition can heal.
@@ -69,7 +70,8 @@ struct Daemon {
     liveness: Liveness,
     /// The latest heartbeat that the daemon itself sent, on its own clock.
     heartbeat: i64,
-    /// When the daemon was last heard from, in local Unix seconds. This value is relayed to other daemons.
+    /// The time at which the daemon was last heard from, in Unix seconds on the local clock. This value is
+    /// relayed to other daemons.
     heard: i64,
     /// The newest key that the daemon has.
     key: KeyId,
@@ -85,8 +87,8 @@ struct SentDigest {
     at: Time,
 }
 
-/// The purpose of a digest. ovid daemons read the purpose from the digest's id. gossiperl daemons ignore it
-/// and always reply with all members.
+/// The purpose of a digest. ovid daemons read the purpose from the digest's id. gossiperl daemons are unaware
+/// of it, and always reply with all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// Requests the receiver's member list.
@@ -95,7 +97,7 @@ enum Purpose {
     Alive,
 }
 
-/// A message's source address, and how its packet was sealed.
+/// A message's source address, the key that encrypted its packet, and whether the packet was signed.
 #[derive(Clone, Copy, Debug)]
 struct Sender {
     address: SocketAddr,
@@ -109,7 +111,7 @@ const UNACKNOWLEDGED_MAX: usize = 5_000;
 const ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum number of long-silent members probed in one round.
 const SILENT_PROBES_MAX: usize = 64;
-/// A seed that is not a member is contacted once every this many rounds.
+/// The number of rounds between attempts to contact a seed that is not a member.
 const SEED_ROUNDS: u64 = 5;
 const OWN_ADDRESSES_MAX: usize = 64;
 /// The maximum number of packets in an ack to a member. If the member list does not fit, each ack carries a
@@ -295,8 +297,8 @@ impl Daemons {
             }
             return self.send_ack(now, to, sender, digest, PACKETS_MAX, local);
         }
-        // This is a new daemon, a changed address or a replay. Send a short ack, and verify the sender with a
-        // digest of our own.
+        // The digest is from a new daemon, or from a known daemon at a new address, or it is a replay. Send a
+        // short ack, and verify the sender with a digest of our own.
         self.send_ack(now, to, sender, digest, FIRST_PACKETS_MAX, local);
         self.send_digest(now, to, Some(&digest.secret), Purpose::Alive, local);
     }
@@ -310,7 +312,8 @@ impl Daemons {
         }
     }
 
-    /// Times out silent members and retransmits unacknowledged messages.
+    /// Times out silent members and retransmits unacknowledged messages. `pause` is how long this daemon was
+    /// itself stalled.
     fn check(&mut self, now: Time, pause: Duration, local: &mut LocalClients) {
         let mut changes = Vec::new();
         for (name, member) in &mut self.members {

@@ -17,7 +17,8 @@ pub(super) struct Deliveries {
 #[derive(Debug)]
 struct Delivery {
     message: Published,
-    /// When the message was last sent. `None` if it is waiting for the subscriber to become reachable.
+    /// The time at which the message was last sent. `None` if it is waiting for the subscriber to become
+    /// reachable.
     sent: Option<Time>,
     repeats: u32,
 }
@@ -55,7 +56,8 @@ impl Deliveries {
         self.retain(|delivery| delivery.message.kind != kind);
     }
 
-    /// The messages to send now: retransmissions, and messages queued while the subscriber was unreachable.
+    /// Returns the messages to send now: those due for retransmission, and those queued while the subscriber
+    /// was unreachable.
     pub(super) fn due(&mut self, now: Time, settings: &Settings) -> Vec<Published> {
         let every = seconds(settings.redelivery_retry_every);
         let is_due = |delivery: &Delivery| delivery.sent.is_none_or(|sent| now.since(sent) >= every);

@@ -60,7 +60,7 @@ impl State {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Liveness {
-    /// When the member was last heard from.
+    /// The time at which the member was last heard from.
     pub heard: Time,
     pub state: State,
 }
@@ -107,7 +107,7 @@ impl Liveness {
         }
     }
 
-    /// Extends the member's timeouts by a period in which this daemon itself was paused.
+    /// Extends the member's timeouts by `pause`, the time for which this daemon was itself paused.
     pub fn excuse(&mut self, pause: Duration) {
         self.heard = self.heard + pause;
     }
@@ -120,7 +120,7 @@ pub struct Checks {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// If a liveness check runs this much too late, the process or machine must have been paused.
+/// If a liveness check is late by at least this much, the process or machine must have been paused.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 impl Checks {
@@ -136,7 +136,8 @@ impl Checks {
         self.next
     }
 
-    /// If a check is due, returns how long this process was paused before it, which is normally zero.
+    /// Returns `None` if no check is due. Otherwise returns how long this process was paused, which is
+    /// normally zero.
     pub fn due(&mut self, now: Time) -> Option<Duration> {
         let planned = self.next.filter(|next| *next <= now)?;
         self.next = Some(now + CHECK_INTERVAL);

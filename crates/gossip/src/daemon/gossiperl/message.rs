@@ -47,7 +47,7 @@ macro_rules! messages {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum Message {
             $($name($name),)*
-            /// An application message, which has any other type.
+            /// An application message: one whose type is not reserved for the protocol.
             Published(Published),
         }
 
@@ -95,7 +95,7 @@ structs! {
     /// The outer struct of every datagram.
     Envelope {
         1 kind: String,
-        /// The struct in base64.
+        /// The inner struct, in base64.
         2 payload: String,
         3 id: String,
     }
@@ -121,11 +121,11 @@ structs! {
         1 name: String,
         2 ip: String,
         3 port: i32,
-        /// When the member was last heard from, on the clock of the daemon that heard it.
+        /// The time at which the member was last heard from, on the clock of the daemon that heard it.
         4 heartbeat: i64,
     }
 
-    /// The sender's known subscriptions. If there are any, this message is sent after a [`DigestAck`].
+    /// The subscriptions that the sender knows of. If there are any, this message follows a [`DigestAck`].
     DigestSubscriptions {
         1 name: String,
         2 heartbeat: i64,
@@ -245,8 +245,8 @@ impl Published {
         Self::new(kind, &payload, id)
     }
 
-    /// The message's first string field, or an empty value if there is none. It is used to display the
-    /// message, because only the applications know the real schema.
+    /// The message's first string field, or an empty value if there is none. This stands in for the message
+    /// when it is displayed, because only the applications know its schema.
     pub fn first_text(&self) -> Bytes {
         let payload =
             Envelope::read(&mut Reader::new(&self.envelope)).and_then(|it| from_base64(&it.payload));
@@ -283,7 +283,8 @@ pub fn encode(message: &Message, id: &str) -> Vec<u8> {
     bytes
 }
 
-/// Decodes the envelope at the start of `bytes`. Also returns its length, because padding follows it.
+/// Decodes the envelope at the start of `bytes`. Also returns the envelope's length, so that the caller can
+/// tell it from the padding that follows.
 pub fn decode(bytes: &[u8]) -> Result<(Message, usize), Malformed> {
     let mut reader = Reader::new(bytes);
     let Envelope { kind, payload, id } = Envelope::read(&mut reader)?;

@@ -68,8 +68,8 @@ impl Overlay {
         self.clients.deadline().into_iter().chain(daemons).min()
     }
 
-    /// Publishes an event to subscribers. With [`Protocol::Own`], the event comes from another member. With
-    /// [`Protocol::Gossiperl`], it is this daemon's own event.
+    /// Publishes an event to subscribers. With [`Protocol::Own`], the event is one that the native cluster
+    /// has delivered. With [`Protocol::Gossiperl`], it originates at this daemon.
     pub fn publish(&mut self, now: Time, event: &Event) {
         self.publish_message(now, &message_of(event));
     }

@@ -1,5 +1,5 @@
-//! gossiperl's REST API, which adds, changes, removes and inspects overlays (clusters). `O` stands for an
-//! overlay's name.
+//! gossiperl's REST API, which adds, changes, removes and inspects overlays (clusters). In the table, `O`
+//! stands for an overlay's name.
 //!
 //! | request | credentials | effect |
 //! |---|---|---|
@@ -27,7 +27,7 @@ use self::digests::Pairs;
 pub use self::overlays::{Output, Overlays, Saved};
 use super::settings::{Settings, SettingsError};
 
-/// The first segment of each path.
+/// The first path segments that belong to this API.
 const ROUTES: [&str; 8] = [
     "overlays",
     "tokens",
@@ -47,8 +47,8 @@ pub fn is_route(request: &HttpRequest) -> bool {
 type Answer = Result<HttpResponse, HttpResponse>;
 
 impl Overlays {
-    /// Handles a request. If it changes the overlays, execute the resulting [`Output`]s before sending the
-    /// response.
+    /// Handles a request. If the request changes the overlays, the caller must execute the resulting
+    /// [`Output`]s before it sends the response.
     pub fn rest(&mut self, now: Time, request: &HttpRequest) -> HttpResponse {
         let mut path = request.segments();
         // gossiperl treats an empty optional segment as absent.

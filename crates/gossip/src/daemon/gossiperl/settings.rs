@@ -73,7 +73,8 @@ pub enum SettingsError {
     NoSeeds(String),
 }
 
-/// The placeholder shown instead of a secret. Sending it back leaves the secret unchanged.
+/// The placeholder shown instead of a secret. If a client sends the placeholder as the new value, the secret
+/// stays unchanged.
 const PROTECTED: &str = "protected";
 /// gossiperl's placeholders for unset values.
 const ABSENT: [&str; 2] = ["undefined", "off"];
@@ -119,8 +120,8 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Parses the settings of a new overlay. If they have no member name, `id` is used to generate a unique
-    /// name.
+    /// Parses the settings of a new overlay. If `properties` has no member name, a unique one is generated
+    /// from `id`.
     pub fn read(overlay: &str, id: &str, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self::default();
         settings.set_all(properties)?;
@@ -130,8 +131,8 @@ impl Settings {
         settings.checked()
     }
 
-    /// Replaces all settings. Omitted settings revert to their defaults, except for the key and the immutable
-    /// settings.
+    /// Returns a copy with all settings replaced by `properties`. Omitted settings revert to their defaults,
+    /// except for the key and the immutable settings.
     pub fn replaced(&self, properties: &Map<String, Value>) -> Result<Self, SettingsError> {
         let mut settings = Self {
             member_name: self.member_name.clone(),
@@ -171,7 +172,8 @@ impl Settings {
         shown
     }
 
-    /// The addresses to listen on. Clients always send to loopback, regardless of the overlay's address.
+    /// The addresses to listen on. They always cover loopback, because clients send there regardless of the
+    /// overlay's address.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let own = SocketAddr::new(self.ip, self.port);
         let loopback: IpAddr =
@@ -190,7 +192,7 @@ impl Settings {
         }
     }
 
-    /// The seed addresses of this rack, excluding this daemon.
+    /// The seed addresses of this daemon's rack, excluding the daemon's own address.
     pub fn seeds(&self) -> Vec<SocketAddr> {
         let seeds = self.racks.get(&self.rack_name).into_iter().flatten();
         let others = seeds.filter(|&&ip| ip != self.ip && Some(ip) != self.ip_hint);
@@ -237,6 +239,7 @@ impl Settings {
         Ok(())
     }
 
+    /// Validates `new` as a replacement for these settings, and returns it.
     fn allows(&self, new: Self) -> Result<Self, SettingsError> {
         for (property, is_same) in [
             ("member_name", new.member_name == self.member_name),
@@ -371,7 +374,8 @@ fn shortened(text: &str) -> String {
     }
 }
 
-/// Parses a seed address. All daemons of an overlay must use the same port.
+/// Parses a seed address. If it includes a port, that must be `port`, because all daemons of an overlay use
+/// the same one.
 pub fn seed(contact: &str, port: u16) -> Result<IpAddr, String> {
     let host = contact.trim_start_matches('[').trim_end_matches(']');
     match hosts::socket_of(contact) {

@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::message::KINDS;
 
-/// The window names with their lengths in seconds. The window `total` is unbounded.
+/// The name and length in seconds of each window. There is also the unbounded window `total`.
 const WINDOWS: [(&str, u64); 8] = [
     ("1d", 86_400),
     ("12h", 43_200),
@@ -45,7 +45,7 @@ struct Level {
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     kinds: [[Count; 2]; KINDS.len() + 1],
-    /// Packets that could not be decoded.
+    /// The number of packets that could not be decoded.
     failed: u64,
 }
 

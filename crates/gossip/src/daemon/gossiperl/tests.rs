@@ -28,7 +28,7 @@ const KEY: &str = "thekey";
 const PORT: u16 = 6666;
 const DELAY: Duration = Duration::from_millis(1);
 
-/// A network of hosts with one daemon each, numbered by the last byte of their addresses.
+/// A network of hosts that each run one daemon. A host's number is the last byte of its address.
 struct Net {
     sim: Network<Overlay, (SocketAddr, Bytes)>,
     happened: Vec<(usize, Happened)>,
@@ -123,8 +123,8 @@ impl Net {
         }
     }
 
-    /// Drains a daemon's notifications and datagrams. Loopback and multicast packets are routed to the
-    /// sender's host.
+    /// Drains a daemon's notifications and datagrams. Loopback and multicast packets are addressed to the
+    /// sender's own host, and `deliver` then passes a multicast packet to every daemon.
     fn collect(&mut self, number: usize) {
         while let Some(happened) = self.host(number).next_happened() {
             self.happened.push((number, happened));

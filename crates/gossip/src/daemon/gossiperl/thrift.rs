@@ -1,7 +1,9 @@
 //! The subset of Thrift's binary protocol that gossiperl uses: bare structs without a message header.
 //!
-//! We avoid the `thrift` crate because it brings in a licence that `deny.toml` does not allow, and little of
-//! it is needed. Memory is never allocated on the basis of a length field alone.
+//! We avoid the `thrift` crate because we need little of it, and it brings in a licence that `deny.toml` does
+//! not allow.
+//!
+//! The decoder never allocates memory on the basis of a length field alone.
 
 use thiserror::Error;
 

@@ -1,5 +1,5 @@
-//! Coalesces events until there is a quiet period, so that a whole rack joining or failing invokes a handler
-//! only once.
+//! Coalesces events until there is a quiet period, so that a handler is invoked only once when a whole rack
+//! joins or fails.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,7 +22,8 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// The change from `former` to `member`, if handlers should be told about it.
+    /// The change between two versions of a member, `former` and `member`. `None` if handlers need not be
+    /// told about it.
     pub fn of(former: Option<&Member>, member: &Member) -> Option<Self> {
         let former_state = former.map(|former| former.state);
         let is_updated = |former: &Member| {
@@ -56,8 +57,8 @@ pub(super) struct EventCoalescer {
     count: usize,
 }
 
-/// A coalescing window, which closes after a quiet period or at a hard deadline. While it is open, it holds
-/// the hard deadline and the time at which it will close if no further event arrives.
+/// A coalescing window, which closes after a quiet period or at a hard deadline. While the window is open,
+/// the pair holds that deadline and the time at which the window will close if no further event arrives.
 #[derive(Debug, Default)]
 struct Window(Option<(Time, Time)>);
 
@@ -83,7 +84,7 @@ impl MemberChange {
 impl MemberCoalescer {
     pub(super) fn add(&mut self, now: Time, change: MemberChange, members: &[Member]) {
         for member in members {
-            // A new member publishes its tags just after joining. Report that as part of the join.
+            // A new member publishes its tags just after joining. Report that update as part of the join.
             let joined =
                 self.latest.get(&member.name).is_some_and(|(known, _)| *known == MemberChange::Joined);
             let change =

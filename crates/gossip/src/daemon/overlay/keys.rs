@@ -1,9 +1,10 @@
 //! Online key rotation.
 //!
 //! Each member gossips its keyring with a generation number, and all members adopt the highest generation. A
-//! rotation has two steps: every member installs the new key, and then makes it the primary key. The second
-//! step starts once all live members have completed the first. A member that was down or unreachable during
-//! the rotation still has only the old key, so the others accept that key until an operator removes it.
+//! rotation has two steps: first every member installs the new key, and then every member makes it the
+//! primary key. The second step starts once all live members have completed the first. A member that was down
+//! or unreachable during the rotation still has only the old key, so the others accept that key until an
+//! operator removes it.
 
 use bytes::Bytes;
 use log::info;
@@ -71,7 +72,7 @@ impl Overlay {
         }
     }
 
-    /// Handles a keyring that any member, including this one, has published.
+    /// Handles a keyring that a member has published. That member may be the local one.
     pub(super) fn on_keys(&mut self, now: Time, value: Option<Bytes>) {
         if let Some(change) = value.and_then(|value| KeyGeneration::read(&value))
             && change.is_newer_than(&self.keys)
@@ -170,10 +171,12 @@ impl Overlay {
 }
 
 const KEYS_MAX: usize = 4;
-/// A keyring that is this many generations ahead is ignored. A correct member is never this far ahead.
+/// A keyring that is at least this many generations ahead of ours is ignored. A correct member is never that
+/// far ahead.
 const GENERATIONS_MAX: u64 = 1 << 32;
 
-/// Derives a new key from the unpredictable `secret`. The pair of `number` and `now` must be unique.
+/// Derives a new key from the unpredictable `secret`. No two calls may pass the same pair of `number` and
+/// `now`.
 pub(in crate::daemon) fn key_of(secret: [u8; 32], number: u64, now: Time) -> Key {
     let mut purpose = b"new key ".to_vec();
     purpose.extend(number.to_be_bytes().into_iter().chain(now.as_nanos().to_be_bytes()));

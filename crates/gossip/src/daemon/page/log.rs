@@ -54,8 +54,8 @@ pub(super) enum Activity {
     },
 }
 
-/// The newest entries. Up to `MAX` user events and `MAX` other changes are kept separately, so that a flood
-/// of changes cannot evict the events.
+/// The newest entries: up to `MAX` user events and up to `MAX` other changes. The two kinds are kept
+/// separately, so that a flood of changes cannot evict the events.
 #[derive(Debug)]
 pub(super) struct Log<const MAX: usize = 100> {
     events: VecDeque<Arc<Entry>>,

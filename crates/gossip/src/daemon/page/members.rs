@@ -18,7 +18,7 @@ pub(super) struct MemberRecord {
     member: Option<Member>,
     /// Changes to the member's services are logged only after this time.
     settled_at: Time,
-    /// When the member entered its current state.
+    /// The time at which the member entered its current state.
     since: Time,
     /// Keyed by id.
     services: BTreeMap<String, Service>,
@@ -61,9 +61,9 @@ pub(super) enum NoChange {
     Full,
 }
 
-/// The number of changes, and separately of events, kept in a member's history.
+/// A member's history keeps up to this many user events, and as many other changes.
 const HISTORY_MAX: usize = 20;
-/// The maximum number of services, and separately of checks, per member.
+/// A member may have up to this many services, and as many checks.
 const ITEMS_MAX: usize = 1000;
 /// Services that arrive within this time of a member joining are its initial state, and are not logged.
 const INITIAL_SYNC: Duration = Duration::from_secs(5);
@@ -139,6 +139,7 @@ impl MemberRecord {
             return self.checks.remove(id).map(|_| None).ok_or(NoChange::Same);
         };
         let check = Check { output: shorten(&check.output), notes: shorten(&check.notes), ..check.clone() };
+        // `is_other` is true if the status of a known check has changed.
         let (is_other, since) = match self.checks.get(id) {
             Some((before, _)) if *before == check => return Err(NoChange::Same),
             Some((before, since)) if before.status == check.status => (false, *since),
@@ -157,7 +158,8 @@ impl MemberRecord {
         Ok(what)
     }
 
-    /// Updates the distance from the coordinate `own`. Returns whether it changed enough to be shown.
+    /// Updates the member's distance from `own`, the local member's coordinate. Returns whether the distance
+    /// has changed enough to be shown.
     pub(super) fn update_distance(&mut self, own: &Coordinate) -> bool {
         let distance = self.member.as_ref().and_then(|member| own.distance(&member.coordinate));
         let is_close = match (self.distance, distance) {

@@ -180,7 +180,7 @@ fn applying_all_changes_equals_loading_the_state() {
         fresh.load(&mut page, now);
         assert_eq!(browser.number, fresh.number, "seed {seed}");
         assert_eq!(browser.members, fresh.members, "seed {seed}");
-        // The model browser never evicts entries, so it has more than the page's log.
+        // The model browser never evicts entries, so drop those that the page's log has evicted.
         let numbers: BTreeSet<u64> = fresh.log.iter().map(|entry| number(&entry["number"])).collect();
         browser.log.retain(|entry| numbers.contains(&number(&entry["number"])));
         assert_eq!(browser.log, fresh.log, "seed {seed}");

@@ -9,6 +9,7 @@ pub(super) struct Beliefs {
     live: usize,
     /// The number of pairs of live members in which one considers the other dead.
     pub(super) errors: usize,
+    /// The duration of each false positive that has ended.
     corrections: Vec<Duration>,
 }
 
@@ -19,7 +20,8 @@ struct Member {
     /// A bitset of the members that consider this member dead. Empty if none ever has.
     believers: Vec<u64>,
     count: usize,
-    /// The time since which at least one member has considered this member dead.
+    /// The time since which this member has been considered dead, without interruption, by at least one other
+    /// member.
     since: Option<Time>,
     was_declared_dead: bool,
 }
@@ -96,7 +98,8 @@ impl Beliefs {
         }
     }
 
-    /// How many live members, among those selected by `counts`, were declared dead by another member.
+    /// How many live members were wrongly declared dead by another member. Only members for which `counts`
+    /// returns true are counted.
     pub(super) fn false_positives(&self, counts: impl Fn(usize) -> bool) -> usize {
         let members = self.members.iter().enumerate();
         members.filter(|(index, about)| about.was_declared_dead && !about.is_killed && counts(*index)).count()

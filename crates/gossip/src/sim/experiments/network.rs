@@ -37,7 +37,7 @@ struct Host {
     /// `None` once the member has been killed.
     member: Option<Cluster>,
     paused_until: Time,
-    /// The time of the member's queued timeout.
+    /// The time at which the member's queued timeout is due.
     planned: Option<Time>,
 }
 
@@ -70,7 +70,7 @@ const PORT: u16 = 7946;
 /// The IPv4 header plus the UDP or TCP header, in bytes.
 const UDP_HEADERS: u64 = 28;
 const TCP_HEADERS: u64 = 40;
-/// The payload of one TCP segment.
+/// The payload size of one TCP segment, in bytes.
 const SEGMENT: u64 = 1_448;
 /// The extra segments for a connection's handshake, acknowledgements and teardown.
 const OVERHEAD_SEGMENTS: u64 = 7;
@@ -154,7 +154,8 @@ impl Network {
         self.run_until(time, |_| false);
     }
 
-    /// Runs until the condition holds, for at most `time`. Returns how long it took.
+    /// Runs until `holds` returns true, but for at most `time`. Returns how long it took, or `None` on a
+    /// timeout.
     pub(super) fn run_until(&mut self, time: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (start, end) = (self.now, self.now + time);
         while !holds(self) {
@@ -188,6 +189,7 @@ impl Network {
         }
     }
 
+    /// Schedules a member's next timeout.
     fn plan(&mut self, index: usize) {
         let host = &mut self.hosts[index];
         let Some(deadline) = host.member.as_ref().and_then(Cluster::deadline) else { return };

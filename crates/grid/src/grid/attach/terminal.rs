@@ -41,8 +41,7 @@ impl Terminal {
         Some(Self { editor, printer, history })
     }
 
-    /// Runs a session with `agent` until Ctrl-D or Ctrl-C, or until the box (the agent's server) closes the
-    /// connection.
+    /// Runs a session with `agent` until the user presses Ctrl-D or Ctrl-C, or the box closes the connection.
     pub(super) fn run_session(
         mut self,
         stream: BufReader<TcpStream>,

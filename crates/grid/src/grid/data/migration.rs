@@ -1,13 +1,13 @@
 //! Migrates an agent's local (unreplicated) log when the configuration has turned the agent into a sharded or
-//! replicated service. Runs before the box (the server process) starts.
+//! replicated service. Runs before the box starts.
 //!
 //! The local log is copied into the log of the service's member on the same box, and that member becomes the
 //! only voter. The other replicas then join as they do after any change of `replicas`. They cannot bootstrap
 //! an empty log in the meantime, because bootstrapping requires all boxes of the service.
 //!
-//! Only the n-th box in the service's `boxes` list migrates a log into the n-th shard. That is also the box
-//! on which the shard is placed when it has a local log. Without this rule, two boxes could each start the
-//! shard with their own records.
+//! Only the n-th box in the service's `boxes` list may migrate a log into the n-th shard. Without this rule,
+//! two boxes could each start the shard with their own records. The n-th box is also the one that hosts that
+//! shard in an unreplicated service.
 //!
 //! The copy is written to `<log>.growing`. The local log is then renamed to `<log>.taken`, and finally the
 //! copy gets its real name. A copy is therefore known to be complete only if the `.taken` log exists.
@@ -70,7 +70,7 @@ fn heir(service: &str, shard: u32) -> String {
 }
 
 /// The shard that inherits the records of `agent`, if `agent` is `service` or one of its members. `agent` is
-/// the agent's id as it is escaped in file names.
+/// an id in the escaped form used in file names.
 fn shard_of(agent: &str, service: &str) -> Option<u32> {
     let member = agent.strip_prefix(&file_name_of(service))?;
     if member.is_empty() {
@@ -81,16 +81,16 @@ fn shard_of(agent: &str, service: &str) -> Option<u32> {
     place.parse::<u32>().and(shard.parse()).ok()
 }
 
-/// The agents whose local log a shard's member may inherit. There are two: the member itself, from before it
-/// was replicated, and the single agent that ran the service before it was sharded.
+/// The agents whose local log a shard's member may inherit. There are at most two: the member itself, from
+/// before it was replicated, and the single agent that ran the service before it was sharded.
 pub(super) fn predecessors(id: &AgentId, entry: &Entry) -> Vec<String> {
     let Some(Part { service, shard: Some(shard), .. }) = entry.part() else { return Vec::new() };
     let own = entry.is_replicated().then(|| id.to_string());
     own.into_iter().chain((shard == 1).then_some(service)).collect()
 }
 
-/// If one of a member's predecessors (see `predecessors`) has a local log, migrates the first such log to the
-/// member. Otherwise completes any migration that an earlier start began.
+/// Migrates the first local log found among the `predecessors` of the member `id`. If there is none,
+/// completes any migration that an earlier start began.
 fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     let Some(target) = entry.log_folder(id).map(|name| folder.join(name)) else { return Ok(()) };
     let sources: Vec<_> = predecessors(id, entry).iter().map(|agent| LocalLog::of(folder, agent)).collect();
@@ -126,7 +126,7 @@ fn migrate(folder: &Path, id: &AgentId, entry: &Entry) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes the replicated log to `path` and syncs it.
+/// Converts the log `local` into a replicated log at `path`, and syncs the result.
 fn replicate(local: &mut LogStore, recovered: &Recovered, member: &str, path: &Path) -> anyhow::Result<()> {
     let (covered, last) = (recovered.applied.index, recovered.last);
     ensure!(

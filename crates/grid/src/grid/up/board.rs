@@ -1,5 +1,5 @@
-//! Shows the state of the boxes (server processes) that `ovid grid up` has started. If standard output is a
-//! terminal, it gets a live table. Otherwise it gets one line per change.
+//! Shows the state of the boxes (server processes) that `ovid grid up` has started. The output is a live
+//! table on a terminal, and one line per change otherwise.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -13,7 +13,7 @@ use ovid_agent::text::printable;
 use crate::grid::control::{ControlError, Status};
 use crate::grid::table;
 
-/// The state of each box, and the output that shows it.
+/// The state of each box, and the screen on which it is shown.
 pub(super) struct Board {
     boxes: BTreeMap<BoxAddress, State>,
     screen: Screen,
@@ -74,7 +74,7 @@ impl Board {
         }
     }
 
-    /// Prints an output line of a box.
+    /// Prints a line of a box's output.
     pub(super) fn output(&mut self, on: BoxAddress, line: &str) {
         self.say(&format!("{on} | {line}"));
     }
@@ -105,8 +105,8 @@ impl Board {
         }
     }
 
-    /// Whether a box is running and connected to all other boxes on this machine. A box without a control
-    /// port always counts as up.
+    /// Whether a box is running and connected to every other box that this command started. A box without a
+    /// control port always counts as up.
     fn is_up(&self, on: BoxAddress, state: &State) -> bool {
         match state {
             State::NoControlPort(_) => true,
@@ -120,7 +120,7 @@ impl Board {
         }
     }
 
-    /// Notes that a box has exited. `was_stopped` is false if the exit was unexpected.
+    /// Records that a box has exited. `was_stopped` is false if the exit was unexpected.
     pub(super) fn ended(&mut self, on: BoxAddress, status: ExitStatus, was_stopped: bool) {
         let how = match (status.code(), status.signal()) {
             (Some(code), _) => format!("exit status {code}"),

@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) enum BoxEvent {
-    /// A signal to this process.
+    /// This process received a signal.
     Signal(i32),
     /// A box printed a line.
     Output { on: BoxAddress, line: String },
@@ -96,8 +96,8 @@ fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Reads lines as fast as they arrive. If the queue is full, lines are counted and dropped, because a box
-/// that blocks on its log output would stop working.
+/// Reads a box's output as fast as it arrives. If the event queue is full, lines are counted and dropped.
+/// Waiting instead would fill the pipe and block the box.
 fn read_lines(on: BoxAddress, stream: impl Read, sender: &Sender<BoxEvent>) {
     let mut stream = BufReader::new(stream);
     let mut skipped = 0;

@@ -17,8 +17,8 @@ pub(super) struct Streams {
 }
 
 /// A child process. It has its own process group, so Ctrl-C reaches only the parent, which then stops the
-/// child. Its standard input is a pipe that closes when the parent exits. Dropping this value kills the whole
-/// group.
+/// child. The child's standard input is a pipe that closes when the parent exits. Dropping this value kills
+/// the whole group.
 #[derive(Debug)]
 pub(super) struct Process {
     on: BoxAddress,
@@ -57,7 +57,7 @@ impl Process {
         self.is_running
     }
 
-    /// Returns the exit status if the child has exited. Later calls return `None`.
+    /// Returns the exit status if the child has exited. The status is returned only once.
     pub(super) fn reap(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         if !self.is_running {
             return Ok(None);

@@ -28,7 +28,8 @@ impl Published {
         *self.keys.entry(peer).or_insert_with(|| key_of(peer, self.scheme).public())
     }
 
-    /// Applies one step. Returns the key, publisher and value of each value that is no longer published.
+    /// Applies one simulation step. Returns the values that this step replaced or removed, each with its key
+    /// and publisher.
     fn follow(&mut self, happened: &Happened) -> Vec<(u64, PublicKey, Bytes)> {
         let mut ended = Vec::new();
         for command in &happened.told {
@@ -75,7 +76,7 @@ impl Published {
 #[derive(Debug)]
 pub(super) struct Authentic {
     published: Published,
-    /// When each former value stopped being published.
+    /// The time at which each former value stopped being published.
     ended: BTreeMap<(u64, PublicKey, Bytes), Time>,
 }
 
@@ -119,7 +120,8 @@ impl Checker<Node> for Authentic {
     }
 }
 
-/// An upper bound on how long a node shows a search result, even if the node is paused for a long time.
+/// An upper bound on how long a node keeps a search result before the next search replaces it. It allows for
+/// long pauses of the node.
 const SEARCH_TIME_MAX: std::time::Duration = std::time::Duration::from_secs(45);
 
 /// Checks that, after the faults have ended, every node finds exactly the values that live nodes publish.
@@ -163,7 +165,7 @@ impl Checker<Node> for Found {
     }
 }
 
-/// Checks that, after the faults have ended, every node sees all groups that live nodes list in the
+/// Checks that, after the faults have ended, every node sees all groups that live nodes have added to the
 /// directory.
 #[derive(Debug, Default)]
 pub(super) struct Listed(BTreeSet<(Peer, String)>);

@@ -28,7 +28,7 @@ const UNIX_MS: u64 = 1_700_000_000_000;
 pub(super) enum Flaw {
     /// Corrupts the values that it reports.
     Misreads,
-    /// Reports each key's values under the following key.
+    /// Reports each key's values as those of the next key.
     Confuses,
     /// Never forgets a value that it has found.
     Clings,

@@ -20,7 +20,8 @@ pub(super) struct Network {
     pub(super) events: Vec<(usize, DhtEvent)>,
     /// Every datagram so far: sender, receiver and length.
     pub(super) sent: Vec<(usize, SocketAddr, usize)>,
-    /// Nodes that drop all records, each with the outcome that it reports.
+    /// Nodes that drop the records that they are asked to store, each with the outcome that it falsely
+    /// reports.
     pub(super) liars: BTreeMap<usize, Outcome>,
     pub(super) addresses: Vec<SocketAddr>,
     last_sent: Bytes,

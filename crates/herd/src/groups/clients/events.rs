@@ -55,9 +55,9 @@ impl Chat<'_> {
 
     fn followed(&mut self, id: GroupId, events: &mut Events) {
         let Some(group) = self.node.group(id) else { return };
-        // In a direct conversation, do not treat any message as backlog (old history, most of which is
-        // skipped). The other user may have been writing for a while before this node joined the
-        // conversation.
+        // Most of a group's backlog (its history from before the user followed it) is skipped. In a direct
+        // conversation, no message counts as backlog, because the other user may have been writing for a
+        // while before this node joined.
         let is_direct = matches!(group.follower().group().access(), Access::Direct { .. });
         let since_ms = if is_direct { 0 } else { self.unix_ms() };
         self.state.read_states.insert(id, ReadState::new(since_ms));
@@ -131,8 +131,8 @@ impl Chat<'_> {
         None
     }
 
-    /// Handles a message of the local user that has been written to disk and broadcast. The client that wrote
-    /// the message receives it as the response to its request.
+    /// Handles a message that the local user wrote, once it is on disk and has been broadcast. The client
+    /// that sent it receives it as the response to its request.
     fn own_message(
         &mut self,
         id: GroupId,
@@ -160,8 +160,8 @@ impl Chat<'_> {
         conn
     }
 
-    /// Sends the clients the messages of a group that they have not received yet. This is called before a
-    /// message of the local user is shown, since that message may reply to them.
+    /// Sends each client the group's messages that it has not received yet. This is called before showing a
+    /// message of the local user, since that message may reply to them.
     fn show_answerable(&mut self, id: GroupId, events: &mut Events) {
         let is_arriving = self.state.read_states.get_mut(&id).is_some_and(ReadState::end_arrival);
         for conn in self.state.viewers(id) {
@@ -177,7 +177,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Sends a new message to each client, or queues it behind the client's older missed messages.
+    /// Sends a new message to each client. If a client still has missed messages queued, the new one is
+    /// queued behind them.
     fn show_new(&mut self, id: GroupId, place: Place, said: &Arc<Said>, events: &mut Events) {
         let mut at_once = Vec::new();
         for conn in self.state.viewers(id) {
@@ -245,8 +246,7 @@ impl Chat<'_> {
         }
     }
 
-    /// For each group whose old history (its backlog) has finished arriving, queues the unseen messages for
-    /// the clients.
+    /// Queues the unseen messages of each group whose backlog has finished arriving.
     pub(super) fn show_backlog(&mut self) {
         for id in self.state.arriving.clone() {
             let read_state = self.state.read_states.get_mut(&id);
@@ -312,8 +312,8 @@ impl Chat<'_> {
         }
     }
 
-    /// Reports changes to the local user's nickname or away status to all clients, whichever client made
-    /// them.
+    /// Tells all clients about changes to the local user's nickname or away status, no matter which client
+    /// made the change.
     pub(super) fn follow_own_changes(&mut self, events: &mut Events) {
         let me = self.node.me();
         if *self.state.own.0 == *me.nick && self.state.own.1 == me.away {

@@ -61,7 +61,7 @@ impl Chat<'_> {
         items
     }
 
-    /// Returns `None` if the request refers to an unknown message.
+    /// The ranges of the history that `part` selects. Returns `None` if it refers to an unknown message.
     fn ranges(&self, id: GroupId, part: &Part) -> Option<Vec<Range>> {
         let behind = |place: &irc::Place| self.bound(id, place, true);
         let before = |place: &irc::Place| self.bound(id, place, false);
@@ -107,7 +107,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The conversations whose latest message lies between the two times.
+    /// The conversations whose latest message was written between the two times.
     pub(super) fn targets(&self, (after, before): (u64, u64), limit: usize) -> Vec<(Arc<str>, u64)> {
         let all = self.node.groups().filter_map(|(id, group)| {
             let last = group.follower().history().range(Unbounded, Unbounded).next_back()?.time_ms;

@@ -1,6 +1,6 @@
-//! Abbreviates invitations in messages, since a full invitation fills several lines. Clients see and can join
-//! `#tea@bob`, meaning Bob's invitation to the group `tea`. This is unambiguous because names cannot contain
-//! `@`.
+//! Abbreviates invitations in messages, since a full invitation fills several lines. Bob's invitation to the
+//! group `tea` appears as `#tea@bob`, which a client can join like a channel. This is unambiguous because
+//! names cannot contain `@`.
 
 use std::ops::Bound::Unbounded;
 

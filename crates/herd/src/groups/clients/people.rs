@@ -16,7 +16,8 @@ pub(super) struct Known {
     pub(super) away: Option<Arc<str>>,
 }
 
-/// The nickname of the service bot that answers commands. No user is displayed under it.
+/// The nickname of the service bot that answers commands. A user with this nickname is displayed with a
+/// suffix.
 pub(super) const SERVICE: &str = "herd";
 
 impl Chat<'_> {
@@ -82,7 +83,7 @@ impl Chat<'_> {
             return Some(self.me());
         }
         let person = self.node.find_person(nick)?;
-        // A nickname that its user has given up no longer resolves.
+        // A user's former nickname no longer resolves.
         let is_key = nick.parse() == Ok(person);
         (is_key || nick.contains('^') || self.name_of(person).eq_ignore_ascii_case(nick)).then_some(person)
     }
@@ -113,7 +114,7 @@ impl Chat<'_> {
         }
     }
 
-    /// A user's membership prefix in a group's channel.
+    /// A user's IRC role prefix in a group's channel: `~` for the founder and `@` for a moderator.
     pub(super) fn prefixes(&self, group: GroupId, person: PersonId) -> &'static str {
         match self.node.group(group).map(|group| group.role(person)) {
             Some(Role::Founder) => "~",

@@ -1,7 +1,8 @@
 //! Tracks which messages of a group the user has seen in any client of this node.
 //!
-//! Messages can arrive out of order, for example from an author who wrote during a partition. A single
-//! position is therefore not enough to describe what was seen, because earlier messages may still be missing.
+//! Messages can arrive out of order, for example from an author who wrote during a partition. The position of
+//! the latest seen message is therefore not enough to describe what was seen: an earlier message may arrive
+//! afterwards.
 //!
 //! A node that starts following a group receives its existing history, the *backlog*. Only the last messages
 //! of the backlog count as unseen.
@@ -19,10 +20,10 @@ pub(super) struct ReadState {
     unseen: BTreeSet<Place>,
     /// The latest seen message. Earlier messages have been seen too, unless they are in `unseen`.
     last_seen: Option<Place>,
-    /// When the user started following the group. Older messages are backlog.
+    /// The time at which the user started following the group. Older messages are backlog.
     since_ms: u64,
-    /// Set while the backlog is arriving. Holds two times: when the backlog counts as complete if nothing
-    /// more arrives, and the limit up to which that deadline can be postponed.
+    /// Set while the backlog is arriving. The first time is the deadline at which the backlog counts as
+    /// complete. Each backlog message postpones that deadline, but never beyond the second time.
     arrival: Option<(Time, Time)>,
     has_changed: bool,
 }
@@ -47,7 +48,7 @@ encoded! { struct ReadMarker { since_ms, last_seen, missed } }
 
 /// How many messages of the backlog a new follower sees.
 pub(super) const BACKLOG_SHOWN: usize = 50;
-/// The backlog counts as complete once none of it has arrived for this long.
+/// The backlog counts as complete once no backlog message has arrived for this long.
 const BACKLOG_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of unseen messages that a marker lists. If there are more, some seen messages are shown
@@ -102,7 +103,7 @@ impl ReadState {
         self.arrival.is_none()
     }
 
-    /// When the arriving backlog will count as complete.
+    /// The time at which the arriving backlog will count as complete.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.arrival.map(|(at, _)| at)
     }

@@ -48,8 +48,8 @@ impl Chat<'_> {
         if let Err((about, error)) = result {
             refuse(&about, &error, events);
         }
-        // The request stays pending, because its effects arrive later as node events and are part of its
-        // response.
+        // The request stays pending, because its response includes the node events that it causes, and those
+        // arrive later.
         self.state.waiting.push_back(client);
         Progress::Later
     }
@@ -94,8 +94,8 @@ impl Chat<'_> {
         }
         if client < WEB_CLIENTS_FROM && !self.state.has_nick && !self.node.has_chosen_nick() {
             let is_free = self.nick_error(&entry.nick).is_none();
-            // Rename even if the requested nickname is unavailable, because the default nickname may be that
-            // of the service bot.
+            // If the requested nickname is unavailable, use `herd_`. Keeping the default is not an option,
+            // because it may be the service bot's nickname.
             let nick = if is_free { entry.nick.clone() } else { format!("{SERVICE}_") };
             let _ = self.node.rename(self.now, &nick);
             self.follow_own_changes(events);
@@ -133,7 +133,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The numeric and text for a nickname that the user cannot take.
+    /// The numeric and text of the error, if the user cannot take this nickname.
     fn nick_error(&self, nick: &str) -> Option<(u16, &'static str)> {
         let owner = self.node.find_person(nick);
         if nick.eq_ignore_ascii_case(SERVICE) || owner.is_some_and(|owner| owner != self.me()) {
@@ -266,7 +266,7 @@ impl Chat<'_> {
         }
     }
 
-    /// The removed or muted users, each with the author and time of the setting.
+    /// The removed users (`letter` is `b`) or the muted users (`q`), each with who restricted them and when.
     fn restricted(&self, id: GroupId, letter: char) -> Vec<(PersonId, PersonId, u64)> {
         let (Some(group), now_ms) = (self.node.group(id), self.unix_ms()) else { return Vec::new() };
         let policy = group.follower().policy();

@@ -1,4 +1,4 @@
-//! Tests whole nodes with IRC clients in a simulated world.
+//! Tests Herd nodes together with their IRC clients, in the simulator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -112,7 +112,7 @@ impl Lab {
         self.run(500);
     }
 
-    /// Sends a console command, which may contain newlines, to a node.
+    /// Sends a console command to a node. The command may contain newlines.
     fn command(&mut self, node: u32, line: &str) -> String {
         let request = HttpRequest::new("POST", "/v1/command").with_body(line.to_owned());
         let response = self.world.fetch(Peer(node), 8080, request).expect("an answer");

@@ -1,5 +1,5 @@
-//! Encryption and key requests for a follower (one node's state in one group). They apply only to private
-//! groups and direct conversations, since public groups are not encrypted.
+//! Encryption and key requests for a follower (one node's state in one group). Only private groups and direct
+//! conversations are encrypted.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ pub(super) struct Encryption {
     /// The neighbours that have been asked for keys in the current round. All neighbours are asked before
     /// backing off, since perhaps only one of them has the key.
     asked: BTreeSet<SocketAddr>,
-    /// When keys are requested next, and the backoff after the current round.
+    /// The time of the next key request. `request_backoff` is the delay after the current round.
     request_at: Option<Time>,
     request_backoff: Duration,
     clean_at: Time,
@@ -78,8 +78,8 @@ impl Encryption {
         }
     }
 
-    /// Decrypts and decodes a packet. Returns `None` if the bytes are not a valid packet, or if the sender
-    /// could not encrypt it for this group because it was never invited.
+    /// Decrypts and decodes a packet. Returns `None` if the packet is malformed or not encrypted for this
+    /// group, as happens when the sender was never invited.
     pub(super) fn read_packet(&self, bytes: &Bytes) -> Option<Packet> {
         match &self.envelope {
             Some(envelope) => Reader::copying(&envelope.open(bytes)?).read_all().ok(),
@@ -87,7 +87,8 @@ impl Encryption {
         }
     }
 
-    /// Returns the message bodies for a text. The last holds the text, and any others distribute a new key.
+    /// Encrypts `content` and returns the bodies of the messages to send. The last body holds the content,
+    /// and any others distribute a new key.
     pub(super) fn seal(
         &mut self,
         me: &Identity,
@@ -113,12 +114,12 @@ impl Encryption {
     }
 
     /// After a restart, finds the messages that could not be shown earlier because a key was missing. The
-    /// user's own messages are not among them, since those are always shown immediately.
+    /// user's own messages are always shown immediately, so they are not shown again.
     pub(super) fn find_unread(&mut self, at: Moment, me: PersonId, history: &History) {
         let waits_until = at.now + KEY_TIMEOUT;
         for message in history.range(Unbounded, Unbounded) {
-            // A message that is older than the key timeout may already have been shown, so it does not wait
-            // for a predecessor's key again. A more recent message restarts its wait.
+            // A message waits if a predecessor lacks its key. A message older than `KEY_TIMEOUT` may already
+            // have been shown, so it does not wait again. A more recent message restarts its wait.
             let age = Duration::from_millis(at.unix_ms.saturating_sub(message.time_ms));
             let is_behind = self.unread.is_behind(message, age < KEY_TIMEOUT);
             match self.keys.read(message.id.stream.author, &message.body) {
@@ -140,8 +141,8 @@ impl Encryption {
     /// Notes that a message needs a missing key.
     fn lacks_key(&mut self, now: Time, message: &Arc<Message>, key: KeyId) {
         self.unread.lock(Arc::clone(message), key, now + KEY_TIMEOUT);
-        // Request a newly missing key soon. The request must not inherit the backoff that has built up for
-        // keys that this user will never receive.
+        // Request a newly missing key soon. Otherwise it would inherit the backoff of older missing keys,
+        // which this user may never receive.
         if self.request_at.is_none() || !self.requested.contains(&key) {
             self.reset_backoff(now);
         }
@@ -283,7 +284,8 @@ mod tests {
     use crate::groups::history::Limits;
     use crate::groups::message::{Kind, MessageId};
 
-    /// Gives the follower a message whose key `number` is missing. Returns the time of the next key request.
+    /// Gives the follower a message that needs the missing key with this `number`. Returns the time of the
+    /// next key request.
     fn lacks(follower: &mut Follower, me: &Me, now: Time, number: u8) -> Time {
         let id = MessageId { stream: me.stream(), number: number.into() };
         let message = Message::new(follower.id(), &me.identity, id, 1, Vec::new(), Bytes::new());

@@ -21,10 +21,11 @@ pub(super) struct Repair {
     /// The neighbours to compare histories with next, each with a flag for whether the link is new.
     next: VecDeque<(SocketAddr, bool)>,
     asked: Option<Round>,
-    /// The number of unanswered `Want` packets per neighbour. Unsolicited messages are ignored.
+    /// The number of unanswered `Want` packets sent to each neighbour. A `Missed` packet that answers none of
+    /// them is ignored.
     senders: BTreeMap<SocketAddr, u32>,
     next_at: Time,
-    /// The current interval between rounds. It grows while no messages are missing.
+    /// The current interval between rounds. It grows as long as no new messages arrive.
     interval: Duration,
 }
 
@@ -40,7 +41,7 @@ struct Round {
     inventory: Option<Inventory>,
 }
 
-/// The interval between rounds: initially, and after a long time without differences.
+/// The bounds of the interval between rounds.
 const PERIOD_MIN: Duration = Duration::from_secs(5);
 const PERIOD_MAX: Duration = Duration::from_secs(60);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,7 +106,7 @@ impl Repair {
         Some(self.asked.as_ref().map_or(next_at, |asked| asked.until))
     }
 
-    /// The next neighbour to compare with, and whether it is new.
+    /// The next neighbour to compare with, and whether the link to it is new.
     fn choose(&mut self, now: Time) -> Option<(SocketAddr, bool)> {
         if self.asked.as_ref().is_some_and(|asked| asked.until > now) {
             return None;
@@ -121,8 +122,8 @@ impl Repair {
         self.neighbours.iter().nth(place).map(|neighbour| (*neighbour, false))
     }
 
-    /// Resets the interval between rounds to its minimum. Called when a message arrives, since other messages
-    /// may have been lost.
+    /// Resets the interval between rounds to its minimum. Called when a new message arrives, since others
+    /// sent at about the same time may have been lost.
     pub(super) fn reset_backoff(&mut self, now: Time) {
         self.interval = PERIOD_MIN;
         self.next_at = self.next_at.min(now + self.rng.duration(PERIOD_MIN * 3 / 4, PERIOD_MIN * 5 / 4));
@@ -181,8 +182,9 @@ impl Follower {
             }
             Packet::Same { is_settled } => {
                 let Some(asked) = self.repair.asked(from) else { return };
-                // Stop waiting for missing predecessors only if the history has not changed during the round.
-                // A message that arrived in the meantime may depend on one that is still in flight.
+                // The neighbour has the same messages, so it cannot supply any missing predecessors. Stop
+                // waiting for them, unless the history has changed during the round: a message that arrived
+                // in the meantime may depend on one that is still in flight.
                 if is_settled && asked.messages == self.history.fingerprint() {
                     self.history.release();
                 }
@@ -214,8 +216,8 @@ impl Follower {
         let is_all = messages.len() == lacking.len();
         let is_settled = self.history.waiting() == 0;
         self.send(from, &Packet::Missed { messages, is_all, is_settled });
-        // If this node started the round, the `Want` means that the histories differ, so request messages
-        // too.
+        // If this node started the round, the neighbour's `Want` means that the histories differ, so send a
+        // `Want` in return.
         if let Some(asked) = self.repair.asked(from).filter(|asked| asked.inventory.is_none()) {
             asked.inventory = Some(inventory);
             asked.until = at.now + RESPONSE_TIMEOUT;

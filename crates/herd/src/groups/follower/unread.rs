@@ -2,7 +2,7 @@
 //!
 //! A reply must not be shown before its parent, so the successors of an undecryptable message wait for its
 //! key. The wait has a timeout, because this user may never receive some keys. Each message's timeout starts
-//! at its own arrival, no matter how long the key has been missing.
+//! when that message arrives, no matter how long the key has been missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(super) struct Unread {
     locked: BTreeMap<Place, Locked>,
     /// The messages that depend on a locked message.
     behind: BTreeMap<Place, Behind>,
-    /// When the first dependent message times out.
+    /// The earliest time at which a dependent message times out.
     due_at: Option<Time>,
 }
 
@@ -27,8 +27,7 @@ pub(super) struct Unread {
 struct Locked {
     message: Arc<Message>,
     key: KeyId,
-    /// If the message is decrypted but a predecessor's key is still missing, the message waits until this
-    /// time.
+    /// The timeout that applies if this message's own key arrives while a predecessor's key is still missing.
     waits_until: Time,
 }
 
@@ -43,8 +42,8 @@ struct Behind {
 
 /// How long a message waits for a predecessor's key.
 pub(super) const KEY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The maximum number of waiting messages. Further messages are not tracked: once their keys have arrived,
-/// they are readable in the history but are not shown as new.
+/// The maximum number of waiting messages. Further locked messages are not tracked. Once their keys arrive,
+/// they can be read in the history but are not shown as new.
 const UNREAD_MAX: usize = 10_000;
 
 impl Unread {
@@ -55,8 +54,8 @@ impl Unread {
         }
     }
 
-    /// Whether a message must wait for a predecessor. It always waits for a predecessor that is held back,
-    /// but it waits for a locked predecessor only if `waits_for_keys` is set.
+    /// Whether a message must wait for a predecessor. A predecessor in `behind` always makes it wait. A
+    /// locked predecessor does so only if `waits_for_keys` is set.
     pub(super) fn is_behind(&self, message: &Message, waits_for_keys: bool) -> bool {
         let holds_up =
             |place| self.behind.contains_key(place) || (waits_for_keys && self.locked.contains_key(place));
@@ -95,7 +94,7 @@ impl Unread {
         locked.into_values().map(|locked| (locked.message, locked.waits_until)).collect()
     }
 
-    /// Removes the messages that no longer need to wait, in order.
+    /// Removes the messages that no longer need to wait, and returns them in order.
     pub(super) fn take_ready(&mut self, now: Time) -> Vec<(Arc<Message>, Content)> {
         let mut ready = Vec::new();
         self.due_at = None;
@@ -128,7 +127,7 @@ impl Unread {
         self.locked.is_empty()
     }
 
-    /// When [`Unread::take_ready`] must be called, unless a key arrives first.
+    /// The time at which [`Unread::take_ready`] must be called, unless a key arrives first.
     pub(super) fn due_at(&self) -> Option<Time> {
         self.due_at
     }

@@ -11,7 +11,7 @@ use thiserror::Error;
 use super::{Access, GroupRef, GroupSecret};
 use crate::groups::person::{PersonId, letters, to_base32};
 
-/// Admits its holder to a private group until a moderator closes the invitation.
+/// An invitation, which admits its holder to a private group until a moderator closes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     group: GroupRef,

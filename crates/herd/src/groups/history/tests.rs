@@ -49,8 +49,8 @@ impl Writer {
     }
 }
 
-/// Three users write, and each message immediately reaches some of the others. Returns all messages in the
-/// order of writing.
+/// Simulates a conversation of three users. Each step gives the author and a bit mask of the users who
+/// receive the message immediately. Returns all messages in the order of writing.
 fn conversation(steps: &[(u8, u8)], limits: Limits) -> Vec<Message> {
     let mut writers: Vec<Writer> = (1..=3).map(|number| Writer::new(number, limits)).collect();
     let mut all = Vec::new();

@@ -34,8 +34,8 @@ const WANTED_MAX: usize = 100;
 const ANSWER_KEYS_MAX: usize = 16;
 
 impl Keyring {
-    /// Builds a request, which any node in the group can answer, for the keys in `wanted`, or for all keys if
-    /// the list is empty. Returns `None` in a public group, which has no keys.
+    /// Builds a request for the keys in `wanted`, or for all keys if the list is empty. Any node in the group
+    /// can answer it. Returns `None` in a public group, which has no keys.
     pub fn request(&self, me: &Identity, wanted: &[KeyId], fresh: [u8; 32]) -> Option<Bytes> {
         let wanted = wanted[..wanted.len().min(WANTED_MAX)].to_vec();
         let signature = me.sign(&signed(self.group.id(), &wanted));
@@ -59,8 +59,8 @@ impl Keyring {
         if wanted.len() > WANTED_MAX || !requester.has_signed(&signed(self.group.id(), &wanted), &signature) {
             return Vec::new();
         }
-        // Check the key's own list of removed users, because the local policy may lack a removal that the
-        // key's creator knew about.
+        // Each key lists the users who had been removed when it was created. Check that list too, because the
+        // local policy may lack a removal that the key's creator knew about.
         let may_have = |key: &&GroupKey| !key.epoch.removed.contains(&Mark::of(requester));
         let is_wanted = |key: &&GroupKey| wanted.is_empty() || wanted.contains(&key.id);
         let keys: Vec<_> = self.keys.iter().filter(may_have).filter(is_wanted).cloned().collect();

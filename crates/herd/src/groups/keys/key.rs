@@ -31,7 +31,7 @@ pub(super) struct NewKey {
     pub id: KeyId,
     pub epoch: Epoch,
     pub signature: Signature,
-    /// The ephemeral public key with which `copies`, one copy of the group key per member, were encrypted.
+    /// The ephemeral public key that was used to encrypt `copies`, which holds the group key once per member.
     pub ephemeral: BoxKey,
     pub copies: Vec<(Mark, [u8; COPY_BYTES])>,
 }

@@ -50,8 +50,8 @@ impl Envelope {
 }
 
 impl Secret {
-    /// Derives a subkey for `purpose` with a one-way function. For a given purpose, all parts except the last
-    /// must have a fixed length.
+    /// Derives a subkey for `purpose` with a one-way function. The parts are concatenated, so all except the
+    /// last must have a fixed length for a given purpose.
     pub(super) fn derive(&self, purpose: &[u8], parts: &[&[u8]]) -> Self {
         let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.0));
         context.update(b"ovid herd ");
@@ -63,7 +63,7 @@ impl Secret {
         Self(context.sign().as_ref().try_into().expect("32 bytes"))
     }
 
-    /// Encrypts `text`. Decryption needs the same `context` as associated data.
+    /// Encrypts `text`, with `context` as associated data. Decryption needs the same `context`.
     pub(super) fn seal(&self, context: &[u8], text: &[u8], fresh: [u8; 32]) -> Vec<u8> {
         let hash = self.derive(b"salt", &[&fresh, text]);
         let mut sealed = hash.0[..SALT_BYTES].to_vec();

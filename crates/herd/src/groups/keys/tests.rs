@@ -54,7 +54,7 @@ impl Node {
         texts.collect()
     }
 
-    /// Requests all keys from a follower and returns how many were received.
+    /// Requests all keys from `other` and returns the number of new keys received.
     fn ask(&mut self, other: &mut Self) -> usize {
         let request =
             self.ring.request(&self.me, &[], Self::fresh(&mut self.drawn)).expect("a private group");

@@ -21,8 +21,8 @@ use crate::dht::{Dht, DhtEvent, DhtInput, Found, Search};
 use crate::groups::lan::{GROUP, Lan};
 use crate::groups::message::GroupId;
 
-/// The backoff between searches for a group's followers: its initial value, its maximum while the node has no
-/// neighbour in the group, and its maximum once it has one.
+/// The initial backoff between searches for a group's followers. It grows to `SEARCH_BACKOFF_ALONE` while the
+/// node has no neighbour in the group, and to `SEARCH_BACKOFF_LINKED` once it has one.
 pub(super) const SEARCH_BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const SEARCH_BACKOFF_ALONE: Duration = Duration::from_secs(30);
 const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
@@ -30,7 +30,7 @@ const SEARCH_BACKOFF_LINKED: Duration = Duration::from_secs(300);
 const SEARCHES_PER_SECOND: u32 = 4;
 /// How long the address of a crashed node stays in the DHT.
 const LIFETIME: Duration = Duration::from_secs(900);
-/// The maximum number of search results that are contacted.
+/// The maximum number of followers that a node contacts from one search result.
 const ASKED_MAX: usize = 3;
 
 impl Node {
@@ -57,8 +57,7 @@ impl Node {
     pub(super) fn publish_group(&mut self, now: Time, id: GroupId) {
         let address = self.address().encoded();
         let (Some(dht), Some(group)) = (&mut self.dht, self.groups.get(&id)) else { return };
-        // This cannot fail with the current limits, because the DHT allows more values than a node can have
-        // groups.
+        // This cannot fail, because the DHT's limit on published values exceeds the node's limit on groups.
         let _ = dht.publish(now, key_of(id), 0, address.into(), LIFETIME);
         let group = group.follower.group();
         if !group.is_sealed() {
@@ -162,7 +161,7 @@ impl Node {
         self.join_followers(now, id, addresses.collect());
     }
 
-    /// Joins the overlay of a group through some of these nodes.
+    /// Joins a group's overlay through some of the nodes in `others`.
     pub fn join_followers(&mut self, now: Time, id: GroupId, mut others: Vec<SocketAddr>) {
         let Some(group) = self.groups.get(&id) else { return };
         let own = self.address();

@@ -23,7 +23,7 @@ pub struct Group {
     pub(super) member: MemberId,
     /// The deadline under which the group is filed in `Node::due`.
     pub(super) due_at: Time,
-    /// When to search for other followers next, and the current backoff.
+    /// The time of the next search for other followers.
     pub(super) find_at: Time,
     pub(super) search_backoff: Duration,
     /// The time of the latest activity, in Unix milliseconds.

@@ -124,9 +124,10 @@ impl Node {
                 MemberEvent::LinkUp(peer) => group.follower.link_up(at, &self.me, peer),
                 MemberEvent::LinkDown(peer, why) => {
                     group.follower.link_down(peer);
-                    // If a neighbour has only demoted this node to its passive view, the overlay finds a
-                    // replacement without the DHT. Joining through a DHT search would displace another node,
-                    // which would search in turn, and so on forever.
+                    // Search the DHT soon, unless the neighbour merely moved this node to its passive view
+                    // and other neighbours remain. In that case the overlay finds a replacement by itself.
+                    // Joining again would displace another node, which would search in turn, and so on
+                    // forever.
                     if why != Reason::Demoted.to_string() || !group.follower.has_neighbours() {
                         group.find_at = group.find_at.min(now + SEARCH_BACKOFF_FIRST);
                         group.search_backoff = SEARCH_BACKOFF_FIRST;
@@ -213,9 +214,9 @@ impl Node {
         }
     }
 
-    /// Adds the DHT's corrected time as a clock sample, since the DHT compares more clocks than those of this
-    /// node's neighbours in its groups. If each node used only its neighbours' clocks, different nodes might
-    /// choose different times.
+    /// Adds the DHT's corrected time as a clock sample, since it is based on more clocks than a node has
+    /// neighbours. If each node used only its neighbours' clocks, different nodes might choose different
+    /// times.
     fn sample_dht_time(&mut self, now: Time) {
         if let Some(unix_ms) = self.dht.as_ref().map(|dht| dht.unix_ms(now)) {
             self.compare_clocks(now, SocketAddr::from(([0, 0, 0, 0], 0)), unix_ms);
@@ -264,7 +265,7 @@ impl Node {
     }
 }
 
-/// How long a node compares clocks before it trusts the result.
+/// How long after a clock correction the node waits before trusting it.
 const CLOCKS_PERIOD: Duration = Duration::from_secs(15);
 /// How often the node checks whether the other user of each direct conversation has joined it yet.
 const CALL_PERIOD: Duration = Duration::from_secs(20);

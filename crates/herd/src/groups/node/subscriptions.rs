@@ -55,7 +55,7 @@ impl Node {
         let id = self.add_new(now, invitation.group().clone(), &invitation.nodes)?;
         self.introduce(now, id, Some(invitation))?;
         // Persist the user's membership setting explicitly. Settings are normally persisted in response to an
-        // event, but this one triggers no event until the founder's settings have arrived.
+        // event, but this setting triggers no event until the founder's settings have arrived.
         self.store_settings(id);
         Ok(id)
     }
@@ -66,7 +66,7 @@ impl Node {
         self.stored.set(settings_name(id), Some(settings.encoded().into()));
     }
 
-    /// Opens the direct conversation with a user who is known from a shared group.
+    /// Opens the direct conversation with a user whom this node has seen in one of its groups.
     pub fn follow_person(&mut self, now: Time, person: PersonId) -> Result<GroupId, CommandError> {
         if let Some(id) = self.find_direct(person) {
             return Ok(id);

@@ -58,7 +58,7 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// After a clock correction, rewrites the messages that got a wrong timestamp.
+    /// After a clock correction, re-signs and resends the user's messages that have a wrong timestamp.
     pub(super) fn redate(&mut self, now: Time, is_sure: bool) {
         let ids: Vec<GroupId> = self.groups.keys().copied().collect();
         for id in ids {
@@ -149,7 +149,7 @@ impl Node {
         Ok(())
     }
 
-    /// Creates an invitation to a private group, and records it as valid in the group's policy.
+    /// Creates an invitation to a private group, and records it as open in the group's policy.
     pub fn invite(&mut self, now: Time, id: GroupId) -> Result<Invitation, CommandError> {
         let group = self.groups.get(&id).ok_or(CommandError::NotFollowed)?;
         let group = group.follower.group().clone();
@@ -190,8 +190,9 @@ impl Node {
         self.settle_group(now, id);
     }
 
-    /// Notifies each recipient who has not yet joined a direct conversation that this node started. The node
-    /// adds a *call token* to its presence announcement, which only that recipient can recognize.
+    /// Notifies each user who has not yet joined a direct conversation that this node started. The
+    /// notification is a *call token* in this node's presence announcement. Only the called user can
+    /// recognize the token.
     pub(super) fn call_others(&mut self, now: Time) {
         let me = self.me.identity.id();
         let waiting = self.groups.values().filter_map(|group| {
@@ -227,7 +228,7 @@ impl Node {
         }
     }
 
-    /// The call token for a user. Only the two users can compute it.
+    /// The call token for the user with the key `other`. Only that user and the local user can compute it.
     pub(super) fn call_of(&self, other: BoxKey) -> Option<u64> {
         let mut hash = Sha256::new_with_prefix(b"ovid herd call");
         hash.update(self.me.identity.common_secret(other)?);

@@ -161,8 +161,8 @@ impl GroupPolicy {
         }
     }
 
-    /// Explicitly adds the members who would otherwise lose their membership as a side effect of these
-    /// changes.
+    /// Returns `Member` changes that keep the members who would otherwise lose their membership as a side
+    /// effect of `policy_changes`.
     fn explicit_memberships(
         &self,
         me: &Identity,
@@ -217,7 +217,8 @@ impl Draft<'_> {
 
     /// Makes room for a new setting. If the author is at the limit, adding a setting evicts their oldest
     /// setting of the same kind, even if that one is still in effect. To prevent this, the oldest settings
-    /// are signed again with a new timestamp, until the oldest remaining one is no longer in effect.
+    /// are re-signed with a new timestamp, until the oldest is one that is no longer in effect and can safely
+    /// be evicted.
     fn make_room(&mut self, register: Register) -> Result<(), PolicyError> {
         let is_mine = |other: Register, author| author == self.me.id() && other.kind() == register.kind();
         let mine = self.policy.settings.iter().filter(|((other, author), _)| is_mine(*other, *author));

@@ -10,7 +10,7 @@ use crate::groups::person::{BoxKey, Identity, PersonId, Signature};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
     pub author: PersonId,
-    /// In milliseconds since 1970 (UTC).
+    /// Unix time in milliseconds.
     pub time_ms: u64,
     /// The change that this setting makes.
     pub ruling: PolicyChange,
@@ -57,8 +57,8 @@ pub struct Ticket {
 
 /// The piece of state that a setting writes. Only each author's latest setting for a register is kept.
 ///
-/// Each kind of register depends only on the variants that are declared before it, so settings are evaluated
-/// and sent in this order.
+/// Each variant depends only on the variants that are declared before it, so settings are evaluated and sent
+/// in declaration order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Register {
     Moderator(PersonId),
@@ -94,7 +94,7 @@ impl Setting {
         setting
     }
 
-    /// Verifies the author's signature, and that of the ticket if there is one, for this group.
+    /// Checks that the author signed the setting for this group, and that its ticket, if any, is genuine.
     pub(super) fn is_genuine(&self, group: GroupId) -> bool {
         let has_ticket = match &self.ruling {
             PolicyChange::Member { person, ticket: Some(ticket), .. } => ticket.is_genuine(group, *person),

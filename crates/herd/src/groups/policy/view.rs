@@ -1,5 +1,5 @@
-//! The state derived from a group's settings. It depends on nothing else, so nodes with the same settings
-//! have the same view.
+//! The state derived from a group's settings. The view depends only on the settings, so nodes with the same
+//! settings have the same view.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,7 +79,7 @@ impl View {
         !self.leads(person) && self.removed.get(&person).is_some_and(|(_, yes)| *yes)
     }
 
-    /// When a user's mute ends.
+    /// The time at which a user's mute ends, or zero if the user is not muted.
     pub(super) fn muted_until(&self, person: PersonId) -> u64 {
         if self.leads(person) { 0 } else { self.muted.get(&person).map_or(0, |(_, until_ms)| *until_ms) }
     }

@@ -17,7 +17,7 @@ use crate::dht::{Dht, DhtError, SLOTS, VALUE_BYTES_MAX};
 /// The followers of a group, as stored in one DHT value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Followers {
-    /// When the group was first registered, in Unix milliseconds.
+    /// The time of the group's first registration, in Unix milliseconds.
     pub(super) first_ms: u64,
     /// The addresses, each with the time of its first registration.
     pub(super) addresses: Vec<(u64, String)>,
@@ -36,11 +36,12 @@ impl Followers {
     }
 }
 
-/// The followers that this manager publishes.
+/// The followers that have registered with this manager.
 #[derive(Debug, Default)]
 pub(super) struct Registry {
     groups: BTreeMap<String, Group>,
-    /// The timestamp of the latest new group or address. Timestamps are unique, so that they define an order.
+    /// The timestamp most recently assigned to a new group or address. Timestamps are unique, so that they
+    /// define an order.
     last_ms: u64,
     expire_at: Option<Time>,
 }
@@ -59,7 +60,8 @@ struct Follower {
     slot: u8,
 }
 
-/// How long a registration lasts. Nodes register every 5 s, each time with a random manager.
+/// How long a registration lasts. This is much longer than the 5 s between a node's registrations, because
+/// each of them goes to a random manager.
 pub(super) const FOLLOWER_LIFETIME: Duration = Duration::from_secs(60);
 /// How long a manager's registrations remain in the DHT after it crashes.
 const RECORD_LIFETIME: Duration = Duration::from_secs(120);

@@ -1,5 +1,5 @@
-//! A query that a client of the original Herd sends to a manager, and that is answered from the DHT. It
-//! requests either the names of all groups, or the followers of given groups (the nodes that follow them).
+//! A query from a client of the original Herd, which a manager answers from the DHT. The query asks either
+//! for the names of all groups or for the followers of given groups (the nodes that follow them).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub(super) struct Query {
     open: BTreeMap<Search, Subject>,
     /// The group names found so far, each with the records of its followers.
     found: BTreeMap<String, BTreeMap<(PublicKey, u8), Followers>>,
-    /// The number of groups searched so far.
+    /// The number of groups whose followers this query has searched for.
     searched: usize,
 }
 
@@ -32,7 +32,7 @@ enum Subject {
     Followers(String),
 }
 
-/// When each group was first registered, as far as this manager knows.
+/// The time of each group's first registration, as far as this manager knows.
 pub(super) type FirstPings = BTreeMap<String, u64>;
 
 /// The timeout of a query for followers. Results arrive one by one, and most arrive within this time. Only

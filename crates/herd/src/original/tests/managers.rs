@@ -20,7 +20,7 @@ struct Managers {
     connected: u64,
 }
 
-/// Creates a manager. All but the first join through the first.
+/// Creates a manager. Every manager except `ONE` uses `ONE` as its bootstrap node.
 fn manager(peer: Peer, seed: u64) -> HerdManager {
     let number = peer.0 + 1;
     let join = if peer == ONE { vec![] } else { vec!["10.0.0.1:8339"] };

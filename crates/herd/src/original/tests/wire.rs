@@ -16,7 +16,7 @@ use crate::original::manager::Manager;
 
 pub(super) const PORT: PortId = PortId(3);
 
-/// The events of one client connection on which each element of `reads` arrives as a separate read.
+/// The events of one client connection that delivers each element of `reads` as a separate read.
 fn events(reads: &[Vec<u8>]) -> Vec<NetworkEvent<'_>> {
     let (conn, by, peer) = (Conn(1), Opening::Accepted(PORT), ([127, 0, 0, 1], 9).into());
     let mut events = vec![NetworkEvent::Opened { conn, by, peer }];

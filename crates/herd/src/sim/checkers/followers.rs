@@ -36,12 +36,12 @@ pub(super) fn followers<A: HasHerd>(world: &World<A>) -> BTreeMap<GroupId, Follo
 /// has its own acknowledged messages.
 pub(in crate::sim) struct Kept {
     journal: Reader,
-    /// The texts of acknowledged messages. Texts are used because a message gets a new id after a clock
-    /// correction.
+    /// The texts of acknowledged messages. Messages are tracked by text, because a message gets a new id
+    /// after a clock correction.
     answered: BTreeMap<(Peer, GroupId), BTreeSet<String>>,
     healed_at: Option<Time>,
-    /// When each node started following each group. A node may join a direct conversation only after the
-    /// last fault, in which case its time limit starts when it joins.
+    /// The time at which each node started following each group. If a node joins a direct conversation after
+    /// the last fault, its time limit starts only then.
     followed_at: BTreeMap<(Peer, GroupId), Time>,
     /// The violation that remained when the time limit expired.
     late: Option<String>,
@@ -99,8 +99,9 @@ impl<A: HasHerd> Checker<A> for Kept {
     }
 
     fn check(&mut self, world: &World<A>) -> Result<(), String> {
-        // Match each response to its message within one step. That works because the response immediately
-        // follows the message, and it is necessary because message ids are unique only within a group.
+        // Message ids are unique only within a group, and a response does not name the group. Match each
+        // response against the messages of the same step, which works because the response immediately
+        // follows its message.
         let mut written = Vec::new();
         for entry in self.journal.new_entries() {
             match entry {

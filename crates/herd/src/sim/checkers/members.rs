@@ -22,7 +22,7 @@ pub(in crate::sim) struct Members {
     ids: Vec<PersonId>,
     secrets: BTreeMap<String, Secret>,
     /// The users whom some other user has ever considered a member. A user's own view does not count, because
-    /// a user with a closed invitation wrongly believes they are a member.
+    /// a user who joined with a closed invitation may wrongly believe they are a member.
     admitted: BTreeSet<(GroupId, PersonId)>,
 }
 

@@ -18,7 +18,8 @@ pub(super) const HTTP_PORT: u16 = 7001;
 /// The timeout for HTTP requests.
 const HTTP_TIME_MAX: Duration = Duration::from_secs(3);
 
-/// The `gate` agent. Its `app` route leads to the target agent, which responds to commands in order.
+/// The `gate` agent. It forwards commands over its `app` route to a target agent, which must respond to them
+/// in order.
 pub(super) struct Gate {
     ip: IpAddr,
     /// The requesters that are waiting for a response, oldest first.

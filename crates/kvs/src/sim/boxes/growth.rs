@@ -1,6 +1,6 @@
-//! The operator in the `boxes-growing` scenario. It adds shards and boxes (server processes), changes the
-//! number of replicas and drains boxes, without waiting for earlier changes to finish. Each box receives a
-//! new configuration at a different time.
+//! The operator in the `boxes-growing` scenario. The operator adds shards, adds and drains boxes (server
+//! processes) and changes the number of replicas, without waiting for earlier changes to finish. Each box
+//! receives a new configuration at a different time.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

@@ -19,8 +19,7 @@ use crate::sim::{Asked, Histories};
 /// A violation: the property's name and a description.
 pub(super) type Failure = (&'static str, String);
 
-/// A user disconnects after waiting this long for a response. This time is longer than every timeout in the
-/// boxes.
+/// A user disconnects after waiting this long for a response. It exceeds every timeout in the boxes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The probability per step that an idle user sends a command.
 const COMMAND: Probability = Probability::percent(50);
@@ -36,8 +35,9 @@ pub(super) struct Users {
 }
 
 struct User {
-    /// The user's box. `machine` is the machine that the user connects from.
+    /// The box that serves the user.
     home: u16,
+    /// The machine from which the user connects.
     machine: u16,
     connection: Option<Connection>,
     pending: Option<Pending>,
@@ -90,7 +90,8 @@ impl Users {
         self.answers
     }
 
-    /// Checks the histories that have grown enough, or all of them if `at_once` is set.
+    /// Checks the histories that have grown enough since their last check, or all histories if `at_once` is
+    /// set.
     pub(super) fn check(&mut self, at_once: bool) -> Result<(), Failure> {
         self.histories.check(at_once).map_err(|what| ("linearizable", what))
     }
@@ -117,8 +118,8 @@ impl Users {
         }
     }
 
-    /// Makes every user read its next key. Called after all faults have ended. Returns a description of a
-    /// user that has not read all keys yet, if there is one.
+    /// Makes every user read its next key. Called after all faults have ended. Describes a user that still
+    /// has keys to read, or returns `None` if all users are done.
     pub(super) fn read_all(&mut self, world: &mut ServerWorld, rng: &mut Rng) -> Option<String> {
         let mut unserved = None;
         for number in 0..self.users.len() {
@@ -244,8 +245,8 @@ impl Connection {
     fn read(&mut self, world: &mut ServerWorld) -> Vec<String> {
         if self.protocol == Protocol::Http {
             let response = world.response(self.visitor).filter(|response| !response.open);
-            // An HTTP error status comes from the box instead of the store, so it leaves the command's
-            // outcome unknown.
+            // An HTTP error status comes from the box, not from the store, so it does not reveal the
+            // command's outcome.
             let text = |status, body| if status == 200 { body } else { format!("unknown status {status}") };
             return response
                 .map(|response| text(response.status, String::from_utf8_lossy(&response.body).into_owned()))

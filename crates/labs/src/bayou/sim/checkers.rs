@@ -52,12 +52,13 @@ impl Checker<Node> for CommittedOrder {
 pub(super) struct Sessions {
     /// The client that wrote each URL.
     clients: BTreeMap<String, Peer>,
-    /// For each client, the accepted writes for which it has no acknowledgement yet, as stamp, song and URL.
+    /// For each client, its writes that a server has accepted but whose acknowledgement has not arrived yet.
+    /// Each write is a stamp, a song and a URL.
     unacknowledged: BTreeMap<Peer, Vec<(Stamp, String, String)>>,
     /// The URLs that each client has written or read, with their songs.
     seen: BTreeMap<Peer, BTreeSet<(String, String)>>,
-    /// For each URL, the URLs that must be ordered before it: the transitive closure of the writes its client
-    /// had seen.
+    /// For each URL, the URLs that must be ordered before it: those that its writer had seen, and their
+    /// transitive dependencies.
     before: BTreeMap<String, BTreeSet<String>>,
     /// The logical time of the last write that each server accepted.
     accepted: BTreeMap<Peer, u64>,
@@ -214,7 +215,8 @@ impl Checker<Node> for Agreement {
 
     fn check(&mut self, world: &World<Node>) -> Result<(), String> {
         for &peer in &world.happened().touched {
-            // Include a server that has just stopped: it must have propagated all of its writes.
+            // Also record the writes of a server that has just stopped, because they too must reach all other
+            // servers.
             if let Some(Node::Server(server)) = world.agent(peer) {
                 self.all.extend(server.writes().tentative().map(|write| write.stamp));
             }

@@ -1,4 +1,4 @@
-//! Explores all interleavings of two changes. The coordinator itself votes no on the second.
+//! Explores all interleavings of two playlist changes. The coordinator itself votes no on the second change.
 
 use ovid_agent::{Peer, Port};
 use ovid_sim::Model;

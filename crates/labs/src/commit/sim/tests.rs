@@ -26,7 +26,7 @@ fn a_pause_right_after_the_first_start_does_not_split_the_group() {
     assert_eq!(run_safely(&CommitScenario, &plan, None).violation, None);
 }
 
-/// The checkers that report a violation in the first 30 seeds.
+/// The checkers that report a violation with any of the first 30 seeds.
 fn found(flaw: Option<Flaw>, faults: &[Fault]) -> BTreeSet<&'static str> {
     let of = |seed| {
         let plan = plan(seed, faults);

@@ -88,8 +88,9 @@ mod tests {
 
     #[test]
     fn exploration_finds_the_shortest_counterexamples() {
-        // An event is a command or a message between servers. In the counterexample for `Careless`, the
-        // leader collects promises from a majority in which one server has accepted nothing.
+        // `events` is the length of the counterexample. An event is a command or a message between servers.
+        // In the counterexample for `Careless`, the leader collects promises from a majority in which one
+        // server has accepted nothing.
         for (flaw, events) in [(Flaw::Minority, 2), (Flaw::Careless, 10), (Flaw::Hasty, 12)] {
             let path = explored(Some(flaw), events).violation.expect("two servers show different messages");
             assert_eq!(path.steps.len(), events as usize, "{flaw:?}: {:?}", path.steps);

@@ -115,7 +115,7 @@ impl StreamInfo {
                 "the stream {stream} needs {requirement}: change it, or choose another \"stream\""
             )));
         }
-        // While the stream has no leader, any replica may respond, even a stale one.
+        // While the stream has no leader, the response may come from a stale replica, so do not trust it.
         if replicas > 1 && response["cluster"]["leader"].as_str().is_none_or(str::is_empty) {
             return Err(Problem::Transient(format!(
                 "the stream {stream} has no leader among the NATS servers"
@@ -135,7 +135,8 @@ pub(in crate::jetstream) enum Delivery {
         count: u64,
         sequence: Index,
     },
-    /// An idle heartbeat. It repeats the reply subject of an unanswered [`Delivery::FlowControl`].
+    /// An idle heartbeat. If a [`Delivery::FlowControl`] is still unanswered, `flow_control` repeats its
+    /// reply subject.
     Idle {
         count: u64,
         flow_control: Option<String>,

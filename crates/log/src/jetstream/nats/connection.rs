@@ -23,14 +23,14 @@ pub(in crate::jetstream) struct Connection {
     login: Login,
     needs_sync: bool,
     stage: Stage,
-    /// When the current stage times out unless the server sends something.
+    /// The time at which the current stage times out unless the server sends something.
     until: Time,
     ping_at: Time,
-    /// The token that identifies the latest dial. The log shares the token space with the service that runs
-    /// on it, so the token starts at a random value to avoid collisions.
+    /// The token that identifies the latest dial. The service that runs on the log also uses dial tokens, so
+    /// this one starts at a random value to avoid collisions.
     token: u64,
-    /// The dials (connection attempts) whose result has not been reported yet, including abandoned ones.
-    /// `conns` tracks connections in the same way.
+    /// The tokens of the dials whose result has not been reported yet, including abandoned dials. Likewise,
+    /// `conns` holds the connections whose closing has not been reported yet.
     dials: BTreeSet<u64>,
     conns: BTreeSet<Conn>,
     /// The prefix of this client's private inbox subjects.

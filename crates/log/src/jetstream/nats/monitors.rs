@@ -21,12 +21,12 @@ pub(in crate::jetstream) struct Monitors {
 #[derive(Debug)]
 struct Monitor {
     url: String,
-    /// Identifies the HTTP request. The log shares the token space with the service that runs on it, so the
-    /// token is random to avoid collisions.
+    /// Identifies the HTTP request. The service that runs on the log also uses such tokens, so this one is
+    /// random to avoid collisions.
     token: u64,
     /// The time of the next poll, or `None` while a request is in flight.
     poll_at: Option<Time>,
-    /// Whether the server syncs, or why that is unknown.
+    /// Whether the server syncs. An error explains why this is unknown.
     syncs: Result<bool, String>,
 }
 
@@ -94,7 +94,7 @@ fn syncs(page: &[u8]) -> Option<bool> {
     Some(page["jetstream"].get("config")?["sync_always"] == true && can_sync(page["version"].as_str()?))
 }
 
-/// Whether `sync_interval: always` also applies to a stream's Raft log in the given version of nats-server.
+/// Whether the given version of nats-server also applies `sync_interval: always` to a stream's Raft log.
 /// `version` looks like `2.11.0-RC.1`.
 pub fn can_sync(version: &str) -> bool {
     version.split(['.', '-']).map_while(|part| part.parse::<u32>().ok()).ge([2, 10, 23])

@@ -1,4 +1,4 @@
-//! Parses the server's side of the NATS client protocol: control lines, some of which are followed by a
+//! Parses what a server sends in the NATS client protocol: control lines, some of which are followed by a
 //! payload.
 
 use bytes::{Buf, Bytes, BytesMut};

@@ -21,7 +21,7 @@ use crate::replicated::{Identity, LOG_ROUTE, Replicated, ReplicatedLog};
 #[derive(Default)]
 pub(super) struct History {
     pub(super) records: Vec<Bytes>,
-    /// The number of applied records, for each incarnation (run) of a service that proposed them.
+    /// For each incarnation (run) of a service, how many of its proposals have been applied.
     applied: BTreeMap<u64, u64>,
 }
 

@@ -1,5 +1,5 @@
-//! The service of the `raft` scenario. It counts records, keeps the latest ones as rows (the key-value pairs
-//! of its snapshot), and reports all its inputs to the checkers.
+//! The service of the `raft` scenario. It counts records, keeps the latest ones as rows, and reports all its
+//! inputs to the checkers.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

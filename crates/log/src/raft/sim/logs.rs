@@ -64,7 +64,8 @@ impl Checker<Node> for Matching {
                         }
                         _ => None,
                     });
-                    // The log no longer has that entry if a later write of this event truncated it.
+                    // The previous entry cannot be read from the log if a later write of this event truncated
+                    // it.
                     let is_cut = |(other, write): &(Peer, Write)| {
                         other == peer && matches!(write, Write::Truncate { from } if *from <= previous)
                     };
@@ -104,8 +105,8 @@ impl Checker<Node> for Matching {
 /// servers commit the same entries (State Machine Safety).
 pub(super) struct Completeness {
     views: SharedViews,
-    /// For each committed entry, its term and the term in which it was committed. The entry's term is 0 if it
-    /// was no longer in the log of any server that reported it as committed.
+    /// For each committed entry, its term and the term in which it was committed. The entry's term is
+    /// recorded as 0 if every server that reported the commit had already compacted the entry.
     committed: Vec<(Term, Term)>,
     leading: BTreeMap<Term, Peer>,
 }
@@ -209,8 +210,8 @@ impl Checker<Node> for Durable {
                 continue;
             }
             self.committed = index;
-            // Skip membership changes: they need two majorities, and this check cannot tell the two voter
-            // sets apart.
+            // Skip the check during a membership change. A commit then needs two majorities, and this check
+            // cannot tell the two voter sets apart.
             let changes = |status: &Option<Status>| status.as_ref().is_none_or(|status| status.changing);
             let Some(term) = world.written(peer).and_then(|contents| contents.term(index)) else { continue };
             let voters: Vec<Peer> = views.voters(status).collect();

@@ -19,9 +19,9 @@ use crate::replicated::MemberRole;
 pub(super) struct SameRecords {
     views: SharedViews,
     records: CommittedRecords,
-    /// The last record that each server applied.
+    /// The index of the last record that each server applied.
     last: BTreeMap<Peer, Index>,
-    /// The number of the last proposal of each incarnation.
+    /// The number of each incarnation's last applied proposal.
     numbers: BTreeMap<(Peer, u64), u64>,
 }
 
@@ -156,8 +156,8 @@ impl Acknowledged {
             }
             ("count", "count") => {}
             // Both replies are legitimate. "error restoring" means that the service is restoring its
-            // snapshot, which takes a few milliseconds. "unknown" means that it has received a snapshot from
-            // the leader that may include the proposal.
+            // snapshot, which takes a few milliseconds. "unknown" means that the service has received a
+            // snapshot from the leader, and that snapshot may include the proposal.
             _ if answer.starts_with("error restoring") || answer.contains("unknown") => return Ok(()),
             _ if *last => {
                 return Err(format!(
@@ -200,8 +200,8 @@ impl Checker<Node> for Acknowledged {
         let views = self.views.borrow();
         let Some((_, leader)) = views.leader() else { return Err("there is no leader".to_owned()) };
         let voters: Vec<Peer> = views.voters(leader).collect();
-        // Membership changes need not be answered yet: their new members have to catch up, which takes longer
-        // and may fail.
+        // Membership commands may still be unanswered, because new members first have to catch up, which
+        // takes time and may fail.
         let due = |command: &PendingCommand| !command.line.starts_with("log ");
         let open = self.open.iter().find(|((peer, _), command)| voters.contains(peer) && due(command));
         match open {

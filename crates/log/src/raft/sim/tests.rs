@@ -16,8 +16,8 @@ fn plan(seed: u64) -> Plan {
     Plan { seed, carrier, faults, failure_model, wire: seed.is_multiple_of(5), ..RaftScenario.default_plan() }
 }
 
-/// Runs the simulation until a checker fails, and returns that checker's name. `without` disables safety
-/// rules, and `tune` adjusts the faults to expose the resulting bug.
+/// Tries one seed after another until a checker fails, and returns that checker's name. `without` disables
+/// safety rules, and `tune` adjusts the faults to expose the resulting bug.
 fn caught(
     without: fn(&mut RuleSwitches),
     tune: fn(&mut Plan, &mut Cluster),

@@ -19,7 +19,7 @@ pub(super) struct Views {
     addresses: Addresses,
     /// The status of each server; `None` while it is down.
     pub(super) now: Vec<Option<Status>>,
-    /// The status before the last event, for the servers that it touched.
+    /// The status that each server in `touched` had before the last event.
     pub(super) before: Vec<Option<Status>>,
     /// The servers that the last event touched, without duplicates.
     pub(super) touched: Vec<Peer>,

@@ -4,14 +4,14 @@ use super::super::Options;
 use super::super::testing::{Cluster, id, ms};
 use crate::replicated::{Change, ChangeError, MemberRole, ReplicatedLog};
 
-/// Returns stopped servers whose log has not been bootstrapped.
+/// Returns a cluster of stopped servers whose log has not been bootstrapped.
 fn before_bootstrap(names: &[&str]) -> Cluster {
     let mut cluster = Cluster::unstarted(names, Options::default());
     cluster.check_identity();
     cluster
 }
 
-/// Returns running servers whose log has been bootstrapped.
+/// Returns a cluster of running servers whose log has been bootstrapped.
 fn bootstrapped(names: &[&str]) -> Cluster {
     bootstrapped_with_seed(names, 1)
 }
@@ -159,7 +159,8 @@ fn a_server_that_lost_its_disk_recovers_without_an_election() {
 fn an_initial_member_that_learns_of_the_bootstrap_late_needs_no_repair() {
     let mut cluster = before_bootstrap(&["a", "b", "c"]);
     cluster.start_all();
-    // All members have exchanged handshakes, but `c` does not learn that the log was bootstrapped.
+    // Run until all members have exchanged handshakes and `a` has bootstrapped the log. Then isolate `c`
+    // before it learns of the bootstrap.
     while !cluster.raft_of("a").identity.own.begun {
         for name in ["a", "b", "c"] {
             cluster.sync(name);

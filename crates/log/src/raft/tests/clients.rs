@@ -46,7 +46,7 @@ fn section_8_proposals_wait_for_a_leader() {
 
 #[test]
 fn section_6_3_records_that_a_crashed_leader_may_have_committed_are_applied_once() {
-    // The leader crashes when the proposals are on one, two or three disks.
+    // The leader crashes while the proposals are durable on one, two or three disks.
     for synced in [vec![], vec!["b"], vec!["b", "c"]] {
         let mut cluster = Cluster::new(&["a", "b", "c"]);
         cluster.elect("a");

@@ -240,7 +240,7 @@ fn the_next_leader_completes_its_predecessor_s_change() {
         cluster.advance(ms(100));
     }
     cluster.change("a", 3, voters(&["c", "d", "e"]));
-    // The joint membership reaches all members, but the leader receives no further message.
+    // Run until the joint membership has reached all members. Then isolate the leader.
     let is_joint = |cluster: &Cluster, name: &str| cluster.raft_of(name).members.latest().is_joint();
     for _ in 0..100 {
         if ["b", "c", "d", "e"].iter().all(|name| is_joint(&cluster, name)) {

@@ -1,6 +1,6 @@
 //! Randomized tests of the safety properties. A seed determines the faults: lost, delayed and reordered
 //! messages, crashes, slow disks, cut links, membership changes and damaged disks. The `raft` scenario does
-//! the same with whole servers and longer runs.
+//! the same in the simulator, with longer runs.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +24,8 @@ struct Run {
     tokens: u64,
     /// For each read barrier, the length of `known` when the barrier was requested.
     barriers: BTreeMap<(&'static str, u64), usize>,
-    /// Whether this run damages disks. If so, the voters do not change, because a log with two voters cannot
-    /// make progress when one of them is damaged.
+    /// Whether this run damages disks. If so, the voters do not change, because a change could leave two
+    /// voters, which cannot make progress when one of them is damaged.
     damages: bool,
     damaged: Option<&'static str>,
 }
@@ -255,8 +255,8 @@ fn random_runs_violate_no_safety_property() {
     }
 }
 
-/// Returns the first of 1,000 seeds, starting at `first`, whose run violates a property. For rare bugs,
-/// `first` is chosen just before that seed.
+/// Tries 1,000 seeds, starting at `first`, and returns the first one whose run violates a property. For rare
+/// bugs, `first` is chosen just before a seed that is known to fail.
 fn first_violation(first: u64, rules: RuleSwitches) -> Option<u64> {
     (first..first + 1_000).find(|seed| std::panic::catch_unwind(|| run(*seed, 3000, rules)).is_err())
 }

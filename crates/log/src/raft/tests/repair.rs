@@ -7,8 +7,8 @@ use crate::raft::testing::{Cluster, id, ms};
 use crate::raft::{Options, RuleSwitches};
 use crate::replicated::{LogInput, MemberRole};
 
-/// Returns a cluster in which `a` and `b` stored all records while `c` was offline. The log of `b` is then
-/// damaged in the middle.
+/// Returns a cluster in which `a` and `b` stored all records while `c` was offline. All three are now down,
+/// and an entry in the middle of the log of `b` is damaged.
 fn with_b_damaged(rules: RuleSwitches) -> Cluster {
     let mut cluster = Cluster::unstarted(&["a", "b", "c"], Options::default());
     cluster.with_rules(rules);
@@ -30,7 +30,7 @@ fn with_b_damaged(rules: RuleSwitches) -> Cluster {
 fn acknowledged_records_survive_a_damaged_log() {
     for damage_is_repaired in [true, false] {
         let mut cluster = with_b_damaged(RuleSwitches { damage_is_repaired, ..RuleSwitches::ALL });
-        // Of the two running members, `c` missed the records and `b` has lost some of them.
+        // Restart only `b`, which has lost some of the records, and `c`, which never received them.
         cluster.restart("b");
         cluster.restart("c");
         cluster.advance(ms(3000));
@@ -141,7 +141,7 @@ fn a_member_that_forgot_its_vote_does_not_vote_twice() {
     assert_eq!(cluster.status("c").role, MemberRole::Repairing);
     cluster.advance(ms(1000));
     assert_eq!(cluster.status("c").role, MemberRole::Follower);
-    // Before `c` may vote again, a new entry must be committed. `b`, for which `c` voted, cannot have that
+    // Before `c` may vote again, a new entry must be committed. The candidate `b` is isolated and lacks that
     // entry, so it can no longer win.
     assert!(cluster.status("c").stored > before);
     let mut others = ["a", "d", "e"].map(|name| cluster.status(name).committed);

@@ -17,7 +17,7 @@
 //! - `part a b`, `isolate a`, `heal`: cuts one link, cuts all links of a server, or restores all links.
 //! - `advance 300`: runs the cluster for that many milliseconds.
 //! - `wait 50`: advances the clock without running anything.
-//! - `timeout a`: passes a timeout to a server.
+//! - `timeout a`: passes a `Timeout` input to a server.
 //! - `show`: prints each server's role, term, log, commit index and records.
 
 use std::fmt::Write as _;
@@ -81,7 +81,7 @@ fn execute(cluster: &mut Cluster, words: &[&str], out: &mut String) {
     }
 }
 
-/// Delivers the messages in flight from one server to another, which then syncs its disk.
+/// Delivers the messages in flight from one server to another. The receiver then syncs its disk.
 fn deliver(cluster: &mut Cluster, from: &str, to: &str, out: &mut String) {
     let all = std::mem::take(&mut cluster.in_flight);
     let (now, later) =

@@ -1,5 +1,4 @@
-//! Snapshots and log compaction (Raft paper, section 7; Ongaro's thesis, chapter 5). A snapshot consists of
-//! key-value pairs, called rows.
+//! Snapshots and log compaction (Raft paper, section 7; Ongaro's thesis, chapter 5).
 
 use bytes::Bytes;
 use ovid_agent::{Index, RangeScan, Read, Row};
@@ -13,8 +12,8 @@ fn small() -> Options {
     Options { compact_bytes: 1600, part_bytes_max: 300, cache_bytes_max: 2000, ..Options::default() }
 }
 
-/// Returns a cluster with snapshots enabled, in which `c` was offline while the others compacted entries that
-/// it needs.
+/// Returns a cluster with snapshots enabled, in which `c` is down and the others have compacted entries that
+/// `c` still needs.
 fn with_c_behind() -> Cluster {
     let mut cluster = Cluster::with(&["a", "b", "c"], small());
     for name in ["a", "b", "c"] {

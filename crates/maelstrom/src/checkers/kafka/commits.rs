@@ -1,9 +1,9 @@
 //! Checks the committed offsets of the `kafka` workload, from which a new consumer resumes.
 //!
-//! Several clients commit offsets for the same key, and a lagging client may move the offset backwards. A
-//! committed offset that a node returns is therefore too low only if it is below every commit that could have
-//! been the latest. It is too high if no client had committed an offset that high, in which case the consumer
-//! would miss messages.
+//! Several clients commit offsets for the same key, and a lagging client may legitimately move the offset
+//! backwards. A committed offset that a node returns is therefore too low only if it is below every commit
+//! that could have been the latest. It is too high if no client had committed an offset that high; a consumer
+//! that resumed from it would miss messages.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +81,8 @@ fn check_answer(
             finding(what, [index, by])
         });
     }
-    // Allow 0 even without a commit. Many servers return it before the first commit, which is harmless.
+    // Allow offset 0 even without a commit. Many servers return 0 before the first commit, and that is
+    // harmless.
     let highest = commits.map_or(0, |commits| commits.highest_possible(operation.completed_ns()));
     if let Some(returned) = returned.filter(|returned| *returned > highest) {
         report.violation("never committed", || {
@@ -130,8 +131,7 @@ impl Commits {
     /// definitely completed.
     fn lowest_possible(&self, now_ns: u64) -> Option<(u64, usize)> {
         let over = self.all.partition_point(|commit| commit.completed_ns < now_ns);
-        // A commit is superseded once another commit, which started after the first had completed, has
-        // completed too.
+        // Commit A is superseded once a commit B has completed that started after A completed.
         let replaced_ns = self.begun_until[over.checked_sub(1)?];
         let first = self.all.partition_point(|commit| commit.completed_ns < replaced_ns);
         self.lowest_from.get(first).copied()

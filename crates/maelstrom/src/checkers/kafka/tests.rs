@@ -153,7 +153,7 @@ fn committed_offsets_do_not_go_back() {
 }
 
 proptest! {
-    /// Simulates one log that clients poll in batches, each from its own position.
+    /// Simulates one log, which each client polls in batches from its own position.
     #[test]
     fn a_log_is_valid_and_a_message_that_vanishes_is_found(
         steps in prop::collection::vec((0_u32..4, any::<bool>(), 1_usize..4), 1..60),

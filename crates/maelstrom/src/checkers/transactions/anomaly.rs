@@ -10,7 +10,7 @@ pub(super) enum Anomaly {
     DuplicateElements,
     /// Reads of a list disagree about the order of appends.
     IncompatibleOrder,
-    /// Under real-time order, a value reappeared after a newer one.
+    /// A value reappeared after a value that is newer in real-time order.
     CyclicVersions,
     WriteCycle,
     AbortedRead,
@@ -79,8 +79,8 @@ impl Anomaly {
 
     /// Whether `model` forbids this anomaly. The rules follow Adya's isolation levels and, for the anomaly
     /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this function also
-    /// forbids `internal` under repeatable read, since that level is named after the guarantee that a second
-    /// read of a key returns the same value.
+    /// forbids `internal` under repeatable read, because the name of that level promises that a second read
+    /// of a key returns the same value.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
             Self::GarbageRead | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,

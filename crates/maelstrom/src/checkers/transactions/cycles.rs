@@ -9,8 +9,8 @@ use crate::history::{Finding, Model};
 /// The maximum number of steps of a cycle that a finding prints.
 const STEPS_MAX: usize = 8;
 
-/// The views of the graph (subsets of its edges) that must be acyclic under `model`, from the most severe
-/// anomaly to the least.
+/// The views of the graph that must be acyclic under `model`. A view is a subset of the edges. The views that
+/// reveal the most severe anomalies come first.
 fn views(model: Model) -> Vec<View> {
     let view = |write_read, read_write| View { write_read, read_write, real_time: false };
     let mut views = vec![view(false, ReadWrite::Ignored)];
@@ -105,8 +105,8 @@ fn describe<F: ReadResult>(
     kind: Anomaly,
     view: View,
 ) -> Finding {
-    // A dependency may pass through relays, which are helper nodes of the graph, so its first edge need not
-    // point at a transaction. Its real target is the transaction where the next dependency starts.
+    // A dependency may pass through relay nodes, so its first edge need not point at a transaction. Its real
+    // target is the transaction where the next dependency starts.
     let steps: Vec<&Edge> = cycle.iter().filter(|edge| edge.dependency != Dependency::FromRelay).collect();
     let mut numbers: Vec<usize> = Vec::new();
     let mut sentences = Vec::new();

@@ -35,7 +35,7 @@ pub(super) struct Evidence {
     pub(super) key: u64,
     /// The value that was read or overwritten.
     pub(super) old: Option<u64>,
-    /// The value that overwrote `old`, if there is only one.
+    /// The value that overwrote `old`, if exactly one value did.
     pub(super) new: Option<u64>,
 }
 
@@ -110,8 +110,8 @@ impl Builder {
         let few = readers.len().min(writers.len()) <= 4;
         let is_both = |writer: &&usize| readers.binary_search(writer).is_ok();
         // A transaction does not precede itself, so the relay must not lead to a writer that is also a
-        // reader. Such writers get direct edges instead, but at most two of them do. That is enough because,
-        // if there is more than one, the history has a lost update, which is detected without the graph.
+        // reader. The first two such writers get direct edges instead. Two are enough: two or more such
+        // writers imply a lost update, which is detected without the graph.
         let direct: Vec<usize> =
             if few { writers.to_vec() } else { writers.iter().filter(is_both).take(2).copied().collect() };
         for reader in readers {
@@ -242,7 +242,7 @@ impl Graph {
         let mut inside = component.to_vec();
         inside.sort_unstable();
         let starts = inside.iter().filter(|position| **position / 2 < self.transactions);
-        // Any start yields a cycle, but trying several may yield a shorter one.
+        // Every start position yields a cycle, but some cycles are shorter than others, so try several.
         let tries = (200_000 / inside.len()).clamp(1, 50);
         let cycles = starts.take(tries).filter_map(|start| self.cycle_from(view, &inside, *start));
         cycles

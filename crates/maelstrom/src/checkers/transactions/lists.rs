@@ -1,5 +1,5 @@
-//! Infers the version order (the order in which each key's values were written) for the `txn-list-append`
-//! workload, where a read reveals the order of all earlier appends.
+//! Infers the version order for the `txn-list-append` workload. The version order of a key is the order in
+//! which its values were written. In this workload, a read reveals the order of all earlier appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use crate::history::Model;
 /// The operations on one list.
 #[derive(Default)]
 struct List<'a> {
-    /// Each read, truncated to the prefix whose order is final.
+    /// Each reader, with the prefix of its result whose order is final.
     reads: Vec<(usize, &'a [u64])>,
-    /// Each read in full.
+    /// Each reader, with its full result.
     whole_reads: Vec<(usize, &'a Vec<u64>)>,
     /// The values appended by transactions that took effect.
     appended: Vec<(usize, u64)>,
@@ -64,7 +64,7 @@ pub(super) fn check(check: &mut Check<Vec<u64>>, writers: &Writers) {
 /// Reports reads that contain a value more than once.
 fn find_duplicates(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, reads: &[(usize, &Vec<u64>)]) {
     let Some(written) = writers.of_key(key) else { return };
-    // For each value, the last read that contained it.
+    // For each value, the index of the last read that contained it.
     let mut seen_by = vec![usize::MAX; written.len()];
     for (index, (number, values)) in reads.iter().enumerate() {
         let mut is_twice = |value: &&u64| {
@@ -115,8 +115,8 @@ fn add_order(check: &mut Check<Vec<u64>>, writers: &Writers, key: u64, list: &Li
         let writer = writers.of(key, *value)?.transaction;
         transactions[writer].took_effect(model).then_some((writer, *value))
     };
-    // Group the readers by the version they read, identified by its last value. Values of transactions that
-    // do not count as committed are skipped.
+    // Group the readers by the version that they read. A version is identified by the last value in the list,
+    // ignoring values whose transactions do not count as committed.
     let mut readers: BTreeMap<Option<u64>, Vec<usize>> = BTreeMap::new();
     for (number, values) in &list.reads {
         let state = values.iter().rev().find_map(counted);

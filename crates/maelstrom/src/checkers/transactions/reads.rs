@@ -22,8 +22,8 @@ pub(super) struct Writer {
 }
 
 impl Writers {
-    /// Indexes the writers. An indeterminate transaction (one whose outcome the client never learned) is
-    /// marked as `Seen` if one of its writes was read.
+    /// Indexes the writers. Also marks each indeterminate transaction as `Seen` if one of its writes was
+    /// read.
     pub(super) fn new<F: ReadResult>(transactions: &mut [Transaction<F>]) -> Self {
         let mut writers: BTreeMap<u64, Written> = BTreeMap::new();
         for (number, transaction) in transactions.iter().enumerate() {

@@ -1,11 +1,11 @@
-//! Infers the version order (the order in which each key's values were written) for the `txn-rw-register`
-//! workload, where reads do not reveal it directly. The rules are:
+//! Infers the version order for the `txn-rw-register` workload. The version order of a key is the order in
+//! which its values were written. Reads do not reveal it directly, so it is inferred from these rules:
 //!
 //! - Every key is initially unset.
 //! - A transaction that reads a key and then writes it overwrites the value that it read.
-//! - Under real-time order, the value that one transaction observed is older than a different value observed
-//!   by a transaction that started after the first one completed. Maelstrom's own checker does not use this
-//!   rule, so it misses stale reads.
+//! - Under real-time order, if one transaction completed before another started and the two observed
+//!   different values, the first one's value is older. Maelstrom's own checker does not use this rule, so it
+//!   misses stale reads.
 
 mod real_time;
 
@@ -23,8 +23,8 @@ use crate::history::Model;
 struct Register {
     /// The transactions that wrote the key and took effect, in ascending order.
     writers: Vec<usize>,
-    /// For each value, the transactions that read it before any write of their own to the key, in ascending
-    /// order. `None` stands for the unset key.
+    /// For each value, the transactions that read it before they wrote to the key (if they did at all), in
+    /// ascending order. `None` stands for the unset key.
     readers: BTreeMap<Option<u64>, Vec<usize>>,
 }
 
@@ -150,7 +150,7 @@ struct OwnWrite {
     value: u64,
     /// Whether the transaction has read the value back.
     was_found: bool,
-    /// The value that overwrote it, and the transaction that wrote that value.
+    /// The value that overwrote `value`, and the transaction that overwrote it.
     replaced_by: Option<(u64, usize)>,
 }
 

@@ -14,7 +14,8 @@ pub(super) trait ReadResult: Clone + Ord + Sized {
     fn last(&self) -> Option<u64>;
     /// All values in the result.
     fn values(&self) -> &[u64];
-    /// The expected result of a read after a write of `value`, given the expectation `before` that write.
+    /// The expected result of a read after a write of `value`. `before` is the result that was expected
+    /// before that write.
     fn after_write(before: Option<Expected<Self>>, value: u64) -> Expected<Self>;
     fn ends_with(&self, end: &Self) -> bool;
     /// Whether this result shows the key as it was before `writer` wrote `value`.

@@ -4,7 +4,7 @@
 //! - `wx1` writes 1 to x, and `ax1` appends 1 to x.
 //! - `rx12` reads the list `[1, 2]`, and `rx` reads an empty list.
 //! - On a register, `rx1` reads 1, and `rx_` reads no value.
-//! - A leading `!` marks a failed transaction, and `?` an indeterminate one, whose outcome is unknown.
+//! - A leading `!` marks a failed transaction, and a leading `?` marks one whose outcome is unknown.
 
 mod lists;
 mod registers;
@@ -38,7 +38,7 @@ const FROM_REPEATABLE_READ: [Model; 4] =
 fn steps(text: &str, kind: TransactionKind) -> Vec<Step> {
     let mut steps = Vec::new();
     for word in text.split_inclusive(|next: char| next.is_ascii_digit() || next == '_').flat_map(|word| {
-        // A read of an empty list has no digit.
+        // A read of an empty list has no digit, so split at the letters `w`, `r` and `a` too.
         let starts: Vec<usize> =
             word.char_indices().filter(|(_, letter)| "wra".contains(*letter)).map(|(at, _)| at).collect();
         let ends = starts.iter().skip(1).copied().chain([word.len()]).collect::<Vec<_>>();
@@ -110,8 +110,8 @@ fn anomalies(verdict: &Verdict) -> Vec<String> {
     names
 }
 
-/// Asserts that exactly the models in `forbidden_by` reject the history, and that the last of them reports
-/// `anomaly`.
+/// Asserts that exactly the models in `forbidden_by` reject the history, and that the check under the last of
+/// those models reports `anomaly`.
 #[track_caller]
 fn expect(kind: TransactionKind, history: &History, forbidden_by: &[Model], anomaly: &str) {
     for model in MODELS {

@@ -13,8 +13,8 @@ use crate::{
 
 pub(super) type Msg = BroadcastMessage<Peer>;
 
-/// A node with neighbours 1, 2, and so on. If it is created with `new`, it joined before any message in the
-/// test was sent. If it is created with `newcomer`, it has only just joined.
+/// A node with neighbours 1, 2, and so on. A node from `Node::new` joined before any message of the test was
+/// sent. A node from `Node::newcomer` has only just joined.
 pub(super) struct Node {
     pub(super) broadcast: Broadcast<Peer>,
     pub(super) now: Time,

@@ -1,4 +1,4 @@
-//! Tests of the reliable broadcast on whole networks with link failures.
+//! Tests of the reliable broadcast on networks of many nodes, with link failures.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -207,8 +207,8 @@ fn a_gen_hypar_node_gets_no_acknowledgements_and_may_be_silent() {
     assert!(harness.passive().contains(&9));
 }
 
-/// Advances the clock by `periods` keep-alive periods, during which neighbour 1 keeps sending the island name
-/// that the function `island` returns.
+/// Advances the clock by `periods` keep-alive periods. Meanwhile neighbour 1 keeps sending keep-alives, each
+/// with the name returned by `island`.
 fn receive_island(harness: &mut Harness, periods: u64, mut island: impl FnMut(u64) -> Option<Island<Peer>>) {
     let end = harness.now + Duration::from_secs(periods);
     let mut beat = 0;
@@ -349,7 +349,8 @@ fn a_probe_from_another_island_leads_to_at_most_one_request_in_a_period() {
     assert_eq!(sent(&harness.up(70)), [(70, ask(true))]);
 }
 
-/// Node 0 with five neighbours of known round-trip time. Neighbour 5 is the slowest, followed by neighbour 4.
+/// Returns node 0 with five neighbours whose round-trip times are known. Neighbour 5 is the slowest, followed
+/// by neighbour 4.
 fn measured() -> Harness {
     let options = Options { optimise_period: Duration::from_secs(1), ..options() };
     let mut harness = Harness::new(options, &[1, 2, 3, 4, 5], &[]);
@@ -407,7 +408,7 @@ fn a_displaced_node_has_a_new_neighbour_before_it_loses_the_old_one() {
     assert_eq!(harness.active(), [1, 2, 3, 5, 8]);
 }
 
-// X-BOT, Section 4: the old node.
+// X-BOT, Section 4: the initiator's old neighbour.
 #[test]
 fn the_old_neighbour_links_to_the_displaced_node_when_the_initiator_leaves() {
     let mut harness = measured();
@@ -440,7 +441,8 @@ fn nodes_refuse_an_exchange_without_a_gain() {
     harness.up(9);
     harness.now = harness.now + Duration::from_micros(390);
     assert_eq!(harness.receive(9, Control::Pong { number: 0 }), [Effect::Unlink(Peer(9))]);
-    // The displaced node refuses if the old node is already its neighbour or is too far away.
+    // The displaced node refuses if the initiator's old neighbour is already its own neighbour, or is too far
+    // away.
     let mut harness = measured();
     let replace = |old| Control::Replace { initiator: Peer(9), old: Peer(old), limit_us: 700 };
     let refused = Control::ReplaceReply { initiator: Peer(9), accept: false };
@@ -458,7 +460,7 @@ fn nodes_refuse_an_exchange_without_a_gain() {
 fn a_nodes_state_fits_in_448_bytes() {
     let bytes = size_of::<Overlay>();
     assert!(bytes <= 448, "{bytes} bytes for each node of a simulation");
-    // The frequently read fields fit in four cache lines, together with the 32 bytes that the simulator
-    // stores before them.
+    // The frequently read fields, plus the 32 bytes that the simulator stores before them, fit in four cache
+    // lines.
     assert!(offset_of!(Overlay, optimising) <= 4 * 64 - 32);
 }

@@ -32,13 +32,14 @@ pub(super) enum Packet {
 
 pub(super) struct Net {
     pub(super) sim: Network<Overlay, Packet>,
-    /// The region of each node. Latency between regions is [`CROSS_REGION_FACTOR`] times higher.
+    /// The region of each node. Latency between regions is [`CROSS_REGION_FACTOR`] times that within a
+    /// region.
     pub(super) region: Vec<u8>,
     /// For each node, the neighbours that its upper layer has been told about.
     pub(super) notified: Vec<BTreeSet<Peer>>,
     pub(super) sent: u64,
     options: Options,
-    /// The links that a node has closed and whose `Down` event it has yet to receive, as (closing node, peer,
+    /// The links that a node has closed but for which it has not yet received `Down`, as (closing node, peer,
     /// epoch).
     closing: VecDeque<(usize, usize, Epoch)>,
     /// Closed links, each with the node that closed it.
@@ -210,7 +211,7 @@ impl Net {
         )
     }
 
-    /// The number of asymmetric links: entries in an active view whose peer does not list the node in return.
+    /// The number of asymmetric links, where A has B in its active view but B does not have A.
     pub(super) fn asymmetric_links(&self) -> usize {
         self.edges().filter(|&(id, other)| !self.has(other, id)).count()
     }

@@ -81,9 +81,8 @@ fn roots(net: &Net) -> Vec<Peer> {
 fn nodes_restarted_together_with_their_contact_rejoin_the_survivors() {
     let dead = [0, 2, 3, 5, 6, 8, 9, 11];
     let mut islands = 0;
-    // The nodes are killed after `age` seconds and restart `away` seconds later. Depending on these times,
-    // the island name that the survivors held at the kill is new, established, about to expire, or long
-    // expired at the restart.
+    // The nodes are killed after `age` seconds and restart `away` seconds later. The pairs cover four states
+    // of the survivors' island name at the restart: new, established, about to expire, and long expired.
     for (age, away) in [(5, 1), (30, 1), (30, 8), (30, 15), (30, 40)] {
         for seed in 0..12 {
             let mut net = Net::joined(16, Options::default(), seed, seconds(age));

@@ -86,8 +86,8 @@ fn options() -> impl Strategy<Value = Options> {
     )
 }
 
-/// The maximum number of effects per input: a message per neighbour, a new request per slot, and an effect
-/// per open link.
+/// The maximum number of effects per input. It allows for a message per neighbour, a new request per slot,
+/// and an effect per open link.
 const EFFECTS_MAX: usize = 60;
 
 proptest! {

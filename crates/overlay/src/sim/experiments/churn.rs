@@ -33,7 +33,8 @@ impl Experiment for Churn {
         let mut samples = Vec::new();
         let (mut reached_total, mut eligible_total, mut replaced) = (0, 0, 0);
         for step in 0..SECONDS * STEPS {
-            // Round the running total rather than each step, so that the rate is correct even with few nodes.
+            // Round the running total of replacements, not each step's count, so that the rate is correct
+            // even with few nodes.
             let wanted = u64::from(setup.nodes) * PERCENT * (step + 1) / (100 * STEPS);
             let count = usize::try_from(wanted - replaced).expect("the count is at most the number of nodes");
             replaced = wanted;

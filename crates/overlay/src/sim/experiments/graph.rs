@@ -26,8 +26,8 @@ pub(crate) struct Distances {
     pub(crate) shares: Vec<f64>,
 }
 
-/// To save time, in a graph with more than `SOURCES_MAX` nodes, distances are measured from only `SAMPLE`
-/// source nodes.
+/// In a graph with more than `SOURCES_MAX` nodes, distances are measured from only `SAMPLE` source nodes, to
+/// save time.
 const SOURCES_MAX: usize = 20_000;
 const SAMPLE: usize = 1_024;
 
@@ -147,7 +147,7 @@ impl Graph {
     }
 
     /// Bit-parallel breadth-first search from up to 64 sources, at the cost of a single search. Calls
-    /// `reached` with each distance and the number of pairs at that distance.
+    /// `reached` with each distance and the number of (source, node) pairs at that distance.
     fn walk(&self, sources: &[usize], mut reached: impl FnMut(usize, u64)) {
         let mut seen = vec![0u64; self.len()];
         let mut frontier = vec![0u64; self.len()];
@@ -219,8 +219,8 @@ mod tests {
 
     #[test]
     fn triangles_cluster() {
-        // Two triangles that share a node. Four nodes have a clustering coefficient of 1, and the shared node
-        // has 2/6.
+        // Two triangles that share a node. The shared node has a clustering coefficient of 2/6, and the other
+        // four have 1.
         let bow = Graph::new([vec![1, 2], vec![0, 2], vec![0, 1, 3, 4], vec![2, 4], vec![2, 3]]);
         let expected = (4.0 + 2.0 / 6.0) / 5.0;
         assert!((bow.clustering() - expected).abs() < 1e-12);

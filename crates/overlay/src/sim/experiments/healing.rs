@@ -1,6 +1,6 @@
 //! Healing time: how long broadcast reliability takes to recover after a mass failure (`HyParView` paper,
-//! Section 5.3). It is measured in *cycles*, the periods in each of which every node shuffles (exchanges ids
-//! with another node) once.
+//! Section 5.3). It is measured in *cycles*. In one cycle, every node shuffles (exchanges ids with another
+//! node) once.
 
 use ovid_agent::Peer;
 

@@ -13,7 +13,7 @@ use ovid_sim::{Carrier, Delay, Settings, World};
 use super::{Graph, Setup};
 use crate::{Flood, Layer, MessageId, NoLayer, Node, Nothing, Options, Plumtree};
 
-/// A layer whose deliveries and messages can be measured.
+/// A layer that reports its deliveries and counts the messages that it sends.
 pub(super) trait MeasuredLayer: Layer<Peer> {
     /// The id and hop count of the last delivered message.
     fn latest(&self) -> Option<(MessageId<Peer>, u16)> {
@@ -109,8 +109,8 @@ const JOIN_UNITS: u32 = 12;
 pub(super) const BROADCAST_UNITS: u32 = 60;
 /// The time between checks of a broadcast's progress, in units of the link latency.
 const CHECK_UNITS: u32 = 6;
-/// Time advances in steps of this length, so that the events recorded for checkers can be discarded
-/// regularly.
+/// Time advances in steps of this length. After each step, the events that the simulator has recorded for
+/// checkers are discarded.
 const STEP: Duration = Duration::from_millis(5);
 
 impl<'a, L: MeasuredLayer> Network<'a, L> {
@@ -142,7 +142,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         network
     }
 
-    /// Like `joined`, followed by the papers' number of shuffle cycles.
+    /// Like `joined`, but then runs as many shuffle cycles as the papers do.
     pub(super) fn shuffled(setup: &'a Setup, seed: u64, make: impl Fn(Peer, u64) -> L + 'a) -> Self {
         let mut network = Self::joined(setup, seed, make);
         network.cycles(CYCLES);
@@ -294,7 +294,7 @@ impl<'a, L: MeasuredLayer> Network<'a, L> {
         }
     }
 
-    /// The total number of messages sent by the layers of all live nodes.
+    /// The total message counts of the layers of all live nodes.
     pub(super) fn sent(&self) -> Sent {
         let layers = self.live.iter().filter_map(|&peer| Some(self.world.agent(peer)?.layer().sent()));
         layers.fold(Sent::default(), |sum, sent| Sent {

@@ -15,8 +15,7 @@ pub(super) const RELIABILITY: [(u64, f64); 10] = [
     (95, 90.86),
 ];
 
-/// The same measurement for `CyclonAcked`, the best of the protocols that the paper compares with
-/// `HyParView`.
+/// The same measurement for `CyclonAcked`, the best of the paper's baseline protocols.
 pub(super) const CYCLON_ACKED: [(u64, f64); 7] =
     [(10, 98.4), (50, 98.1), (60, 98.1), (70, 96.9), (80, 46.4), (90, 0.2), (95, 0.3)];
 
@@ -30,7 +29,7 @@ pub(super) const FULL_OF_10_000: f64 = 9_980.0;
 pub(super) const CLUSTERING: f64 = 0.000_92;
 /// `HyParView`, Table 1.
 pub(super) const SHORTEST_PATH: f64 = 6.385;
-/// `HyParView`, Table 1.
+/// `HyParView`, Table 1: the hop count of a broadcast's last delivery.
 pub(super) const LAST_HOP: f64 = 9.0;
 
 /// Plumtree, Table 1 and Section 5: the hop count of the last delivery, and the number of messages per

@@ -79,7 +79,7 @@ const LEFT: f64 = 76.0;
 const RIGHT: f64 = WIDTH - 40.0;
 const TOP: f64 = 52.0;
 const BOTTOM: f64 = 372.0;
-/// The approximate width of a character. Fonts vary between browsers, so this is generous.
+/// The approximate width of a character. It is an overestimate, because fonts vary between browsers.
 const CHARACTER: f64 = 7.4;
 const LEGEND_LINE: f64 = 22.0;
 
@@ -301,8 +301,8 @@ impl Series {
         self.points.iter().map(|&(at, value)| (x.place(at), y.place(value))).collect()
     }
 
-    /// Draws the series at the coordinates `places`. The series in `above` are drawn on top of it later, so
-    /// any marker that they would cover is enlarged to stay visible.
+    /// Draws the series at the coordinates `places`. `above` holds the coordinates of the series that will be
+    /// drawn on top of this one. A marker that they would cover is enlarged to stay visible.
     fn draw(
         &self,
         svg: &mut String,

@@ -42,11 +42,10 @@ const VARIANTS: [Variant; 8] = [
 /// (shuffle period).
 const WARM_UP: u64 = 50;
 const STEADY: u64 = 50;
-/// The number of cycles with failures, and how many nodes per thousand fail in each of them (so 50 of
-/// 10,000).
+/// The number of cycles with failures, and how many nodes per thousand fail in each such cycle.
 const FAILING_CYCLES: u64 = 40;
 const FAILING_PER_MILLE: usize = 5;
-/// The timeout for a broadcast. It is much longer than a node needs to request a missing message.
+/// The timeout for a broadcast. It leaves a node ample time to request a missing message.
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(8);
 
 impl Variant {

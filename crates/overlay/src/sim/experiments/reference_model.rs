@@ -1,5 +1,5 @@
 //! A minimal reference model of `HyParView` that bypasses the simulator: an array of nodes and one message
-//! queue. It is the baseline against which the simulator's overhead is measured, and shows what the paper's
+//! queue. The model is the baseline for measuring the simulator's overhead, and shows what the paper's
 //! rules alone produce.
 //!
 //! The model has no links, time or message loss. Messages are handled in order, and a node detects
@@ -29,7 +29,8 @@ struct Member {
     alive: bool,
     active: Vec<u32>,
     passive: Vec<u32>,
-    /// The ids sent in the node's latest shuffle. They are evicted first when the reply arrives.
+    /// The ids sent in the node's latest shuffle. When the reply arrives, they are the first to be evicted
+    /// from the passive view.
     sent: Box<[u32]>,
     /// The nodes that were sent a neighbour request in this cycle.
     requested: Vec<u32>,
@@ -244,8 +245,8 @@ impl ReferenceModel {
         self.at(me).active.push(peer);
     }
 
-    /// Adds ids to the passive view. If the view is full, evicts one of the ids in the list `first` or, if
-    /// the view has none of them, a random id.
+    /// Adds `ids` to the passive view. If the view is full, it evicts an id that is listed in `first`, or
+    /// else a random one.
     fn learn(&mut self, me: u32, ids: &[u32], first: &[u32]) {
         let Member { active, passive, .. } = &mut self.nodes[me as usize];
         for &id in ids {
@@ -280,7 +281,7 @@ impl ReferenceModel {
         }
     }
 
-    /// A random neighbour, excluding those in the list `but`.
+    /// A random neighbour that is not listed in `but`.
     fn other_neighbour(&mut self, me: u32, but: &[u32]) -> Option<u32> {
         let active = &self.nodes[me as usize].active;
         let fitting = active.iter().filter(|&other| !but.contains(other)).count();

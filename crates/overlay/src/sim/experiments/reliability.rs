@@ -15,7 +15,8 @@ pub(super) struct Reliability;
 
 /// The percentages of nodes that fail.
 const LEVELS: [u64; 10] = [10, 20, 30, 40, 50, 60, 70, 80, 90, 95];
-/// When to send single broadcasts that show the progress of the repair, in milliseconds after the failure.
+/// The times, in milliseconds after the failure, at which one broadcast is sent to measure the progress of
+/// the repair.
 const RAMP_MS: [u64; 7] = [0, 10, 20, 30, 50, 70, 90];
 /// How long the repair runs before the main measurement. This is a hundredth of a cycle (the period in which
 /// every node shuffles once), so only 1% of the nodes have shuffled by then.
@@ -131,8 +132,8 @@ fn islands(network: &Network<'_, Flood<Peer, Nothing>>) -> f64 {
     float(network.graph().component_sizes().len() as u64)
 }
 
-/// The mean reliability of a flood in the reference model, over all live senders, after the immediate repairs
-/// and before the next cycle.
+/// The reliability of a flood in the reference model, averaged over all live senders. It is measured after
+/// the repairs that follow the crash, and before the next cycle.
 fn by_rules(setup: &Setup, unit: Unit) -> f64 {
     let mut rules = ReferenceModel::build(setup.nodes, &setup.options, unit.seed);
     (0..CYCLES).for_each(|_| rules.cycle());
@@ -140,8 +141,8 @@ fn by_rules(setup: &Setup, unit: Unit) -> f64 {
     by_component(&rules.graph())
 }
 
-/// The mean reliability of a flood in a static graph. There, a flood reaches exactly the connected component
-/// of its sender.
+/// The mean reliability of a flood in a static graph, where it reaches exactly the connected component of its
+/// sender.
 fn by_component(graph: &Graph) -> f64 {
     let reach = graph.reach();
     let reached: usize = reach.iter().sum();
@@ -179,8 +180,8 @@ fn method(setup: &Setup) -> Vec<String> {
     ]
 }
 
-/// The `HyParView` paper rounds to two decimal places, so a result that it gives as 100% is at least this
-/// value.
+/// The lowest percentage that the `HyParView` paper, which rounds to two decimal places, would report as
+/// 100%.
 const ROUNDED: f64 = 99.995;
 
 fn goals(samples: &Samples) -> Vec<Goal> {

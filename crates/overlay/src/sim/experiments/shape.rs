@@ -74,8 +74,8 @@ impl Experiment for Degree {
         }
         let mut histogram = Table::new(["in-degree", "mean number of nodes"]);
         for degree in samples.places("nodes") {
-            // A run with no node of this degree may have no sample. Dividing by the number of runs counts
-            // such a run as 0.
+            // A run with no node of this degree may have no sample, so divide by the number of runs, not
+            // samples.
             let sum: f64 = samples.all("nodes", degree).iter().sum();
             histogram.row([degree.to_string(), shown(Some(sum / float(setup.seeds.max(1))), 1)]);
         }
@@ -153,7 +153,7 @@ fn table() -> Table {
     ])
 }
 
-/// The graph of the active views that `ReferenceModel`, a minimal model of the paper's rules, produces.
+/// The graph of the active views in `ReferenceModel`, which implements only the paper's rules.
 fn by_rules(setup: &Setup, seed: u64) -> Graph {
     let mut rules = ReferenceModel::build(setup.nodes, &setup.options, seed);
     (0..CYCLES).for_each(|_| rules.cycle());

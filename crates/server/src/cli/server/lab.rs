@@ -21,8 +21,8 @@ use crate::server::{BoxSetup, ExperimentSetup};
 pub struct Lab {
     /// The agent type of the servers, which is also the name of the lab.
     pub servers: &'static str,
-    /// The agent type of the clients, if the lab has client processes. Like the servers, they take commands
-    /// from the test driver.
+    /// The agent type of the clients, if the lab has client processes. Like the servers, the clients take
+    /// commands from the master.
     pub clients: Option<&'static str>,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct LabProcess {
     mistake: Option<String>,
 }
 
-/// The port on which agents receive what is sent over a route.
+/// The port on which an agent receives the messages that other agents send over their routes.
 const PORT: Port = Port(1);
 
 impl LabProcess {

@@ -116,7 +116,7 @@ impl JetStreamChoice {
     }
 }
 
-/// If a log has no `members` list, fills it with all agents that use the same stream, and checks that no two
+/// Gives each log without a `members` list all agents that use its stream as members. Also checks that no two
 /// logs share a stream.
 pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
     let choices: BTreeMap<AgentId, JetStreamChoice> = configuration

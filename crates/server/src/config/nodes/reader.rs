@@ -23,8 +23,8 @@ struct Common {
 pub(super) struct Reader<'a> {
     line_index: &'a LineIndex<'a>,
     pub(super) findings: Vec<Finding>,
-    /// Unknown fields. Other programs store their own fields in node files, so these are reported as errors
-    /// only if the file has other errors too.
+    /// Unknown fields. Other programs store their own fields in node files, so an unknown field is reported
+    /// as an error only if the file has other errors too.
     ignored: Vec<Finding>,
     common: Common,
 }
@@ -64,7 +64,7 @@ impl<'a> Reader<'a> {
         Err(self.findings)
     }
 
-    /// A warning about the ignored names, each with the line of its first occurrence.
+    /// A warning that lists the unknown fields, each with the line of its first occurrence.
     fn warning(&self) -> Option<String> {
         let mut names = BTreeSet::new();
         let all = self.ignored.iter().filter_map(|finding| {
@@ -155,8 +155,8 @@ impl<'a> Reader<'a> {
         Some(url)
     }
 
-    /// The `log` field, if it selects JetStream. Otherwise it is ignored, because other programs may use that
-    /// key for something else.
+    /// The `log` field, if it selects JetStream. Any other `log` field is ignored, because other programs may
+    /// use that key for something else.
     pub(super) fn log(&mut self, root: &Node) -> serde_json::Map<String, serde_json::Value> {
         let Some(log) = find(root.members().unwrap_or_default(), &LOG) else { return serde_json::Map::new() };
         if log.node.member("jetstream").is_none() {
@@ -286,7 +286,7 @@ impl<'a> Reader<'a> {
         Some(ChatNode { id: id?, host: host?, internal_port: internal_port?, client_port: client_port?, tls })
     }
 
-    /// Parses the files for encrypted connections, or the folder that contains them.
+    /// Parses a `tls` field, which gives the paths of the PEM files or of the folder that contains them.
     fn tls(&mut self, path: &[&str], member: &Member) -> Option<TlsSettings> {
         let path = [path, &[&member.name]].concat();
         let links = true;

@@ -32,8 +32,7 @@ impl Configuration {
     }
 
     /// Fails if a service would lose access to its data under the configuration `new`. `log_of` returns the
-    /// log status of a running member, if known. `runs` returns whether a box (server process) is known to be
-    /// running.
+    /// log status of a running member, if known. `runs` returns whether a box is known to be running.
     pub fn check_change(
         &self,
         new: &Self,
@@ -48,8 +47,8 @@ impl Configuration {
             if self.has_local_log(&service) {
                 return Err(format!("{service}: {LOCAL_LOG}"));
             }
-            // If the members were configured as individual agents instead of as a service, match them by name
-            // to the members of the first shard.
+            // If the old configuration listed the members as individual agents instead of as a service, match
+            // them by name to the members of the new first shard.
             let by_hand = || {
                 let members = after.values().take(1).flatten();
                 Shards::from([(1, members.filter_map(|(id, _)| self.agents.get_key_value(*id)).collect())])
@@ -74,7 +73,7 @@ impl Configuration {
         self.agents.iter().any(|(id, entry)| id.as_str() == agent && entry.log == LogChoice::Local)
     }
 
-    /// Returns one line for each service that has shards without any member in `reports`.
+    /// Returns one line for each service that has a shard from which no voter is in `reports`.
     pub fn unseen_shards(&self, reports: &BTreeMap<&str, Reported<'_>>) -> Vec<String> {
         let is_seen =
             |(id, entry): &(&AgentId, &Entry)| !entry.is_standby(id) && reports.contains_key(id.as_str());
@@ -156,8 +155,8 @@ fn check_holders(
     let box_of = |members: &[(&AgentId, &Entry)], name: &str| {
         members.iter().find(|(id, _)| id.as_str() == name).map(|(_, entry)| entry.on)
     };
-    // If this box missed a configuration, `before` lacks some voters. Such a voter counts as staying if
-    // `after` has it.
+    // If this box missed an earlier configuration change, `before` may lack some voters. Such a voter counts
+    // as staying if it is in `after`.
     let stays = |name: &&&str| match (box_of(before, name), box_of(after, name)) {
         // A stopped box may have been moved to the new address together with its data folder.
         (old, Some(new)) => old.is_none_or(|old| old == new || !runs(old)),
@@ -204,7 +203,8 @@ fn pending_voters(members: &[(&AgentId, &Entry)], reports: &BTreeMap<&str, Repor
             goal.voters.join(", ")
         ));
     }
-    // JetStream members count as voters even before they have read the stream.
+    // A member of a JetStream log counts as a voter even before it has read the stream, so also check that
+    // each voter has the log.
     let is_behind = |log: &LogStatus| ["waiting", "repairing"].contains(&log.role.as_str());
     if let Some((id, _)) = logs.clone().find(|(id, log)| goal.is_voter(id) && is_behind(log)) {
         return Some(format!("{id} does not have the log yet"));

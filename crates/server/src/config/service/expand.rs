@@ -98,7 +98,7 @@ fn part_of(entry: &Member) -> Option<String> {
     Some(text(&part.node.member("service")?.node)?.to_owned())
 }
 
-/// The boxes (server processes) that have a front for one service, and the ports to which agents send.
+/// The boxes that have a front for one service, and the service's ports to which agents send.
 struct Fronts {
     boxes: Vec<Option<BoxAddress>>,
     ports: BTreeSet<Port>,
@@ -109,7 +109,8 @@ impl Fronts {
         Self { boxes: boxes.to_vec(), ports: BTreeSet::new() }
     }
 
-    /// The zero-based position of the front on the box `on`. Adds a front if the box has none.
+    /// The zero-based position of the box at `on` among the boxes with a front. Adds the box if it has no
+    /// front yet.
     fn position(&mut self, on: BoxAddress) -> usize {
         self.boxes.iter().position(|other| *other == Some(on)).unwrap_or_else(|| {
             self.boxes.push(Some(on));
@@ -158,7 +159,7 @@ fn redirect_to_fronts(
     }
 }
 
-/// The members of the table `name` in `node`; none if there is no such table.
+/// The fields of the table `name` in `node`; none if there is no such table.
 fn members_of<'n>(node: &'n mut Node, name: &str) -> impl Iterator<Item = &'n mut Member> {
     let table = match &mut node.value {
         Value::Table(members) => members.iter_mut().find(|member| member.name == name),
@@ -185,7 +186,8 @@ impl Service<'_> {
     /// standbys (members that do not vote and hold no data).
     fn agents(&self, shard: usize) -> Vec<(String, BoxAddress)> {
         let voters = &self.shards[shard];
-        // JetStream needs no standbys for a handover, because new members read the stream.
+        // A JetStream log needs no standbys, because new members get the data from the stream instead of from
+        // old members.
         let log = self.entry.node.member("attrs").and_then(|attrs| attrs.node.member(LOG_ATTR));
         let has_standbys = self.is_replicated && log.is_none_or(|log| log.node.member(JETSTREAM).is_none());
         let standbys = (0..self.boxes.len()).filter(|position| has_standbys && !voters.contains(position));

@@ -1,9 +1,9 @@
-//! Expands a service that implements its own fronts ([`OwnFronts`]). A front is the proxy between the clients
-//! and the service's shards.
+//! Expands a service that implements its own fronts ([`OwnFronts`]) instead of using the generic ones. A
+//! front is the proxy between the clients and the service's shards.
 //!
-//! In such a service, an attribute that gives the address for clients may be a list, with one address per box
-//! (server process). With several shards, the shards' members only keep the log, and clients connect to the
-//! front that runs on each box.
+//! In such a service, an attribute that gives the address for clients may be a list, with one address per
+//! box. With several shards, the shards' members only keep the log, and clients connect to the front that
+//! runs on each box.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -45,8 +45,8 @@ impl Service<'_> {
         }
     }
 
-    /// Builds the service's entries from its members' entries. Returns `members` unchanged if the service has
-    /// no fronts of its own.
+    /// Adapts the entries of the shards' members to a service with its own fronts, and adds the fronts'
+    /// entries. For any other service, returns `members` unchanged.
     pub(super) fn with_own_fronts(&self, members: Vec<Member>) -> Vec<Member> {
         let Some(sharding) = &self.own_fronts else { return members };
         let is_sharded = self.shards.len() > 1;
@@ -81,7 +81,7 @@ impl Service<'_> {
         for shard in 0..self.shards.len() {
             let mut of_shard: Vec<&Member> =
                 members.iter().filter(|it| shard_of(it) == Some(shard + 1)).collect();
-            // Prefer a voter on the front's own box, because that voter fails only when the front fails too.
+            // Prefer a voter on the front's own box: as long as the front is running, so is that voter.
             of_shard.sort_by_key(|member| {
                 self.position_of(member) != Some(position) || !self.shards[shard].contains(&position)
             });

@@ -1,4 +1,4 @@
-//! Assigns the members (replicas) of each shard to boxes (server processes).
+//! Assigns the members (replicas) of each shard to boxes.
 //!
 //! Members hold data, so growing a service must move as few of them as possible. A shard's boxes depend only
 //! on the shard number, `replicas` and the number of boxes. A box appended to the list takes over at most one
@@ -14,8 +14,8 @@ pub(super) fn placement(shards: u32, replicas: usize, usable: &[bool]) -> Vec<Ve
     drain(&mut all, usable);
     let mut leads = vec![0_u32; boxes];
     let shard = |mut positions: Vec<usize>| {
-        // Any member can lead without moving data, so it does no harm if leaders change when the service
-        // grows.
+        // Changing a shard's leader moves no data, so the choice of leaders need not be stable when the
+        // service grows.
         let leader = (0..positions.len()).min_by_key(|member| leads[positions[*member]]).unwrap_or_default();
         positions.swap(0, leader);
         leads[positions[0]] += 1;

@@ -1,5 +1,5 @@
-//! Tests how a service entry is expanded into agents on several boxes (server processes), and which changes
-//! to a running service are accepted.
+//! Tests how a service entry is expanded into agents on several boxes, and which changes to a running service
+//! are accepted.
 
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::{LogMember, LogStatus};
@@ -166,8 +166,8 @@ fn name_collisions_and_ambiguous_routes_are_errors() {
     assert!(found[0].contains("d.routes.all.log: \"log\" is a service with several agents"), "{found:?}");
 }
 
-/// Why a box that hosts no members rejects the change from `old` to `new`. `running` lists the reachable
-/// boxes.
+/// The error with which a box that hosts no members rejects the change from `old` to `new`, or `None` if it
+/// accepts the change. `running` lists the reachable boxes.
 fn refusal(old: &str, new: &str, running: &[&str]) -> Option<String> {
     let read = |entries: &str| {
         let text = ["A", "B", "C"].iter().zip(1..).fold(format!("{{{entries}}}"), |text, (name, port)| {

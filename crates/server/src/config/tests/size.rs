@@ -6,7 +6,7 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// An object with `count` entries in one line.
+/// A single-line JSON object with `count` entries.
 fn line(count: usize, entry: impl Fn(usize) -> String) -> String {
     let entries: Vec<String> = (0..count).map(|number| format!("\"a{number}\": {}", entry(number))).collect();
     format!("{{{}}}", entries.join(", "))

@@ -1,8 +1,8 @@
 //! One child process with its input, output and timeout.
 //!
 //! The thread that runs the command polls for three events: the input becoming writable, output arriving, and
-//! the process exiting. A second thread reports the exit without reaping the process. The process group id
-//! therefore cannot have been reused when the group is killed.
+//! the process exiting. A second thread reports the exit without reaping the process. An unreaped process
+//! keeps its process group id from being reused, so killing that group cannot hit unrelated processes.
 
 use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read, Write};
 use std::os::fd::AsFd;
@@ -18,8 +18,8 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use crate::reactor::start_clock;
 
-/// How long to keep reading output after the process has exited. Its background children may hold the pipe
-/// open.
+/// How long to keep reading output after the process has exited. A limit is needed because its background
+/// children may hold the pipe open.
 const LAST_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of the read buffer.
 const READ_BYTES: usize = 16 * 1024;

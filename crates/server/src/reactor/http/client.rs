@@ -31,8 +31,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// An idle HTTP/2 connection is closed after one to two of these intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The connection is closed if the client accepts no data for this long: it has either disappeared or stopped
-/// reading.
+/// The connection is closed if the client accepts no data for this long, because the client has then either
+/// disappeared or stopped reading.
 #[cfg(target_os = "linux")]
 const STALL_TIMEOUT_MS: u32 = 60_000;
 /// The maximum size of a request's headers, and of the connection's own send buffer.

@@ -1,7 +1,8 @@
 //! The body of a streaming response. The event loop appends to it, and the HTTP thread sends it.
 //!
-//! Both hold the lock for only a few instructions, so the loop never waits for the network. This is not a
-//! channel because a channel would limit the number of parts instead of their total size.
+//! The two share a queue behind a lock. Each holds the lock for only a few instructions, so the loop never
+//! waits for the network. A channel is not used, because it would limit the number of parts instead of their
+//! total size.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -82,7 +82,7 @@ impl Fetches {
 
 async fn fetch(request: Fetch) -> anyhow::Result<HttpResponse> {
     let (time_max, until) = (request.time_max, Instant::now() + request.time_max);
-    // Plain HTTP must not load the system's root certificates, because there may be none.
+    // For plain HTTP, do not load the system's root certificates: that fails if the system has none.
     let is_plain = request.url.get(..5).is_some_and(|scheme| scheme.eq_ignore_ascii_case("http:"));
     let certificate = if is_plain { &ServerCertificate::Any } else { &request.certificate };
     let mut connector = HttpConnector::new();

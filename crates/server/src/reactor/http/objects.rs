@@ -67,6 +67,5 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The minimum upload rate, in bytes per second. A slower upload times out.
 const BYTES_PER_S_MIN: u64 = 32 * 1024;
-/// The size limit of a response body. It is large enough for any snapshot row (one key-value pair), because a
-/// log's storage cannot hold a larger row.
+/// The size limit of a response body. It is large enough for the largest row that a log's storage can hold.
 const BODY_BYTES_MAX: usize = 256 << 20;

@@ -25,8 +25,8 @@ pub(super) struct Port {
     connections: Arc<Semaphore>,
     /// Whether the event loop is waiting for a free connection slot.
     is_full: AtomicBool,
-    /// An HTTP/2 connection can carry many requests, so the total number of requests is capped at the
-    /// connection limit too.
+    /// The slots for open requests, as many as the connection limit. Requests need their own limit because
+    /// one HTTP/2 connection can carry many.
     pub(super) requests: Arc<Semaphore>,
     events: Sender<Event>,
     waker: Arc<Waker>,

@@ -51,8 +51,8 @@ pub(super) struct AgentResponse {
     pub(super) rest: Option<FeedReader>,
 }
 
-/// Holds one of the port's limited number of slots for open requests. The request counts as open until the
-/// last reference is dropped.
+/// One of the port's slots for open requests. The request counts as open until the last reference to its
+/// ticket is dropped.
 #[derive(Debug)]
 pub(super) struct Ticket {
     exchange: OnceLock<Exchange>,

@@ -70,7 +70,8 @@ struct ResponseBody {
     rest: Option<FeedReader>,
     /// The timer for the next keep-alive comment in an event stream.
     comments: Option<Pin<Box<Sleep>>>,
-    /// A comment may only be inserted at the start of a line, or it would corrupt that line.
+    /// Whether the bytes sent so far end with a complete line. A keep-alive comment inserted anywhere else
+    /// would corrupt a line.
     is_at_line_start: bool,
     call: Call,
 }

@@ -61,7 +61,7 @@ fn loopback(last: u8) -> IpAddr {
     [127, 0, 0, last].into()
 }
 
-/// A running box (server process) whose host name resolves to the address `place`.
+/// A running box whose host name resolves to the address `place` that was passed to `start`.
 struct Running {
     control: SocketAddr,
     thread: thread::JoinHandle<()>,

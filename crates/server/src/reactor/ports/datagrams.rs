@@ -61,7 +61,8 @@ impl Datagrams {
 
     /// Reads the next datagram into `buffer`. Returns its length and its sender.
     pub(super) fn receive(&mut self, buffer: &mut [u8]) -> Option<(usize, SocketAddr)> {
-        // Skip errors: each datagram that was sent to a closed port comes back as an error on this socket.
+        // Keep reading after an error: each datagram that was sent to a closed port causes one on this
+        // socket.
         for _ in 0..DATAGRAMS_PER_TURN {
             match self.socket.recv_from(buffer) {
                 Ok(received) => return Some(received),

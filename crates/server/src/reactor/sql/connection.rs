@@ -23,8 +23,8 @@ impl SqlConnection {
     /// Runs a transaction, and returns the rows of all its statements.
     pub fn run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
         self.try_run(transaction).map_err(|error| {
-            // Keep only the main message: the details of a database error quote rows, which contain user
-            // data.
+            // Keep only the main message, because a database error's details may quote rows, which contain
+            // user data.
             let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);
             refusal.map(|refusal| anyhow!("{}", refusal.message())).unwrap_or(error)
         })

@@ -88,9 +88,9 @@ impl Credentials {
 
     /// Checks that peers will accept this server's certificate at the current time.
     ///
-    /// For links, the certificate must be signed by the shared authority and be valid for `at`, the address
-    /// that peers dial. Clients may trust a different authority and use a different name, so without
-    /// encrypted links only the validity period is checked.
+    /// If links are encrypted, the certificate must be signed by the shared authority and be valid for `at`,
+    /// the address that peers dial. Otherwise only clients see the certificate. They may trust a different
+    /// authority and use a different name, so only the validity period is checked.
     pub fn check(&self, at: IpAddr) -> anyhow::Result<()> {
         let OwnCertificate { path, chain, server_verifier, client_verifier } = &self.own;
         let Some((end_entity, intermediates)) = chain.split_first() else { return Ok(()) };

@@ -1,6 +1,5 @@
-//! Tracks which logs of a box (a server that hosts agents) are backed up. The event loop does the uploading:
-//! it reads the logs' commit indexes through this module, and reports its progress here for the `status`
-//! command.
+//! Tracks which logs of a box are backed up. The reactor does the uploading: it reads the logs' commit
+//! indexes through this module, and reports its progress here for the `status` command.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +18,7 @@ pub(crate) struct BackedUp {
     /// The agent type.
     pub(crate) kind: String,
     pub(crate) is_replicated: bool,
-    /// Whether the log is one shard of a service. Shards are restored together.
+    /// Whether the log belongs to a service with several shards, which are restored together.
     pub(crate) is_shard: bool,
 }
 

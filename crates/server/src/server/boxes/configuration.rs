@@ -1,4 +1,4 @@
-//! Applies a configuration to a box (a server that hosts agents). The configuration determines which agents
+//! Applies a configuration to a box. The configuration determines which agents
 //! the box hosts, which boxes it links to, and which neighbours (route targets) each agent can reach.
 //!
 //! **Invariants.** Commands that a removed agent has not answered get an error. When an agent moves to

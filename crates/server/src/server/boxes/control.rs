@@ -1,5 +1,5 @@
-//! The administrative commands that a box (a server that hosts agents) accepts on its control port. Each
-//! connection to that port is a session. After `attach`, a session's lines go to one agent instead.
+//! The administrative commands that a box accepts on its control port. Each connection to that port is a
+//! session. After the `attach` command, a session's lines go to one agent instead of the box.
 
 use log::info;
 use ovid_agent::grid::BoxAddress;
@@ -71,7 +71,7 @@ impl Core<BoxRole> {
         Ok(configuration)
     }
 
-    /// Whether `on` is this box or a box that it considers alive.
+    /// Whether `on` is the address of this box, or of another box that this one considers alive.
     fn is_running(&self, on: BoxAddress, now: Time) -> bool {
         let (roster, name) = (self.links.roster(), on.to_string());
         let is_alive = |peer| self.links.peer_state(peer, now).0 == PeerState::Alive;

@@ -1,8 +1,8 @@
-//! What one box (server process) knows about the agents in the configuration: the numeric ids that it uses
-//! for them, the boxes that host them, and the routes of its own agents.
+//! What one box knows about the agents in the configuration: the numeric ids that it uses for them, the boxes
+//! that host them, and the routes of its own agents.
 //!
-//! A *path* is the way in which an agent is currently reached. An *epoch* is a counter that increases
-//! whenever a link or path is replaced.
+//! The *path* to an agent is the box that hosts it, together with the current link to that box. An *epoch* is
+//! a counter that increases whenever a link or path is replaced.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Sets the box that hosts an agent. Returns the agent's id, which never changes.
+    /// Sets the box that hosts an agent. Returns the agent's numeric id, which never changes.
     pub(super) fn place(&mut self, id: &AgentId, home: Home) -> Peer {
         let next = Peer(u32::try_from(self.known.len()).expect("fewer than 2^32 agents"));
         let peer = *self.by_name.entry(id.to_string()).or_insert(next);
@@ -59,7 +59,7 @@ impl Directory {
         peer
     }
 
-    /// Counts a start of an agent on this box.
+    /// Records that an agent has been started on this box.
     pub(super) fn start(&mut self, peer: Peer) {
         self.known[peer.index()].starts.0 += 1;
     }

@@ -19,7 +19,7 @@ use crate::config::{
 };
 
 impl BoxRole {
-    /// Creates an agent for this box (server process).
+    /// Creates an agent for this box.
     pub(super) fn make(&mut self, id: &AgentId, entry: &Entry) -> Option<Box<dyn ErasedAgent>> {
         let is_own = |name: &&String| !(entry.is_replicated() && **name == LOG_ROUTE);
         // This was validated when the configuration was parsed.
@@ -67,8 +67,8 @@ impl BoxRole {
         })
     }
 
-    /// Replaces this box's host name in an attribute with its IP address, because an agent may have to listen
-    /// on that address, and agents cannot resolve names.
+    /// If an attribute is an address with this box's host name, replaces the name with its IP address. An
+    /// agent may have to listen on that address, and agents cannot resolve names.
     fn substitute_address(&self, value: &mut Value) {
         let Value::String(text) = value else { return };
         if self.place == self.address {

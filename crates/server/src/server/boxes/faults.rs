@@ -44,8 +44,8 @@ impl FaultInjector {
         (self.loss, self.duplicate, self.delay) = (loss, duplicate, delay);
     }
 
-    /// Returns how many copies of the frame to send immediately. Delayed copies come from
-    /// [`FaultInjector::next_due`].
+    /// Returns how many copies of the frame to send immediately. [`FaultInjector::next_due`] returns the
+    /// delayed copies later.
     pub(super) fn admit(&mut self, to: ServerId, frame: &Bytes, now: Time) -> u32 {
         if self.loss == Probability::NEVER && self.duplicate == Probability::NEVER && self.delay.is_zero() {
             return 1;
@@ -75,7 +75,7 @@ impl FaultInjector {
         Some((to, frame))
     }
 
-    /// When the next delayed frame is due.
+    /// The time at which the next delayed frame is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.delayed.first_key_value().map(|((at, _), _)| *at)
     }

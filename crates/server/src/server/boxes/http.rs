@@ -1,4 +1,4 @@
-//! HTTP requests to the agents of a box (server process). The host (the event loop) owns the connections: it
+//! HTTP requests to the agents of a box. The host (the event loop) owns the connections: it
 //! parses and validates requests, and sends the responses.
 //!
 //! **Invariant.** An agent can respond to each request once. Further responses, and responses to requests

@@ -12,8 +12,8 @@ impl BoxRole {
     pub(super) fn jetstream(&mut self, id: &AgentId, entry: &Entry, log: &SharedLog) -> Option<JetStream> {
         let mut choice = entry.jetstream()?;
         let login = choice.login(|name| std::env::var(name).ok()).map(|login| choice.settings.login = login);
-        // The member's random seed must differ at each start. `self.seeds` repeats if this box (server
-        // process) has a `seed` setting, so mix in the box's secret, which is new at each start.
+        // The member's random seed must differ at each start. If this box has a `seed` setting, `self.seeds`
+        // yields the same numbers every time, so mix in the box's secret, which is new at each start.
         let nonce = self.secret.as_ref().map(|secret| Sha256::digest(secret_of(secret, id)));
         let nonce = nonce.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_be_bytes);
         let members = log.members.iter().map(AgentId::to_string).collect();

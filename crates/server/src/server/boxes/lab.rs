@@ -1,6 +1,6 @@
-//! The masters (test drivers) of a box, which here is a server that runs a lab's single agent. Unlike the
-//! administrative clients of other boxes, masters need no `attach` command to select an agent: every command
-//! except `crash` goes to the agent.
+//! How a box that runs a lab's single agent handles its masters. Unlike the administrative clients of other
+//! boxes, masters need no `attach` command to select an agent: every command except `crash` goes to the
+//! agent.
 
 use std::collections::VecDeque;
 

@@ -3,7 +3,7 @@
 //! the agent starts and may append to it.
 //!
 //! **State.** The replay position; the proposed records that are not yet durable; and, if the agent keeps
-//! rows (the key-value pairs of its snapshot), the last record that they cover.
+//! rows (the key-value pairs of its snapshot), the last record that the rows cover.
 //!
 //! **Invariants.**
 //! - The agent receives its rows first, then the later records, each once and in order. It starts when it has
@@ -78,7 +78,8 @@ pub(super) enum StartInput {
 
 /// Opening and replay.
 impl LocalLog {
-    /// Asks the host to open the folder, importing the single-file log of older versions if there is one.
+    /// Asks the host to open the folder. If an older version of ovid left a single-file log, the host imports
+    /// it.
     pub(super) fn open(id: LogId, name: &str, out: &mut Outputs) -> Self {
         let (folder, former) = (format!("{name}.local"), Some(format!("{name}.log")));
         out.act(Action::OpenStore { log: id, name: folder, former });
@@ -93,7 +94,8 @@ impl LocalLog {
     }
 
     /// Begins the replay after the host has opened the folder. Returns `true` if there is nothing to replay,
-    /// so the agent can start. Fails if records are missing, which would leave the agent's state incomplete.
+    /// in which case the agent can start. Fails if records are missing, which would leave the agent's state
+    /// incomplete.
     pub(super) fn recovered(
         &mut self,
         recovered: &Recovered,
@@ -130,8 +132,8 @@ impl LocalLog {
         Ok(self.read_from(from, out))
     }
 
-    /// Handles one part of the rows or records, which the host has read. Returns the inputs for the agent, in
-    /// order. Fails if records have disappeared from the disk.
+    /// Handles a batch of rows or records that the host has read. Returns the inputs for the agent, in order.
+    /// Fails if records have disappeared from the disk.
     pub(super) fn found(&mut self, found: Found, out: &mut Outputs) -> Result<Vec<StartInput>, String> {
         match (found, &self.stage) {
             (Found::Rows { part, applied, rows, last, .. }, Stage::Restoring { part: wanted })
@@ -170,7 +172,8 @@ impl LocalLog {
         out.act(Action::Read { log: self.id, read });
     }
 
-    /// Requests the records starting at `from`. Returns `true` if there are none, so the agent can start.
+    /// Requests the records starting at `from`. Returns `true` if there are none, in which case the agent can
+    /// start.
     fn read_from(&mut self, mut from: Index, out: &mut Outputs) -> bool {
         while let Some((_, last)) = self.damaged.iter().find(|(first, last)| (first..=last).contains(&&from))
         {
@@ -284,7 +287,7 @@ impl LocalLog {
         !failed && rows.delivered_bytes >= ROWS_AFTER_BYTES && rows.writing.is_none()
     }
 
-    /// Writes the agent's changed rows. They cover exactly the records delivered so far.
+    /// Writes the agent's changed rows. The stored rows then cover exactly the records delivered so far.
     pub(super) fn keep(&mut self, changed: Vec<Row>, out: &mut Outputs) {
         let Some(rows) = &mut self.rows else { return };
         rows.delivered_bytes = 0;
@@ -315,8 +318,8 @@ const PENDING_RECORDS_MAX: usize = 65_536;
 /// The size of one replay read: small enough for the event loop to return to its sockets soon, and large
 /// enough to amortize the round trip to the disk thread.
 const READ_BYTES: usize = 4 * 1024 * 1024;
-/// Rows are written after this many bytes of records, including a fixed cost per record. This roughly bounds
-/// the replay after a crash.
+/// Rows are written once this many bytes of records have been delivered, counting `RECORD_COST_BYTES` extra
+/// per record. This roughly bounds the replay after a crash.
 const ROWS_AFTER_BYTES: usize = 4 * 1024 * 1024;
 const RECORD_COST_BYTES: usize = 16;
 /// The token that identifies the reader of the log's rows. There is only one such reader.

@@ -1,4 +1,4 @@
-//! The logs of the agents on a box (server process). An ordinary agent proposes records to a log in memory or
+//! The logs of the agents on a box. An ordinary agent proposes records to a log in memory or
 //! on disk. A member of a replicated log instead has its own *store*, an on-disk log that it reads and writes
 //! directly. The host (the event loop) does the file I/O; this module requests the I/O and tracks the writes
 //! that are not yet durable.
@@ -12,8 +12,8 @@ use super::local_log::LocalLog;
 use crate::server::agents::QueuedInput;
 use crate::server::outputs::{Action, LogId, Outputs};
 
-/// The limit on pending writes for an agent with its own store. Such agents enforce a much lower limit
-/// themselves.
+/// The limit on pending writes for an agent with its own store. It is only a backstop, because such agents
+/// enforce a much lower limit themselves.
 const STORE_PENDING_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// The kind of log that the configuration gives an agent.
@@ -112,7 +112,7 @@ impl Logs {
         matches!(self.by_agent.get(&peer), Some(Log::Local(log)) if log.is_unread())
     }
 
-    /// The error of an agent's local log, for `status`.
+    /// The error with which an agent's local log has failed, if any, for the `status` command.
     pub(super) fn trouble(&self, peer: Peer) -> Option<String> {
         match self.by_agent.get(&peer) {
             Some(Log::Local(log)) => log.trouble().map(|why| why.to_string()),

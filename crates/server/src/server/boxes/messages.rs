@@ -1,4 +1,4 @@
-//! Messages between agents. A message to an agent on the same box (server process) goes through a local
+//! Messages between agents. A message to an agent on the same box goes through a local
 //! queue, the inbox. A message to another box is sent as a frame over the link.
 //!
 //! A received frame is dropped unless, according to the configuration, the sending agent runs on the box that
@@ -79,7 +79,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Sends a frame. Returns `false` if there is no link. `kind` is empty if unknown.
+    /// Sends a frame. Returns `false` if there is no link. `kind` is the message's kind for the trace, or
+    /// empty if unknown.
     fn put_on_link(&mut self, number: ServerId, kind: &str, bytes: Bytes, now: Time) -> bool {
         self.trace_frame_sent(number, kind, &bytes, now);
         self.links.send_to(number, bytes, now, &mut self.outputs)
@@ -151,7 +152,7 @@ impl BoxRole {
     }
 }
 
-/// The text of an encoded frame in traces.
+/// Formats an encoded frame for traces.
 fn text_of(bytes: &[u8]) -> String {
     let end = bytes.iter().position(|byte| *byte == b'\n').unwrap_or(bytes.len());
     let header = String::from_utf8_lossy(&bytes[..end]);
@@ -160,7 +161,7 @@ fn text_of(bytes: &[u8]) -> String {
     shown(word(), word(), word(), bytes.get(end + 1..).unwrap_or_default())
 }
 
-/// The text of a frame in traces, the same at both ends.
+/// Formats a frame for traces. The sender and the receiver produce the same text.
 fn shown(sender: &str, destination: &str, port: &str, body: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 400;
     let body = String::from_utf8_lossy(&body[..body.len().min(SHOWN_BYTES_MAX)]).replace('\n', " ");

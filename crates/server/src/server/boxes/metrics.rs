@@ -1,4 +1,4 @@
-//! The status of a box (server process) as Prometheus metrics.
+//! The status of a box as Prometheus metrics.
 //!
 //! Agents define their own counters. Some of these can decrease, so all of them are exported with the
 //! Prometheus type `untyped` instead of `counter`.

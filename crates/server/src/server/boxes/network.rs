@@ -1,4 +1,4 @@
-//! The ports, datagrams, HTTP requests and background computations of the agents on a box (server process).
+//! The ports, datagrams, HTTP requests and background computations of the agents on a box.
 //! The agents' connections are handled by `server::network`.
 //!
 //! **Invariant.** The ports and connections of a removed agent are closed.
@@ -49,8 +49,8 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Tells the agent the result of its request to listen, unless the host (the event loop) has yet to open
-    /// the port.
+    /// Tells the agent the result of its request to listen, if that is already known. Otherwise the host (the
+    /// event loop) reports the result once it has tried to open the port.
     fn report_listen_outcome(&mut self, agent: Peer, port: PortId, outcome: ListenOutcome) {
         let outcome = match outcome {
             ListenOutcome::New(_) | ListenOutcome::Pending => return,

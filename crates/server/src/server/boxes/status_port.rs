@@ -1,9 +1,9 @@
-//! The HTTP port on which a box (server process) serves its own status as a page, as JSON and as metrics. The
+//! The HTTP port on which a box serves its own status as a page, as JSON and as metrics. The
 //! box's `http` setting enables it.
 //!
 //! **Invariants.**
 //! - Requests to this port never reach an agent.
-//! - The port needs a timer only while a client is subscribed to `/events`, or while it is retrying to open.
+//! - A timer is needed only while a client is subscribed to `/events`, or to retry opening the port.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -33,13 +33,13 @@ pub(super) struct StatusPort {
     wanted: Option<HttpPort>,
     /// The listener requested from the host (the event loop). It may not be open yet.
     listener: Option<ListenerId>,
-    /// When to retry opening the port.
+    /// The time at which to retry opening the port.
     retry_at: Option<Time>,
-    /// How often the port could not be opened.
+    /// The number of failed attempts to open the port.
     not_opened: u64,
     /// The subscribers to `/events`.
     watchers: BTreeSet<Exchange>,
-    /// When the next status event is due.
+    /// The time at which the next status event is due.
     event_at: Option<Time>,
 }
 
@@ -66,7 +66,7 @@ impl StatusPort {
         self.listener == Some(listener)
     }
 
-    /// When [`Core::status_port_timeout`] must be called.
+    /// The time at which [`Core::status_port_timeout`] must be called.
     pub(super) fn deadline(&self) -> Option<Time> {
         [self.retry_at, self.event_at].into_iter().flatten().min()
     }
@@ -90,8 +90,8 @@ impl StatusPort {
         (self.retry_at, self.event_at) = (None, None);
     }
 
-    /// Asks the host to open the port. `own` is the box's address, and `place` is its resolved address if
-    /// `own` stands for a host name.
+    /// Asks the host to open the port. `own` is the box's IP address in the configuration. If that is a
+    /// placeholder for a host name, `place` is the address that the name resolves to.
     fn open(&mut self, own: IpAddr, place: IpAddr, out: &mut Outputs) {
         let Some(HttpPort { at, tls, access }) = self.wanted.clone() else { return };
         let mut http = HttpSettings { tls, access, ..HttpSettings::default() };
@@ -162,7 +162,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Sends the status to the subscribers of `/events` and retries opening the port, whichever is due.
+    /// If due, sends the status to the subscribers of `/events`, and retries opening the port.
     pub(super) fn status_port_timeout(&mut self, now: Time) {
         let is_due = |at: Option<Time>| at.is_some_and(|at| at <= now);
         if is_due(self.role.status_port.event_at) {

@@ -87,8 +87,7 @@ impl Core<BoxRole> {
         }
     }
 
-    /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows (the key-value pairs
-    /// of its state).
+    /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows.
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
         self.deliver(agent, Input::Committed { index, record }, now);
         if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {

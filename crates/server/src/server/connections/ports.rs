@@ -169,7 +169,7 @@ impl Ports {
         Some(port.listener)
     }
 
-    /// Marks a listener as opened by the host. Returns the listener's ports.
+    /// Records that the host has opened a listener. Returns the listener's ports.
     pub(in crate::server) fn opened(&mut self, listener: ListenerId, at: SocketAddr) -> Vec<Port> {
         if let Some(known) = self.listeners.get_mut(&listener) {
             known.at = Some(at);

@@ -7,7 +7,7 @@ use crate::server::outputs::{Action, Outputs, WorkId};
 
 impl Connections {
     /// Sets the starting point for HTTP request ids. It must be random, because agents store the ids in logs,
-    /// where they could collide with ids from other servers or earlier runs.
+    /// where they must not collide with ids from other servers or earlier runs.
     pub(in crate::server) fn number_exchanges_from(&mut self, first: u64) {
         self.last_exchange = Exchange(first);
     }

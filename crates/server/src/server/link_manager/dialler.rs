@@ -8,17 +8,18 @@ use ovid_agent::time::Time;
 
 /// The initial backoff after a failed dial or a lost link.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-/// The maximum backoff while few servers are absent. A server that starts gets its links within this time.
+/// The maximum backoff while few servers are absent. A newly started server is dialled within this time.
 const BACKOFF_MAX: Duration = Duration::from_millis(50);
-/// With many absent servers, the maximum backoff grows so that the dials to all of them together are this far
-/// apart on average.
+/// The average interval between dials when many servers are absent. The maximum backoff is this times the
+/// number of absent servers.
 const SPACING: Duration = Duration::from_micros(350);
 /// The maximum number of dials started in one iteration of the event loop. Further dials wait for later
 /// iterations.
 const DIALS_PER_TURN: usize = 64;
 /// A link that was up for this long counts as stable.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// The delay after the wrong server answered a dial. That is a configuration error, which takes time to fix.
+/// The delay before a redial if the wrong server answered. That is a configuration error, which takes time to
+/// fix.
 const WAIT_AFTER_REFUSAL: Duration = Duration::from_secs(1);
 
 /// The scheduled dials.

@@ -37,8 +37,8 @@ impl Heartbeat {
         now >= self.next_check
     }
 
-    /// Schedules the next check for `soonest`, when the first peer would time out, or for the next tick if
-    /// that is earlier.
+    /// Schedules the next check for `soonest` or for the next tick, whichever is earlier. `soonest` is the
+    /// earliest time at which a peer could time out.
     pub(super) fn check_at(&mut self, soonest: Option<Time>) {
         self.next_check = soonest.unwrap_or(self.next_tick).min(self.next_tick);
     }

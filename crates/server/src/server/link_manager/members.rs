@@ -1,5 +1,4 @@
-//! The members of the grid, that is, all servers of the system. This module adds and removes boxes (servers
-//! that run a configuration), and reports which members have a link.
+//! Adds boxes to the grid, removes them, and reports which members have a link.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -93,7 +92,7 @@ impl LinkManager {
         self.links.get(&conn).map_or("", |link| &link.label)
     }
 
-    /// For how long `peer` has been in its state ([`LinkManager::peer_state`]).
+    /// How long `peer` has been in its current state ([`LinkManager::peer_state`]).
     pub(in crate::server) fn in_state_for(&self, peer: ServerId, now: Time) -> Duration {
         now.since(self.peers[peer.index()].changed_at)
     }

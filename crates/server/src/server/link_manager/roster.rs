@@ -1,9 +1,8 @@
-//! The members of the grid (all servers of the system): their ids, their names on the wire, their addresses,
-//! and which server of a pair dials the other.
+//! The members of the grid: their ids, their names on the wire, their addresses, and which server of a pair
+//! dials the other.
 //!
-//! The servers of a lab have fixed ids. Boxes (servers that run a configuration) are known by address, and
-//! each process numbers them itself. Boxes therefore need not agree on an order, and a reload can add or
-//! remove any box.
+//! The servers of a lab have fixed ids. Boxes are known by address, and each process assigns its own ids to
+//! them. Boxes therefore need not agree on an order, and a reload can add or remove any box.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -32,7 +31,8 @@ enum Members {
     Boxes { names: Vec<BoxAddress>, numbers: BTreeMap<BoxAddress, ServerId>, removed: Vec<bool> },
 }
 
-/// How long a box waits for its peer to dial before dialling itself, when host names are involved.
+/// How long the passive side of a pair waits before it also dials. Applies only if either box has a host
+/// name.
 const DIAL_WAIT: Duration = Duration::from_secs(1);
 
 impl Roster {
@@ -50,14 +50,14 @@ impl Roster {
         Self { own: own_number, members, places: BTreeMap::new() }
     }
 
-    /// Adds a lookup result: the name behind the placeholder address `host` resolves to `at`.
+    /// Adds a DNS result: the host name that the placeholder address `host` stands for resolves to `at`.
     #[must_use]
     pub fn with_place(mut self, host: IpAddr, at: &[IpAddr]) -> Self {
         self.locate(host, at);
         self
     }
 
-    /// Notes that the name behind the placeholder address `host` now resolves to `at`.
+    /// Notes that the host name that the placeholder address `host` stands for now resolves to `at`.
     pub(in crate::server) fn locate(&mut self, host: IpAddr, at: &[IpAddr]) {
         self.places.insert(host, at.to_vec());
     }
@@ -137,8 +137,8 @@ impl Roster {
 
     /// How long to wait before dialling `peer` when there is no link, or `None` if only the peer dials.
     ///
-    /// Boxes may resolve host names to different addresses, and each may then expect the other to dial. So
-    /// with host names, the passive side also dials, after a delay.
+    /// Two boxes may resolve the same host name to different addresses, and each may then expect the other to
+    /// dial. So with host names, the passive side also dials, after a delay.
     pub(super) fn dial_wait(&self, peer: ServerId) -> Option<Duration> {
         if self.dials(peer) {
             return Some(Duration::ZERO);
@@ -151,10 +151,10 @@ impl Roster {
         (own.is_named() || peer.is_named()).then_some(DIAL_WAIT)
     }
 
-    /// Whether this server mirrors its peers' greetings (first lines), which only a box with a host name
-    /// does. For compatibility with released versions, such a box identifies itself by address, and falls
-    /// back to its name for peers that do not know the address. On incoming connections it replies in the
-    /// form that the peer used.
+    /// Whether this server answers a peer's greeting (first line) in the form that the peer used: by address
+    /// or by host name. Only a box with a host name does. When such a box dials, it identifies itself by
+    /// address, for compatibility with released versions, and falls back to its name if the peer does not
+    /// know the address.
     pub(super) fn mirrors_greeting(&self) -> bool {
         matches!(&self.members, Members::Boxes { names, .. } if names[self.own.index()].is_named())
     }

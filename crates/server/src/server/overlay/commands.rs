@@ -47,7 +47,8 @@ impl Core<OverlayRole> {
         batch.answer(answer);
     }
 
-    /// `join <host:port>`: replies immediately. Sessions that have sent `watch` receive the result later.
+    /// `join <host:port>`: starts joining through that contact, and replies immediately. Sessions that have
+    /// sent `watch` receive the result later.
     fn join(&mut self, contact: &str, now: Time) -> Result<String, Error> {
         let contact =
             BoxAddress::read(contact.trim()).map_err(|error| Error("address", error.to_string()))?;

@@ -1,6 +1,6 @@
-//! Contacts (servers through which to join the overlay) that are given by host name. The membership protocol
-//! uses only IP addresses, so names are resolved first. They are resolved again while this server has no
-//! neighbours, since a contact's address may have changed.
+//! Resolves the host names of contacts, the servers through which this one joins the overlay. The membership
+//! protocol uses only IP addresses, so a name must be resolved before the join. It is resolved again while
+//! this server has no neighbours, since the contact's address may have changed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
 //! Joins an overlay through a contact, which is a server that is already a member. Contacts are given at
-//! startup or in a `join` command from a master (a client that controls the server).
+//! startup or in a master's `join` command.
 
 use std::net::IpAddr;
 
@@ -29,7 +29,8 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// Joins through the contacts on a newly resolved host, at each of its addresses.
+    /// Handles the addresses `at` to which `host` has resolved: joins through the contacts on that host, at
+    /// each address.
     pub(in crate::server) fn contact_located(&mut self, host: IpAddr, at: &[IpAddr], now: Time) {
         let is_alone = self.role.is_alone();
         let (contacts, own) = (self.role.contacts.found(host, is_alone), self.role.address);

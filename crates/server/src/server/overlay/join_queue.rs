@@ -1,12 +1,12 @@
-//! Rate-limits the `join` commands that masters (controlling clients) send to an overlay member, and tracks
-//! absent servers so that the member eventually forgets them.
+//! Rate-limits the `join` commands that masters send to an overlay member. Also tracks absent servers, which
+//! refuse connections, so that the member eventually forgets them.
 //!
 //! **Problem.** A contact (the server that a join goes through) always accepts a new neighbour, and drops
 //! another one to make room. The dropped server then reports `link_down`. If a program on every server
 //! reacted to each `link_down` with a `join`, the overlay would churn forever.
 //!
-//! **Invariants.** The first `join` runs immediately, and further ones back off exponentially. A server
-//! without neighbours never waits. For each `join`, the sessions that have sent `watch` receive `link_up` or
+//! **Invariants.** The first `join` runs immediately, and further ones back off exponentially, unless the
+//! server has no neighbours. For each `join`, the sessions that have sent `watch` receive `link_up` or
 //! `join_failed`. A server that has refused connections for a long time is no longer dialled, unless it was
 //! given as a contact at startup.
 
@@ -28,7 +28,7 @@ pub(super) struct JoinQueue {
     pub(super) asked: BTreeMap<BoxAddress, Time>,
 }
 
-/// The time since which each address has refused connections.
+/// For each absent server, the time at which it began to refuse connections.
 #[derive(Debug, Default)]
 pub(super) struct Absent(BTreeMap<BoxAddress, Time>);
 
@@ -38,7 +38,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The maximum number of queued joins.
 const WAITING_MAX: usize = 1024;
-/// How long a server may refuse connections before it is forgotten. A restart takes much less.
+/// How long a server may refuse connections before it is forgotten. This is much longer than a restart takes.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(600);
 /// How many absent servers are remembered.
 const ABSENT_MAX: usize = 1024;

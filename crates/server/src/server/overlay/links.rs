@@ -30,8 +30,8 @@ impl Core<OverlayRole> {
         })
     }
 
-    /// Executes a request from the node. Only the three kinds of request below occur: the node's port is open
-    /// from the start, and it sends no datagrams.
+    /// Executes a request from the node. Only the three kinds of request below occur, because the node's port
+    /// is open from the start and the node sends no datagrams.
     pub(super) fn execute_for_node(&mut self, request: NetworkRequest, now: Time) {
         match request {
             NetworkRequest::Connect { token, to, stream } => {
@@ -55,7 +55,8 @@ impl Core<OverlayRole> {
         }
     }
 
-    /// The links that are up. Their ids are arbitrary and only distinguish them.
+    /// The links that are up. The `ServerId` of each is an arbitrary number that only serves to tell the
+    /// links apart.
     pub(in crate::server) fn links_of_overlay(&self) -> Vec<(ServerId, ConnId)> {
         let number = |conn: Conn| ServerId(u16::try_from(conn.0 % (1 << 16)).expect("16 bits"));
         let mut links: Vec<_> = self.role.node.links_up().map(|conn| (number(conn), conn_id(conn))).collect();

@@ -1,5 +1,6 @@
 //! Unicast and multicast datagrams on the simulated external network, where agents are reached by IP address.
-//! Each copy of a multicast travels separately and has independent faults. All agents are on the same LAN.
+//! Each copy of a multicast travels separately, and faults affect it independently. All agents are on the
+//! same LAN.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

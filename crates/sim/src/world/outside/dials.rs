@@ -25,7 +25,7 @@ pub(super) struct Dial {
     gives_up: Time,
 }
 
-/// The current outcome of a dial.
+/// The outcome of a dial, given the current state of the network.
 enum DialOutcome {
     /// An agent is listening. The fields are that agent and its end of the new connection.
     Port(Peer, Box<End>),

@@ -1,10 +1,11 @@
 //! HTTP requests to agents. The test acts as the clients, and the simulated world acts as the agent's HTTP
-//! server: it validates requests, limits their concurrency, and responds on behalf of an agent that times
-//! out.
+//! server: it validates requests, limits their concurrency, and sends an error response if the agent does not
+//! answer in time.
 //!
-//! Each request has its own reliable connection. Pausing the agent delays the request. A crash closes the
-//! connection and loses any response data in flight. The exception is [`FailureModel::Send`], under which a
-//! crashed machine just goes silent: the data still arrives, and the client then times out.
+//! Each request has its own reliable connection. Pausing the agent delays the request. The effect of a crash
+//! depends on the failure model. Normally the connection closes and any response data in flight is lost.
+//! Under [`FailureModel::Send`], the crashed machine just goes silent: the data still arrives, and the client
+//! then times out.
 
 mod client;
 
@@ -37,8 +38,8 @@ struct Call {
     stage: Stage,
     /// When the request arrives, unless a fault delays it.
     arrives: Time,
-    /// When the request times out. Until then it waits either for the port to be below its concurrency limit,
-    /// or for the agent's response.
+    /// When the request times out if it is still waiting, either for the port to drop below its concurrency
+    /// limit or for the agent's response.
     late_at: Option<Time>,
     /// Whether the client has given up.
     given_up: bool,
@@ -261,8 +262,8 @@ impl<A: Agent> World<A> {
         queued_bytes
     }
 
-    /// Moves a request to its next stage. If the agent has finished with it, admits the next request queued
-    /// for the port.
+    /// Moves a request to `stage`. If the agent has finished with it, admits the next request queued for the
+    /// port.
     fn set_stage(&mut self, id: RequestId, stage: Stage) {
         let Some(call) = self.outside.calls.get(id) else { return };
         let was_with_agent = call.is_with_agent();

@@ -19,8 +19,8 @@ impl fmt::Display for ConnectionId {
     }
 }
 
-/// One end of a connection, which also identifies the direction in which that end sends: 0 is the dialler and
-/// 1 the acceptor.
+/// One end of a connection: `end` is 0 for the dialler and 1 for the acceptor. Also identifies the direction
+/// in which that end sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::world) struct PipeEnd {
     pub(in crate::world) pipe: ConnectionId,
@@ -61,8 +61,8 @@ pub(super) struct End {
     /// The state for splitting received bytes into frames. `None` while a decoded frame is being delivered.
     pub(super) cutter: Option<StreamCutter>,
     pub(super) lane: Lane,
-    /// Set until a connection to a shared address has selected its port. Several ports can share an address,
-    /// and a connection's first bytes name the port.
+    /// Several ports can share an address, and a connection's first bytes then name its port. This field is
+    /// set until that name has arrived.
     pub(super) naming: Option<Naming>,
 }
 

@@ -9,7 +9,7 @@ use ovid_agent::{Agent, Carries, HttpSettings, Peer, PortId, Stream};
 use super::{OUTSIDE, PendingEvent};
 use crate::world::{World, mark};
 
-/// The ports of one agent and its pending events. A crash removes both.
+/// The ports of one agent, and the events that are queued for the agent. A crash removes both.
 #[derive(Debug, Default)]
 pub(super) struct Endpoint {
     /// In the order in which they were opened.
@@ -168,7 +168,7 @@ impl Endpoint {
         }
     }
 
-    /// The listener that a dial to this agent at address `to` reaches.
+    /// The listener that a dial reaches when it arrives at this agent with the destination address `to`.
     pub(super) fn entrance(&self, to: SocketAddr) -> Option<Entrance> {
         self.ports.iter().filter(|open| open.is_reached_at(to)).find_map(|open| match open.traffic {
             Traffic::Connections { stream, name: None } => Some(Entrance::Port(open.id, stream)),

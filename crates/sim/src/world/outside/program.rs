@@ -1,5 +1,5 @@
-//! A simulated program that is not an agent, and that the test controls. It can act as a client of the
-//! agents, or as a server that they use.
+//! The external program: a simulated program that the test controls and that is not an agent. It can act as a
+//! client of the agents, or as a server that they use.
 
 use std::net::SocketAddr;
 

@@ -300,8 +300,8 @@ impl<A: Agent> World<A> {
         self.detect_dead_peer(id);
     }
 
-    /// Notifies the live end of a connection that its peer is dead, if it can detect that. Under the `send`
-    /// failure model, it finds out only when it sends.
+    /// If one end of a connection is dead, notifies the live end, provided that it can detect the crash.
+    /// Under the `send` failure model, the live end finds out only when it sends.
     fn detect_dead_peer(&mut self, id: ConnectionId) {
         let Some(pipe) = self.outside.pipes.get(id) else { return };
         let stages = [0, 1].map(|end| pipe.ends[end].stage);
@@ -333,7 +333,7 @@ impl<A: Agent> World<A> {
 
 impl Lane {
     /// Puts bytes in flight, merging them into the previous chunk if `joins` is set. They never overtake
-    /// earlier bytes.
+    /// earlier bytes. `whole` is the id of the send that these bytes complete, if any.
     fn put(&mut self, arrives: Time, joins: bool, bytes: &[u8], whole: Option<u64>) {
         if let Some(last) = self.chunks.back_mut() {
             let arrives = arrives.max(last.arrives);

@@ -1,5 +1,5 @@
-//! Checks that rows (the key-value pairs of a snapshot) written by version 2 of `redb` can be opened without
-//! conversion, even after a crash in the middle of a write.
+//! Checks that rows written by version 2 of `redb` can be opened without conversion, even after a crash in
+//! the middle of a write.
 
 use std::error::Error;
 
@@ -168,8 +168,8 @@ fn read_all(rows: &mut Rows<Memory>) -> Rowset {
     all
 }
 
-/// Opens the rows, and checks that they match the state after `upto` or `upto + 1` changes. Returns which of
-/// the two.
+/// Opens the rows, and checks that they match the state after `upto` or `upto + 1` changes. Returns the
+/// number that matched.
 fn check(files: &Memory, states: &[Rowset], upto: usize, context: &str) -> usize {
     match Rows::open(files.clone()).expect("readable") {
         OpenedRows::Intact(mut rows) => {

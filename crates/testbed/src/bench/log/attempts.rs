@@ -16,7 +16,7 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_millis(5);
 const FROZEN_RECORDS_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_micros(200);
 
-/// Clients that keep sending records.
+/// The prober: a set of clients, one per server, that keep sending records.
 pub(super) struct Attempts {
     lanes: Vec<Lane>,
     timeout: Duration,
@@ -26,8 +26,8 @@ pub(super) struct Attempts {
     indexes: Indexes,
 }
 
-/// Maps each log index to the server that acknowledged a record there. Stays empty if the system under test
-/// does not report indexes.
+/// Maps each log index to the server that acknowledged a record at that index. Stays empty if the system
+/// under test does not report indexes.
 #[derive(Debug, Default)]
 struct Indexes(BTreeMap<u64, usize>);
 

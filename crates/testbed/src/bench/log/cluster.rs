@@ -1,5 +1,5 @@
-//! The running servers of one engine (an implementation of a replicated log), which can be killed and
-//! restarted. At the end of the run they are killed and their data is removed.
+//! The running servers of one engine (an implementation of a replicated log). A benchmark can kill and
+//! restart them. At the end of the run they are killed and their data is removed.
 
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
@@ -43,8 +43,8 @@ impl Cluster {
         Self::start_with(engine, n, ports, data, &[])
     }
 
-    /// Like [`Cluster::start`], but adds `attrs` to the configuration of an `Engine::Service`, such as the
-    /// chat.
+    /// Like [`Cluster::start`], but if the engine is an `Engine::Service`, such as the chat, adds `attrs` to
+    /// its configuration.
     pub fn start_with(
         engine: &Engine,
         n: usize,

@@ -21,10 +21,10 @@ pub trait Service: Debug + Send + Sync {
     /// The name in tables.
     fn name(&self) -> &'static str;
 
-    /// Describes the service and how it interprets a record.
+    /// Describes the service, and what counts as one record for it.
     fn describe(&self) -> String;
 
-    /// Writes the configuration of all boxes (server processes), with `attrs` as additional attributes.
+    /// Writes the configuration of all boxes, with `attrs` as additional attributes.
     fn write_configuration(
         &self,
         places: &[Place],
@@ -42,14 +42,14 @@ pub trait Service: Debug + Send + Sync {
 /// An engine to measure.
 #[derive(Debug, Clone)]
 pub enum Engine {
-    /// Ovid's own servers (*boxes*), started from this executable, with a replicated log.
+    /// Ovid's own boxes, started from this executable, with a replicated log.
     Ours,
-    /// Like `Ours`, but the service stores each record as a row (a key-value pair of its snapshot), so that
-    /// the log can be compacted.
+    /// Like `Ours`, but the service stores each record as a row, so that the log can be compacted.
     Rows,
     /// One box with a local log, which bypasses consensus.
     Local,
-    /// A server that responds immediately and stores nothing, which shows the load generator's own limit.
+    /// A server that responds immediately and stores nothing. Measuring it shows the load generator's own
+    /// limit.
     Echo,
     /// Boxes that run the given service on a replicated log.
     Service(Arc<dyn Service>),
@@ -226,8 +226,8 @@ impl Engine {
     }
 }
 
-/// When a nats-server really syncs to disk if it is configured with `sync_interval: always`. This depends on
-/// its version.
+/// How often a nats-server actually syncs to disk when it is configured with `sync_interval: always`. This
+/// depends on its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SyncPolicy {
     /// Every two minutes, because this version does not support the setting.

@@ -22,8 +22,9 @@ const HEADER_MEMBER: u64 = 2;
 const STATUS_LEADER: u64 = 4;
 const STATUS_APPLIED: u64 = 7;
 
-/// The command that starts member `id`. It sets names, addresses, the log level and the timeouts that all
-/// measured systems share, and leaves the other settings at their defaults.
+/// The command that starts member `id`. It sets the names, the addresses, the log level, and the same
+/// timeouts as for the other measured systems. It also raises the storage quota. All other settings keep
+/// their defaults.
 pub(super) fn command(program: &Path, places: &[Place], id: usize) -> Command {
     let place = &places[id];
     let client = format!("http://127.0.0.1:{}", place.client_port);
@@ -58,8 +59,8 @@ pub(super) fn role(place: &Place) -> Option<LogState> {
     let own = field(bytes_field(&status, STATUS_HEADER)?, HEADER_MEMBER)?;
     Some(LogState {
         is_leader: field(&status, STATUS_LEADER) == Some(own),
-        // Omit the term. The one that etcd reports may be newer than the reported leader's, so during an
-        // election two servers could appear to lead in the same term.
+        // Omit the term. etcd may report a term that is newer than the term of the leader that it reports, so
+        // during an election two servers could appear to lead in the same term.
         term: None,
         applied: field(&status, STATUS_APPLIED)?,
     })

@@ -17,8 +17,8 @@ const HEAD_BYTES: usize = 9;
 const MESSAGE_HEAD_BYTES: usize = 5;
 /// The initial flow-control window of both sides.
 const WINDOW_BYTES: i64 = 65_535;
-/// The flow-control window that we grant the server, and the number of received bytes after which we
-/// replenish it.
+/// The flow-control window that we grant the server. We replenish it after every `OWN_WINDOW_TOP_UP` received
+/// bytes.
 const OWN_WINDOW_BYTES: u32 = 1 << 30;
 const OWN_WINDOW_TOP_UP: u32 = 1 << 20;
 /// The default maximum frame size.

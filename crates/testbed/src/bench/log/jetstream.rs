@@ -88,15 +88,16 @@ fn request(place: &Place, subject: &str, body: &Value) -> anyhow::Result<Value> 
 /// A client that publishes records.
 pub(super) struct JetStreamWire {
     /// The prefix of the subjects on which acknowledgements arrive. Each record's number is appended to it.
-    /// The prefix must be unique, or other connections' acknowledgements would arrive here too.
+    /// The prefix must be unique, or this connection would also receive the acknowledgements for other
+    /// connections.
     inbox: String,
-    /// The subject to which records are published, followed by the reply subject. The record's number has yet
-    /// to be appended.
+    /// The subject to which records are published, followed by the prefix of the reply subject. Appending a
+    /// record's number completes the reply subject.
     subjects: String,
     /// The prefix of the `MSG` line that precedes an acknowledgement.
     head: Vec<u8>,
     lines: Lines,
-    /// The record that the next line acknowledges.
+    /// The number of the record that the next line will acknowledge.
     expected: Option<u32>,
 }
 

@@ -1,8 +1,8 @@
 //! The load generator: one thread that keeps a fixed number of records in flight over one or more
 //! connections, and measures the latency of each record.
 //!
-//! The load is closed-loop: a new record is sent whenever one is answered. If one read answers several
-//! records, all their successors are sent in one write, as a busy client would do. The generator's CPU use is
+//! The load is closed-loop: a new record is sent whenever one is answered. If one read returns several
+//! answers, the new records are all sent in one write, as a busy client would do. The generator's CPU use is
 //! reported with the results, since it shares the machine with the servers.
 
 use std::io::{self, Read, Write};
@@ -129,8 +129,8 @@ pub(in crate::bench) struct Outcome {
     pub(in crate::bench) acknowledged: u64,
     /// The length of the measured period.
     pub(in crate::bench) elapsed: Duration,
-    /// Each record's latency, from entering the output buffer until its acknowledgement was read, in
-    /// ascending order.
+    /// The latencies of the records, in ascending order. Each runs from when the record entered the output
+    /// buffer until its acknowledgement was read.
     pub(in crate::bench) latencies_ms: Vec<f64>,
     /// The load generator's CPU time during the measured period.
     pub(in crate::bench) generator_cpu: Duration,
@@ -213,7 +213,8 @@ impl Load {
             client.stream.set_nonblocking(true)?;
             let mut stream = mio::net::TcpStream::from_std(client.stream);
             poll.registry().register(&mut stream, Token(index), Interest::READABLE | Interest::WRITABLE)?;
-            // Divide the records evenly. The first connections each take one more to cover the remainder.
+            // Divide the records in flight evenly among the connections. The first connections each take one
+            // more to cover the remainder.
             let in_flight = flow.in_flight / count + usize::from(index < flow.in_flight % count);
             lanes.push(Lane {
                 stream,

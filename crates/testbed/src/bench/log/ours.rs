@@ -1,5 +1,5 @@
-//! The log benchmark's driver for ovid's own servers (*boxes*), each of which hosts a replicated `ledger`
-//! agent. Records are sent as lines to a box's control port.
+//! The log benchmark's driver for ovid's own boxes, each of which hosts a replicated `ledger` agent. Records
+//! are sent as lines to a box's control port.
 
 use std::collections::VecDeque;
 use std::io::Write;

@@ -1,5 +1,5 @@
-//! The client protocol for appending records over one connection: encodes requests and parses responses. Each
-//! system in the log benchmark has its own implementation.
+//! The client protocol for appending records over one connection. An implementation encodes requests and
+//! parses responses, and each system in the log benchmark has its own.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -25,8 +25,8 @@ pub trait Wire: Send {
     /// at 0.
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()>;
 
-    /// Parses received bytes, which may be split anywhere, and adds the complete responses to `answers`.
-    /// Appends to `out` anything that the protocol requires the client to send back.
+    /// Parses received bytes, which may be split anywhere, and adds the complete responses to `answers`. If
+    /// the protocol requires the client to reply, appends the reply to `out`.
     fn take(&mut self, bytes: &[u8], answers: &mut Vec<Answer>, out: &mut Vec<u8>) -> anyhow::Result<()>;
 
     /// Starts collecting the log indexes that acknowledgements report, if this system reports any.

@@ -1,9 +1,9 @@
 //! The blocking NATS client that all benchmarks use. It reuses the NATS protocol parser of ovid's
 //! JetStream-backed log.
 //!
-//! That parser allocates for each message, which would slow down the load generators and so favour ovid. The
-//! generators therefore bypass it: they recognise their expected messages by comparing bytes, and pass all
-//! other lines to [`control_reply`].
+//! That parser allocates for each message, which would slow down the NATS load generators and so favour ovid.
+//! The generators therefore bypass it: they recognise their expected messages by comparing bytes, and pass
+//! all other lines to [`control_reply`].
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};

@@ -25,8 +25,8 @@ use crate::bench::usage::Usage;
 use crate::bench::verify::{Expected, push_message};
 
 const MESSAGE_BYTES: usize = 32;
-/// How long to let a new grid (set of servers) settle before measuring. In this time, broadcast trees form,
-/// late page faults occur and memory is freed.
+/// How long to let a new grid settle before measuring. In this time, broadcast trees form, late page faults
+/// occur and memory is freed.
 const SETTLE: Duration = Duration::from_secs(1);
 /// A broadcast that has not arrived within this time counts as lost.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,7 +40,7 @@ const ALIVE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const KIB_PER_MIB: f64 = 1024.0;
 const SEED: u64 = 0x07_1d;
 
-/// The results of one grid.
+/// The results of all phases on one grid.
 #[derive(Debug)]
 pub(super) struct Run {
     pub(super) start: Start,
@@ -53,8 +53,8 @@ pub(super) struct Run {
 /// The results of the startup phase.
 #[derive(Debug, Serialize)]
 pub(super) struct Start {
-    /// The time from just before the last server is started until every server has answered `alive` with all
-    /// ids.
+    /// The time from just before the last server is started until every server lists all ids in its response
+    /// to the `alive` command.
     pub(super) all_seen_ms: f64,
     /// The average number of links per server after startup.
     pub(super) neighbours_mean: f64,
@@ -75,7 +75,7 @@ pub(super) struct Idle {
     pub(super) grid_mib: f64,
 }
 
-/// The results of single broadcasts at a steady rate, by all servers in turn.
+/// The results of the phase in which the servers take turns to send single broadcasts at a steady rate.
 #[derive(Debug)]
 pub(super) struct Single {
     /// The latency from each broadcast's due time to its arrival at the last server, sorted.
@@ -102,10 +102,10 @@ pub(super) struct Failure {
     pub(super) survivors: f64,
     /// The number of connected components among the survivors right after the kill.
     pub(super) islands: f64,
-    /// The time from the first kill until each broadcast had reached all survivors that were still connected
-    /// to its sender.
+    /// The time from the first kill until the broadcasts sent right after the kills had each reached all
+    /// survivors that were still connected to their sender.
     pub(super) connected_ms: f64,
-    /// The time from the first kill until each broadcast had reached all survivors.
+    /// The time from the first kill until those broadcasts had reached all survivors.
     pub(super) all_ms: f64,
     /// The time from the first kill until every survivor reports exactly the survivors as alive.
     pub(super) alive_ms: f64,
@@ -307,7 +307,8 @@ impl<'a> GridRun<'a> {
     }
 
     /// Kills the victims, makes each survivor broadcast, and polls `alive` until every survivor lists exactly
-    /// the survivors. Returns the time of the first kill, and the milliseconds from then until that point.
+    /// the survivors. Returns the time of the first kill, and the milliseconds from then until the polling
+    /// ended.
     fn kill(&mut self, victims: &[usize], survivors: &BTreeSet<usize>) -> anyhow::Result<(Instant, f64)> {
         let start = Instant::now();
         for &id in victims {
@@ -327,7 +328,8 @@ impl<'a> GridRun<'a> {
         Ok((start, milliseconds(start.elapsed())))
     }
 
-    /// Runs `act` while listening, then waits up to `timeout` for the `expected` deliveries that it causes.
+    /// Runs `act` while listening, then waits up to `timeout` for the `expected` number of deliveries that
+    /// `act` causes.
     fn collect_arrivals<R>(
         &mut self,
         listener: Listener,

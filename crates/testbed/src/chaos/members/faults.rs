@@ -42,12 +42,13 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
-/// The bounds of the time between the starts of two faults. With 20 members, each member fails about every 40
-/// s.
+/// The minimum and maximum time between the starts of two consecutive faults. With 20 members, each member
+/// fails about every 40 seconds.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_millis(3500);
-/// The distribution of fault durations, as cumulative percentages and upper bounds. Most faults are short.
-/// Others last long enough for all members to notice, or for partitioned members to declare the others dead.
+/// The distribution of fault durations. Each pair is a cumulative percentage of faults and their maximum
+/// duration. Most faults are short. Others last long enough for all members to notice, or for partitioned
+/// members to declare the others dead.
 const DURATIONS: [(u8, Duration); 3] =
     [(50, Duration::from_secs(3)), (85, Duration::from_secs(15)), (100, Duration::from_secs(60))];
 /// The number of members that never change address. They are the contact points through which all others
@@ -104,8 +105,8 @@ pub fn plan(seed: u64, members: usize, kinds: &[FaultKind], duration: Duration) 
             return faults;
         }
         let mut free: Vec<usize> = (0..members).filter(|&member| free_from[member] <= from).collect();
-        // Keep half of the members healthy. The exception is a simulated power failure, which kills all of
-        // them.
+        // Keep at least half of the members healthy. The exception is a simulated power failure, which kills
+        // every member that is still healthy.
         if free.len() <= members / 2 {
             continue;
         }

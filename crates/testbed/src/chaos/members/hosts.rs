@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use crate::chaos::check_port_range;
 use crate::chaos::network::Network;
 
-/// The current address of each host. Addresses are numbered, and a host's address can change.
+/// The current address of each host. A host can move to another address in a numbered pool.
 #[derive(Debug)]
 pub struct Hosts {
     base_port: u16,

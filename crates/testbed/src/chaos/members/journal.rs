@@ -44,12 +44,12 @@ pub enum What {
         member: usize,
         part: usize,
     },
-    /// The member `by` has learned that a member is alive.
+    /// The member `by` has learned that `member` is alive.
     Listed {
         by: usize,
         member: usize,
     },
-    /// The member `by` has declared a member dead, or reports that it has left.
+    /// The member `by` has declared `member` dead, or reports that `member` has left.
     Dropped {
         by: usize,
         member: usize,

@@ -39,8 +39,8 @@ pub(super) fn run(scenario: &dyn Scenario, plan: &Plan, runs: u64, jobs: usize) 
         quietly(|| {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
-                // Runs start in ascending order of seed, so every run with a smaller seed than the first
-                // failure completes.
+                // Runs start in ascending order of seed, so stopping here never skips a seed below the
+                // smallest failing one.
                 if number >= runs || number > failed_below.load(Ordering::Relaxed) {
                     return;
                 }

@@ -52,8 +52,7 @@ impl ExperimentArgs {
         self.options.only_optimise_period()
     }
 
-    /// The name of an option on the command line that applies only to the overlay's experiments, if there is
-    /// one.
+    /// Returns an option that was given but applies only to the overlay's experiments.
     pub fn overlay_only_option(&self, args: &SimArgs) -> Option<&'static str> {
         let given = [
             ("--nodes", self.nodes.is_some() && args.scenario != "dht"),

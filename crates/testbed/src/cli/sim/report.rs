@@ -40,8 +40,8 @@ pub(super) fn list(scenarios: &[Box<dyn Scenario>], out: &mut impl Write) -> io:
 }
 
 impl Report<'_> {
-    /// Prints the report as text or as one line of JSON. `trace` is the trace file, if any, and its number of
-    /// events.
+    /// Prints the report as text or as one line of JSON. `trace` holds the path and event count of the trace
+    /// file, if there is one.
     pub(super) fn print(
         &self,
         out: &mut impl Write,

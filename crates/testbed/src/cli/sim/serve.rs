@@ -1,9 +1,9 @@
 //! `ovid sim NAME --serve`: a local web page for stepping through a run and dropping or delaying its
 //! messages.
 //!
-//! As with all of ovid's web pages, an agent owns the HTTP port ([`frontend`]). Simulations run on the main
-//! thread and not on the agent's, so a long one does not block the port. The server is stateless: each URL
-//! describes a whole run ([`request`]).
+//! As with all of ovid's web pages, an agent owns the HTTP port ([`frontend`]). The agent has its own thread
+//! and simulations run on the main thread, so a long simulation does not block the port. The server is
+//! stateless: each URL describes a whole run ([`request`]).
 
 mod frontend;
 mod page;
@@ -95,16 +95,16 @@ fn plan(scenario: &dyn Scenario, args: &SimArgs) -> anyhow::Result<Plan> {
     Ok(plan)
 }
 
-/// The default plan: few servers, few steps and no faults, so that the only faults are the drops and delays
-/// that the user chooses. It uses datagrams if the service supports them, because then a single message can
-/// be dropped without breaking a link.
+/// The default plan: few servers, few steps and no random faults. Only the drops and delays that the user
+/// chooses disturb the run. The plan uses datagrams if the service tolerates their loss, because a single
+/// message can then be dropped without breaking a link.
 fn default_page_plan(scenario: &dyn Scenario) -> Plan {
     let default = scenario.default_plan();
     let takes_loss = |carrier: Carrier| scenario.faults(carrier).contains(&Fault::Loss);
     let datagrams = scenario.carriers().contains(&Carrier::Datagram) && takes_loss(Carrier::Datagram);
     let carrier = if datagrams { Carrier::Datagram } else { default.carrier };
-    // A scenario with more than five servers by default gives some of them special roles, so it gets five
-    // servers here instead of three.
+    // Scenarios that default to more than five servers give some servers special roles, so three would be too
+    // few.
     let servers = if default.servers > 5 { 5 } else { default.servers.min(3) };
     Plan { servers, steps: STEPS, faults: BTreeSet::new(), carrier, ..default }
 }

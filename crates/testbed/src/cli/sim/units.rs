@@ -25,9 +25,9 @@ pub struct Done {
 }
 
 impl Done {
-    /// Prints the result of the experiment `name`. With `--json`, the result is added to the object `fields`,
-    /// which holds the experiment's parameters. Otherwise it prints `model` (a description of the parameters
-    /// in words), then the report, then `footer`.
+    /// Prints the result of the experiment `name`. With `--json`, prints the object `fields` (the
+    /// experiment's parameters) with the result added. Otherwise prints `model` (the parameters in words),
+    /// the report and `footer`.
     pub fn print(
         &self,
         name: &str,

@@ -7,14 +7,14 @@
 //! makes during this period belong to the epoch.
 //!
 //! **Properties.**
-//! - *own*: once a server has handled the commands that it read, each requested broadcast is in its own log,
-//!   once and in order.
+//! - *own*: after a server has handled the `broadcast` commands that it read, their messages are in its log,
+//!   exactly once and in order.
 //! - *grow*: a log is append-only.
 //! - *forged*: every message in a log was broadcast, and is also in its sender's log.
 //! - *once*: no log contains a message twice.
 //! - *fifo*: every log contains each instance's broadcasts in the order in which they were sent.
 //! - *gap*: a peer's log contains a gapless prefix of each epoch's broadcasts, so nothing is lost while the
-//!   link is up. It contains no broadcast that was sent outside an epoch, when there was no link.
+//!   link is up. The log contains no broadcast that was made while the sender had no link to that peer.
 //! - *answer*: a master receives its responses in the order of its commands. `get` returns the log as it was
 //!   either when the server read the command or at some later time. `alive` returns ascending ids that
 //!   include the server's own.
@@ -47,7 +47,7 @@ struct Origin {
 struct Log {
     /// The response to `get`, without the leading `messages`.
     text: Vec<u8>,
-    /// For each sender, which of its broadcasts are in this log.
+    /// For each sender, which of its broadcasts are in this log, indexed by sequence number.
     seen: BTreeMap<Instance, Vec<bool>>,
     /// The broadcasts that masters have told this server to send.
     received: Vec<Bytes>,
@@ -61,9 +61,9 @@ struct Log {
 #[derive(Debug)]
 struct LinkEpoch {
     connection: u64,
-    /// The number of the first broadcast in the epoch.
+    /// The sequence number of the first broadcast in the epoch.
     from: usize,
-    /// The number of the first broadcast after the epoch, once the epoch has ended.
+    /// The sequence number of the first broadcast after the epoch, or `None` while the epoch lasts.
     to: Option<usize>,
     /// How many of the epoch's broadcasts have arrived.
     arrived: usize,
@@ -72,7 +72,7 @@ struct LinkEpoch {
 /// A command that a server has not answered yet.
 #[derive(Clone, Copy, Debug)]
 enum PendingAnswer {
-    /// `get`, with the size of the log when the server read it.
+    /// A `get` command. `bytes` is the size of the log when the server read the command.
     Get {
         bytes: usize,
     },
@@ -82,7 +82,7 @@ enum PendingAnswer {
 /// The checker's state.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
-    /// Whether broadcasts travel directly, over a link between the sender and each receiver.
+    /// Whether the servers form a full mesh, so that each broadcast travels directly from sender to receiver.
     complete: bool,
     /// The latest instance of each server.
     instances: BTreeMap<u16, Instance>,
@@ -105,8 +105,8 @@ impl Checker {
         self.logs.insert(instance, Log::default());
     }
 
-    /// Records a crash. The server may have logged and sent its last broadcasts after its log was last
-    /// checked, so all broadcasts that it received count as logged.
+    /// Records a crash. Between the last check and the crash, the server may have logged and sent more
+    /// broadcasts, so all broadcasts that masters requested from it count as logged.
     pub(super) fn crashed(&mut self, server: u16) {
         if let Some(log) = self.instances.get(&server).and_then(|instance| self.logs.get_mut(instance)) {
             log.logged = log.received.len();
@@ -150,8 +150,8 @@ impl Checker {
         }
     }
 
-    /// Checks an instance's current log, given as the chunks of a response to `get`. If `settled`, the log
-    /// must contain every broadcast that the server has received.
+    /// Checks an instance's current log, given as the chunks of a response to `get`. If `settled` is true,
+    /// the log must contain the message of every `broadcast` command that the server has read.
     pub(super) fn log(&mut self, instance: Instance, answer: &[Bytes], settled: bool) -> Result<(), Failure> {
         let log = self.logs.get_mut(&instance).expect("the instance has started");
         for message in log.grow(answer)? {

@@ -9,13 +9,13 @@ use ovid_server::server::PortKind;
 use super::checker::Instance;
 use crate::sim::servers::{ServerWorld, Visitor};
 
-/// The fraction of steps in which a guest sends the command.
+/// The fraction of steps in which a guest, rather than the permanent master, sends the command.
 const BY_GUESTS: Probability = Probability::percent(8);
 /// The maximum total number of guests. A new guest replaces the oldest.
 const GUESTS_MAX: usize = 4;
-/// Masters do not request message logs larger than this, and have at most one `get` outstanding. Otherwise
-/// unread responses would pile up and make the server postpone the master's later commands, whereas the
-/// checker assumes that a command is executed as soon as it is read.
+/// The largest message log that a master requests with `get`. A master also has at most one `get`
+/// outstanding. Without these limits, unread responses would pile up and the server would postpone the
+/// master's later commands. The checker, however, assumes that a command is executed as soon as it is read.
 const REQUESTED_LOG_BYTES_MAX: usize = 60 * 1024;
 
 #[derive(Debug)]
@@ -107,7 +107,8 @@ impl Masters {
         messages
     }
 
-    /// Reads the complete responses, each with its instance and connection.
+    /// Reads the complete responses that masters have received. Returns each with the instance that sent it
+    /// and the connection number.
     pub(super) fn read(&mut self, world: &mut ServerWorld) -> Vec<(Instance, u64, Vec<u8>)> {
         let mut answers = Vec::new();
         for visitor in world.take_visited() {

@@ -89,7 +89,7 @@ impl Saboteur for Broken {
     }
 }
 
-/// Runs a broken server with several seeds and all faults. Asserts that several seeds find a violation, and
+/// Runs a broken server with 12 seeds and all faults. Asserts that at least three runs find a violation, and
 /// that every violation comes from `checker`.
 fn assert_caught(checker: &str, port_kind: PortKind, make: impl Fn() -> Change) {
     assert_caught_in(&plan(3, 0, 150), checker, port_kind, make);
@@ -201,7 +201,7 @@ fn a_log_that_loses_messages_is_detected() {
         let mut shown_bytes = 0;
         Box::new(move |_, line, out| {
             // Once a response has shown a log of a few messages, omit the first message from later responses.
-            // A log that is shorter than the previous one comes from a restarted server, and is left
+            // Exception: if the log has become shorter, the server has restarted, so leave that response
             // unchanged.
             let text = String::from_utf8_lossy(line);
             let Some(log) = text.strip_prefix("messages ") else { return out.extend_from_slice(line) };

@@ -53,8 +53,8 @@ impl ServerWorld {
                 }
             }
             Action::Crash | Action::Stop => self.kill(id),
-            // `former` is ignored, because it names a log in the old on-disk format and the simulated world
-            // has no such logs.
+            // `former` names a log in the old on-disk format. The simulated world has no such logs, so it is
+            // ignored.
             Action::OpenStore { log, name, former: _ } => {
                 self.submit_disk_request(id, Request::Open { log, name });
             }

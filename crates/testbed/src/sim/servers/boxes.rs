@@ -1,5 +1,5 @@
-//! Creates the simulated boxes (servers that host agents) of a configuration, as the command line would
-//! create real ones.
+//! Creates the simulated boxes (servers that host agents) of a configuration, in the same way that the
+//! command line creates real ones.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Simulated clients, which connect to servers and agents and are driven by the test.
+//! Simulated clients of servers and agents. The test drives them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -9,8 +9,8 @@ use super::ServerWorld;
 use super::ends::{EndId, Holder, Phase};
 use super::pipe::ReadResult;
 
-/// Identifies the connection of a client that is not a server: a master (which sends commands), an unknown
-/// process that connects to the port for server links, or a client of an agent.
+/// Identifies a client's connection. The client is a master, a client of an agent, or an unknown process that
+/// connects to a server's link port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Visitor(pub(super) u64);
 
@@ -25,9 +25,9 @@ impl Visitor {
     }
 }
 
-/// Clients. A client that connects to an agent runs on a machine, which is identified by a number. Each
-/// server's number also identifies its machine, and a client on that machine can reach the server's loopback
-/// addresses. [`ServerWorld::add_machine`] adds more machines.
+/// Clients. An agent's client runs on a numbered machine. A server's machine has the server's number, and a
+/// client on that machine can reach the server's loopback addresses. [`ServerWorld::add_machine`] adds more
+/// machines.
 impl ServerWorld {
     /// Adds a machine without a server, and returns the number by which network faults identify it.
     pub fn add_machine(&mut self, ip: IpAddr) -> u16 {
@@ -84,8 +84,7 @@ impl ServerWorld {
         }
     }
 
-    /// The clients that, since the last call, have received data or have had their connection opened or
-    /// closed.
+    /// Returns the clients whose connections have received data, opened or closed since the last call.
     pub fn take_visited(&mut self) -> BTreeSet<Visitor> {
         std::mem::take(&mut self.visited)
     }

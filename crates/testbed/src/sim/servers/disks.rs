@@ -1,7 +1,7 @@
 //! The disks of simulated machines. As on a real server, pending requests form a batch that runs in the
 //! background. The writes of a batch are durable once it completes.
 //!
-//! A crash loses the incomplete batches. If torn writes are enabled, a prefix of their requests may survive.
+//! A crash loses the pending requests, except that with torn writes enabled, a prefix of them may survive.
 //! Disk corruption and disk errors are not simulated here. They are simulated only in the `World` of
 //! `ovid_sim`, which runs agents without their servers.
 
@@ -76,7 +76,7 @@ impl Default for Disks {
 
 impl Disks {
     /// Discards the pending requests of a crashed process. If torn writes are enabled, a random prefix of
-    /// these requests is executed before the rest is discarded.
+    /// them is executed first.
     pub(super) fn crash(&mut self, id: u16, rng: &mut Rng) {
         let Some(mut work) = self.work.remove(&id) else { return };
         let kept = if self.torn { rng.index(work.requests.len() + 1) } else { 0 };
@@ -138,9 +138,8 @@ impl Disks {
 }
 
 impl Store {
-    /// Executes a read. Returns `None` if there is nothing to respond with: for `EndRows`, which ends the
-    /// reading of a snapshot, and for a request for a later part of a snapshot whose part 0 was never
-    /// requested.
+    /// Executes a read. Returns `None` if the read has no response: either it is `EndRows`, which releases a
+    /// snapshot, or it requests a part of a snapshot without having requested part 0 first.
     fn read(&mut self, contents: &Contents, read: &Read) -> Option<Found> {
         match *read {
             Read::Look(ref scan) => Some(contents.scan(scan)),

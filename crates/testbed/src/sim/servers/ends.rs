@@ -29,8 +29,8 @@ pub(super) enum Holder {
     Server { server: u16, incarnation: u32 },
     /// A client on the given machine, driven by the test.
     Client { machine: u16 },
-    /// A master (a client that sends commands), or an unknown process that connects to the port for other
-    /// servers. Network faults do not affect it.
+    /// A master, or an unknown process that connects to a server's link port. Network faults do not affect
+    /// it.
     Visitor,
 }
 
@@ -63,8 +63,7 @@ pub(super) enum Phase {
     Backlog,
     /// A process holds this end.
     Open,
-    /// The process has closed this end or has exited. Its machine still responds to incoming data, with a
-    /// reset.
+    /// The process has closed this end or has exited. Its machine responds to incoming data with a reset.
     Closed,
     /// The machine has disappeared.
     Vanished,
@@ -73,9 +72,9 @@ pub(super) enum Phase {
 /// What a server uses a connection for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A connection of the server itself and not of an agent: to another server or to a master.
+    /// The server's own connection, to another server or to a master.
     Server(PortKind),
-    /// An agent's connection, with the port that accepted it, or `None` if the agent dialled.
+    /// An agent's connection. Holds the port that accepted it, or `None` if the agent dialled.
     Agent(Option<ListenerId>),
     /// A connection that carries one HTTP request to the given port of an agent.
     Http(ListenerId),
@@ -129,8 +128,8 @@ pub(super) struct End {
     pub(super) finished: bool,
     /// Whether a read is scheduled.
     pub(super) read_scheduled: bool,
-    /// Line splitters for the data that the process reads and writes. The lines are recorded, or passed to a
-    /// `Saboteur`.
+    /// Two line splitters, one for the data that the process reads and one for the data that it writes. The
+    /// lines are recorded, or passed to a `Saboteur`.
     pub(super) taps: [LineCutter; 2],
 }
 

@@ -15,7 +15,7 @@ pub(super) enum Event {
         /// The number of the connection.
         connection: u64,
     },
-    /// The dialler's machine learns that it is connected.
+    /// The dialler's machine learns that the connection is established.
     Answered {
         /// The number of the connection.
         connection: u64,

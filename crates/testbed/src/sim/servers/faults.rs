@@ -1,4 +1,4 @@
-//! Fault injection for whole simulated servers and the network between them.
+//! Fault injection for the servers and the network of a `ServerWorld`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::ServerWorld;
 
 /// The probability that a step injects a fault, in percent. Each run picks one of these values.
 const PER_STEP_PERCENT: [u32; 3] = [4, 12, 40];
-/// The fraction of crashes that are triggered by sending the server a `crash` command instead of killing it.
-/// This applies only to `FailureModel::Rst`, in which the machine survives a crash.
+/// The fraction of crashes that are caused by a `crash` command rather than by killing the process. This
+/// applies only to `FailureModel::Rst`, in which the machine survives a crash.
 const BY_COMMAND: Probability = Probability::percent(30);
 /// The maximum duration of a fault, in milliseconds. Each run picks one of these values.
 const LONGEST_MS: [u64; 3] = [200, 1000, 3000];
@@ -73,9 +73,8 @@ impl ServerFaults {
         !due.is_empty()
     }
 
-    /// Ends all faults. A server that has been sent a `crash` command but has not crashed yet will restart as
-    /// soon as it does. As an exception, if the plan includes crashes, one server may be left down
-    /// permanently.
+    /// Ends all faults, except that one server may be left down permanently if the plan includes crashes. A
+    /// server with a pending `crash` command restarts immediately after it crashes.
     pub fn heal(&mut self, world: &mut ServerWorld) {
         let mut rng = self.rng.fork();
         for (at, _) in &mut self.repairs {
@@ -110,8 +109,8 @@ impl ServerFaults {
         if !rng.chance(self.per_step) {
             return None;
         }
-        // Pick from all kinds and filter afterwards. Excluding one kind then leaves the other faults
-        // unchanged, which is needed to shrink a failing run.
+        // Pick from all kinds and filter afterwards, so that excluding one kind leaves the other faults
+        // unchanged. Shrinking depends on this.
         let kind = *rng.pick(&self.kinds).filter(|kind| self.wanted.contains(kind))?;
         let lasts = rng.duration(Duration::from_millis(5), self.longest);
         let until = world.now() + lasts;

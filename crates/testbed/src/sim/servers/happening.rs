@@ -50,7 +50,7 @@ pub enum Seen {
     },
     /// The server read a complete line. Heartbeats are not recorded.
     Read {
-        /// The server that sent it; `None` for a master (a client that sends commands).
+        /// The server that sent the line; `None` for a master.
         from: Option<u16>,
         /// The number of the connection.
         connection: u64,
@@ -59,7 +59,7 @@ pub enum Seen {
     },
     /// The server wrote a complete line. Heartbeats are not recorded.
     Wrote {
-        /// The server to which it was sent; `None` for a master.
+        /// The server to which the line was sent; `None` for a master.
         to: Option<u16>,
         /// The number of the connection.
         connection: u64,
@@ -124,8 +124,8 @@ pub(super) fn is_shown(port_kind: PortKind, line: &[u8]) -> bool {
     port_kind != PortKind::Links || !line.starts_with(b"ping ")
 }
 
-/// Splits a line into its kind and text, dropping the redundant sender: `msg 1 hello` has the kind `msg` and
-/// the text `hello`. A binary frame is described by its length.
+/// Splits a line into its kind and text, and drops the sender's id, which the event already has:
+/// `msg 1 hello` has the kind `msg` and the text `hello`. A binary frame is described by its length.
 fn kind_and_text(line: &[u8]) -> (String, String) {
     if line.iter().any(u8::is_ascii_control) {
         return ("bytes".to_owned(), format!("{} bytes", line.len()));

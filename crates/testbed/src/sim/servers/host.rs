@@ -17,7 +17,7 @@ pub(super) struct Host {
     pub(super) server: Server,
     pub(super) incarnation: u32,
     pub(super) frozen: bool,
-    /// The server's connections, by its own connection ids.
+    /// The server's connections, keyed by the ids that the server assigned to them.
     pub(super) ends: BTreeMap<ConnId, EndId>,
     /// The connections that are waiting to be accepted, oldest first. They wait because the process is frozen
     /// or an HTTP port is at its connection limit.
@@ -31,7 +31,7 @@ pub(super) struct Host {
     pub(super) http_ports: BTreeMap<ListenerId, HttpPort>,
     /// The connections at the HTTP ports.
     pub(super) http: BTreeMap<EndId, HttpConnection>,
-    /// The client connections (of the server or of its agents) from which the server has paused reading.
+    /// The client connections that the server has temporarily stopped reading, including those of its agents.
     pub(super) waiting: BTreeSet<ConnId>,
     /// The time for which the server's timer is set.
     pub(super) armed: Option<Time>,

@@ -39,7 +39,7 @@ pub(super) struct HttpConnection {
     exchange: Option<Exchange>,
     /// The deadline for starting the response.
     deadline: Option<Time>,
-    /// Whether the response is complete, so that the connection closes once it is sent.
+    /// Whether the response is complete. If so, the connection closes once the response has been sent.
     is_answered: bool,
 }
 
@@ -76,8 +76,8 @@ impl ServerWorld {
         visitor
     }
 
-    /// The response received so far, or `None` if it has not started. It is [open](HttpResponse::open) while
-    /// more of the body may follow.
+    /// The response received so far, or `None` if it has not started. The response is
+    /// [open](HttpResponse::open) while more of the body may follow.
     pub fn response(&mut self, visitor: Visitor) -> Option<HttpResponse> {
         if !self.replies.contains_key(&visitor) {
             return None;

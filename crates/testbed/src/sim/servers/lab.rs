@@ -1,4 +1,4 @@
-//! Creates the servers of the chat room lab as the command line would.
+//! Creates simulated servers for the chat room lab, in the same way that the command line creates real ones.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -71,8 +71,7 @@ pub(super) fn settings(roster: Roster) -> LabSettings {
         queue_bytes_max: 64 << 20,
         strangers_max: 256,
     };
-    // `masters_max` allows eight masters (clients that send commands), plus the internal one for
-    // `ServerWorld::ask_inside`.
+    // `masters_max` allows eight masters, plus the internal connection that `ServerWorld::ask_inside` uses.
     let server = Settings {
         links,
         reply_framing: ReplyFraming::Newline,

@@ -1,10 +1,9 @@
 //! The network between the servers: connections, their delays, and faults that block data. It knows processes
-//! only by number. Whether a process is frozen or wants to read is tracked in `host.rs`.
+//! only by number; `host.rs` tracks whether a process is frozen or wants to read.
 //!
-//! It models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
-//! retransmitted. An unanswered connection attempt is retried 1, 3, 7 ... seconds after it began. A machine
-//! responds with a reset on behalf of a process that has exited, while a machine that has disappeared does
-//! not respond.
+//! The network models TCP as a process sees it. Bytes arrive in order or not at all, and blocked bytes are
+//! retransmitted. An unanswered connection attempt is retried 1, 3, 7 ... seconds after it began. If a
+//! process has exited, its machine responds with a reset. A machine that has disappeared does not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -109,8 +108,8 @@ impl Network {
         Visitor(name.connection)
     }
 
-    /// Handles a connection attempt that is due to arrive at the machine `target`. This is called even if a
-    /// fault blocks the attempt, in which case it schedules a retry.
+    /// Handles a connection attempt at the time when it would reach the machine `target`. If a fault blocks
+    /// the attempt, schedules a retry.
     pub(super) fn connect_attempt(&mut self, connection: u64, target: u16, listener: Listener, now: Time) {
         let (name, Some(attempt)) = (EndId { connection, side: 0 }, self.connections.get_mut(&connection))
         else {
@@ -149,8 +148,8 @@ impl Network {
         Some(dialler)
     }
 
-    /// Delivers a refusal to the dialler's machine, which ends the attempt. Returns the dialler as
-    /// [`Network::answer`] does.
+    /// Delivers a refusal to the dialler's machine and ends the attempt. The return value is the same as for
+    /// [`Network::answer`].
     pub(super) fn refuse(&mut self, connection: u64, now: Time) -> Option<(Holder, ConnId)> {
         let dialler = self.answer_arrives(connection, now)?;
         self.connections.remove(&connection);
@@ -168,8 +167,7 @@ impl Network {
         Some(dialler)
     }
 
-    /// Schedules a read at time `at` by the process that owns the connection end `name`, unless a read is
-    /// already scheduled.
+    /// Schedules a read on the connection end `name` for time `at`, unless one is already scheduled.
     pub(super) fn schedule_read(&mut self, name: EndId, at: Time) {
         if let Some(end) = self.end_mut(name)
             && !std::mem::replace(&mut end.read_scheduled, true)
@@ -187,8 +185,8 @@ impl Network {
         }
     }
 
-    /// Delivers the data that is due at the connection end `to`. Returns whether the end's holder (the
-    /// process that owns it) has something to do.
+    /// Delivers the data that is due at the connection end `to`. Returns whether the process that owns this
+    /// end needs to be woken.
     pub(super) fn arrive(&mut self, to: EndId, now: Time) -> bool {
         let cut_off = self.cut_off(to);
         let Some(connection) = self.connections.get_mut(&to.connection) else { return false };
@@ -275,8 +273,8 @@ impl Network {
         self.forget_if_over(end.connection);
     }
 
-    /// Makes the machine of `server` disappear, together with its connection ends, `ends`. Its peers are not
-    /// notified, and data in flight is lost.
+    /// Makes the machine of `server` disappear. `ends` are its connection ends. Its peers are not notified,
+    /// and data in flight is lost.
     pub(super) fn vanish(&mut self, server: u16, ends: &[EndId], now: Time) {
         self.vanished.insert(server);
         for name in ends {
@@ -290,8 +288,8 @@ impl Network {
                 self.schedule.push(now, Event::Flush(name.other()));
             }
             let other = &mut connection.ends[1 - name.side];
-            // Drop the data in flight, except on a broken connection. Its resets originate in the network and
-            // not on this machine, so they still arrive.
+            // Drop the data in flight, unless the connection is broken. A broken connection's resets come
+            // from the network, not from this machine, so they still arrive.
             if !connection.broken {
                 other.incoming.lose_after(Time::ZERO);
             }
@@ -315,8 +313,8 @@ impl Network {
         self.partitions.insert(id, pairs.collect());
     }
 
-    /// Heals a partition, after which blocked data is retransmitted with a delay. Returns the lowest-numbered
-    /// server whose outgoing data the partition blocked.
+    /// Heals a partition. The blocked data is retransmitted after a delay. Returns the lowest-numbered server
+    /// on the partition's sending side.
     pub(super) fn heal(&mut self, id: u64, now: Time) -> Option<u16> {
         let pairs = self.partitions.remove(&id)?;
         self.release(now);

@@ -57,7 +57,7 @@ pub(super) struct Pipe {
     /// Nothing arrives before this time, because the stream is stalled or the sender's machine is waiting to
     /// retransmit.
     pub(super) not_before: Time,
-    /// The time at which a fault began to block all data, if one is blocking it.
+    /// The time since which a fault has been blocking this direction, if any.
     pub(super) held_since: Option<Time>,
     /// Whether the next arrival is scheduled.
     pub(super) scheduled: bool,
@@ -133,7 +133,7 @@ impl Pipe {
         self.ending
     }
 
-    /// The free space in this pipe, in bytes, if its total size is `capacity`.
+    /// The free space in this pipe in bytes, given a total size of `capacity`.
     pub(super) fn room(&self, capacity: usize) -> usize {
         capacity.saturating_sub(self.bytes + self.unacknowledged)
     }

@@ -1,6 +1,6 @@
 //! The addresses of a world's machines, and the ports that agents and clients have opened on them.
 //!
-//! Servers with the same IP address share a machine, as the servers of a lab do, which all listen on
+//! Servers with the same IP address share a machine. For example, the servers of a lab all listen on
 //! loopback. Each machine has its own loopback addresses.
 
 use std::net::{IpAddr, SocketAddr};
@@ -41,7 +41,7 @@ pub(super) enum Accepts {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Port {
-    /// The number of the port's server, or of a machine without a server.
+    /// The number of the machine on which the port is open. A server's machine has the server's number.
     pub(super) machine: u16,
     pub(super) at: SocketAddr,
     pub(super) accepts: Accepts,

@@ -35,7 +35,8 @@ impl ServerWorld {
         self.digest.bytes(bytes);
     }
 
-    /// Records each line that `bytes` completes on the connection end `end`.
+    /// Splits the traffic at the connection end `end` into lines, and records each line that `bytes`
+    /// completes.
     pub(super) fn tap(&mut self, id: u16, end: EndId, direction: Direction, bytes: &[u8]) {
         let Some(happenings) = &mut self.happenings else { return };
         let other = self.network.end(end.other()).and_then(|other| other.holder.server());
@@ -72,7 +73,7 @@ impl ServerWorld {
     }
 
     /// Copies the new events from a server's own trace into the world's record, and returns whether there
-    /// were any. Peer addresses are replaced with server numbers, which this world uses everywhere.
+    /// were any. Peer addresses are replaced with server numbers, to match the other recorded events.
     pub(super) fn record_trace(&mut self, id: u16) -> bool {
         let mut any = false;
         while let Some(event) = self.hosts.get_mut(&id).and_then(|host| host.server.next_event()) {
@@ -113,8 +114,8 @@ impl ServerWorld {
         {
             return;
         }
-        // The id that a server uses for a peer equals the peer's server number only for lab servers. So
-        // identify the peer by looking up who holds the other end of the connection.
+        // Only lab servers identify their peers by server number, so look up which server holds the other end
+        // of the connection.
         let network = &self.network;
         let holder = |end: EndId| match network.end(end.other()).map(|it| it.holder) {
             Some(Holder::Server { server, incarnation }) => Some((server, incarnation)),

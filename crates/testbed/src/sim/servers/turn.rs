@@ -15,8 +15,8 @@ use super::ports::{Accepts, Owner};
 use super::records::Direction;
 use super::{ServerWorld, Visitor};
 
-/// The probability that a write takes as many bytes as fit in the send buffer. Otherwise it takes a random
-/// number of them.
+/// The probability that a write takes as many bytes as fit in the send buffer. Otherwise the write is
+/// partial, with a random length.
 const WHOLE_WRITES: Probability = Probability::percent(50);
 
 impl ServerWorld {
@@ -138,7 +138,7 @@ impl ServerWorld {
         let ends = [0, 1].map(|side| self.network.end(EndId { connection, side }).map(|end| end.holder));
         let [Some(dialler), Some(Holder::Server { server, .. })] = ends else { return };
         let (target, purpose) = match (self.network.route(connection), dialler.machine()) {
-            // The port may have moved to another server on the same machine since the last attempt.
+            // Since the last attempt, another server on the same machine may have taken over the port.
             (Some(route), Some(from)) => match self.ports.acceptor(from, route.to) {
                 Some((target, purpose)) => (target, Some(purpose)),
                 None => (server, None),
@@ -201,7 +201,7 @@ impl ServerWorld {
         }
     }
 
-    /// Handles an end that is readable, ready to be accepted, or closed.
+    /// Handles a connection end that has become readable, is ready to be accepted, or was closed by the peer.
     fn on_ready(&mut self, end: EndId) {
         let Some(state) = self.network.end(end) else { return };
         let (holder, conn, phase, purpose) = (state.holder, state.conn, state.phase, state.purpose);
@@ -410,7 +410,7 @@ impl ServerWorld {
         }
     }
 
-    /// Passes all of the server's output on `conn` through the `Saboteur`, a test hook that may rewrite it.
+    /// Passes all of the server's output on `conn` through the `Saboteur`, which may rewrite it.
     fn flush_sabotaged(&mut self, id: u16, conn: ConnId, end: EndId, port_kind: PortKind) {
         let (Some(saboteur), Some(host)) = (&mut self.saboteur, self.hosts.get_mut(&id)) else { return };
         let mut out = Vec::new();

@@ -16,7 +16,7 @@ struct Cluster {
     /// The accepted messages, and the next number of each client instance.
     accepted: Vec<String>,
     expected: BTreeMap<Vec<u8>, u64>,
-    /// The number of messages for the user.
+    /// The number of messages that others have sent to the user.
     inbox: u64,
     /// The client instance on the current connection, and the last message pushed on it.
     client: Option<Vec<u8>>,

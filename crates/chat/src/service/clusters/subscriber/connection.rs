@@ -22,7 +22,7 @@ pub(super) struct ClusterConnection {
     pub(super) last_heard: Time,
     /// Whether a ping is outstanding.
     pub(super) is_pinged: bool,
-    /// When the last user stopped needing the connection.
+    /// The time since which no user has needed the connection.
     pub(super) idle_since: Option<Time>,
     pub(super) next_id: i64,
     pub(super) pulls: BTreeMap<UserId, Pull>,
@@ -49,9 +49,9 @@ impl ClusterConnection {
         }
     }
 
-    /// Subscribes to a user's messages. The request lists the unread messages that are already imported, so
-    /// that the peer skips them. It also carries the read marks of those conversations, in case they have not
-    /// been reported yet.
+    /// Subscribes to a user's messages. The request says how far each conversation with unread messages is
+    /// already imported, so that the peer skips those messages. It also carries the read marks of those
+    /// conversations, in case they have not been reported yet.
     pub(super) fn subscribe<M>(&mut self, user: UserId, name: &str, state: &State, out: &mut Outbox<M>) {
         self.next_id += 1;
         self.pulls.insert(user, Pull::new(self.next_id));
@@ -69,9 +69,9 @@ impl ClusterConnection {
         out.outside(NetworkRequest::Frames { conn: self.conn, bytes });
     }
 
-    /// Schedules a subscription to be renewed at `at`. This happens in two cases. The peer may have rejected
-    /// the subscription, because the user does not exist there or the server is busy. Or the peer may have
-    /// reported that a missing user has now registered (`is_registered`).
+    /// Schedules a subscription to be renewed at `at`. Called when the peer rejects the subscription, because
+    /// the user does not exist there or the server is busy. Also called, with `is_registered` set, when the
+    /// peer reports that the missing user has since registered.
     pub(super) fn subscription_answered(&mut self, id: i64, is_registered: bool, at: Time) {
         let mut pulls = self.pulls.iter().filter(|(_, pull)| pull.id == id);
         let user = pulls.find(|(_, pull)| !is_registered || pull.is_paused()).map(|(user, _)| *user);

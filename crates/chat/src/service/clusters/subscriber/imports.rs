@@ -70,8 +70,8 @@ impl Subscriber {
                     Some(Payload::MessagesResponse(MessagesResponse { id, messages, .. })) => {
                         let id = id?;
                         let Some(user) = self.names.get(id.as_str()) else { return Some(()) };
-                        // Drop late messages of an ended subscription. They will be resent, and must not
-                        // overtake earlier messages.
+                        // Drop late messages of an ended subscription, because they could overtake earlier
+                        // messages. They will be resent on the next subscription.
                         if let Some(pull) = up.pulls.get_mut(user)
                             && pull.id == route.id
                             && !pull.is_paused()
@@ -100,7 +100,7 @@ impl Subscriber {
         Some(())
     }
 
-    /// Proposes the next batch of each user.
+    /// Proposes the next batch of each user who has messages ready from the cluster `tag`.
     pub(super) fn propose(&mut self, now: Time, tag: &str) {
         let Some(Cluster { link: Link::Up(up), .. }) = self.clusters.get_mut(tag) else { return };
         while let Some(user) = up.ready.pop_first() {
@@ -162,7 +162,7 @@ impl Subscriber {
         }
     }
 
-    /// Notifies another cluster that a user has read, in this cluster, messages that came from there.
+    /// Notifies the cluster `from` that a user here has read its messages as far as `upto`.
     pub(in crate::service::clusters) fn read<M>(
         &self,
         user: UserId,
@@ -180,7 +180,8 @@ impl Subscriber {
         }
     }
 
-    /// Suspends a user's subscription for a while, because their inbox is full.
+    /// Suspends a user's subscription for a while because their messages cannot be imported, usually due to a
+    /// full inbox.
     fn pause<M>(&mut self, now: Time, tag: &str, user: UserId, out: &mut Outbox<M>) {
         let Some(Cluster { link: Link::Up(up), .. }) = self.clusters.get_mut(tag) else { return };
         if let (Some(name), Some(pull)) = (self.users.get(&user), up.pulls.get(&user)) {

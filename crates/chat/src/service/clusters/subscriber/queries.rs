@@ -28,7 +28,7 @@ struct PendingQuery {
     /// The tags of clusters that have not answered.
     unanswered: BTreeSet<String>,
     answered: Vec<Origin>,
-    /// Whether a relevant cluster was skipped.
+    /// Whether a cluster that should have been asked was skipped.
     is_incomplete: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Simulated servers of several clusters. Connections lose messages in flight, and logs reject proposals,
-//! respond late, or never respond.
+//! Simulated servers of several clusters. Their connections can lose messages in flight. Their replicated
+//! logs can reject proposals, commit them late, or never commit them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -65,7 +65,7 @@ struct End {
 }
 
 impl Net {
-    /// Clusters that know each other, each with its tag and number of servers.
+    /// Creates clusters that know each other. `sizes` gives each cluster's tag and number of servers.
     pub(super) fn new(seed: u64, sizes: &[(&str, usize)]) -> Self {
         let mut net = Self {
             now: Time::ZERO,
@@ -185,7 +185,7 @@ impl Net {
         self.with(server, |clusters, now, state, out| clusters.offline(now, user, state, out));
     }
 
-    /// Makes a server unreachable, or reachable again. Its connections break.
+    /// Breaks a server's connections, and makes it unreachable if `dead` is set, or reachable otherwise.
     pub(super) fn cut(&mut self, group: usize, server: usize, dead: bool) {
         let server = self.groups[group].servers[server];
         self.servers[server].dead = dead;

@@ -19,7 +19,7 @@ pub(super) fn lenient(mut bytes: &[u8]) -> Route {
     let mut clean = Vec::new();
     while !bytes.is_empty() {
         let before = bytes;
-        // Our parser rejects field 0, but the class's parser accepts it.
+        // Skip field 0 by hand: `prost` rejects it, whereas a class client's parser accepts it.
         if let [kind @ (0 | 2), rest @ ..] = bytes {
             bytes = rest;
             let value = decode_varint(&mut bytes).expect("a number");
@@ -82,7 +82,7 @@ fn messages_not_yet_sent_at_a_request_do_not_count_as_read() {
     cluster.ask(bob, registration("bob", None));
     cluster.send(ann, &post("bob", "1", None));
     cluster.commit();
-    // The push and bob's next request cross in flight.
+    // Bob sends his next request before the message has been flushed to him.
     cluster.send(bob, &messages_request(messages_request::Type::User, "bob"));
     cluster.close(bob);
     cluster.advance(200);

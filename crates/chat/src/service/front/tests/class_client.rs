@@ -55,7 +55,7 @@ fn the_class_client_registers_without_a_password_at_each_connection() {
         cluster.settle();
         cluster.send(ann, &post("bob", &format!("hello {round}"), None));
         cluster.settle();
-        // Bob's next message implies that he has read the earlier ones.
+        // When bob sends a message, the server marks everything already sent to him as read.
         cluster.send(bob, &post("ann", &format!("thanks {round}"), None));
         assert_eq!(texts(&cluster.bytes(bob)), [format!("hello {round}")]);
         cluster.advance(100);

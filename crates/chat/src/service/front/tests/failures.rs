@@ -120,7 +120,7 @@ fn presence_is_right_after_the_state_was_replaced() {
     let (ann, _bob) = (cluster.user(0, "ann"), cluster.user(1, "bob"));
     cluster.ask(ann, post("bob", "1", None));
     cluster.advance(100);
-    // Ann goes offline, and bob's server has its state replaced before it learns of that.
+    // Ann goes offline, and the state of bob's server is replaced before that server hears that she has left.
     cluster.close(ann);
     cluster.replace(1, 0);
     let bob = cluster.log_in(1, "bob", login("bob"));

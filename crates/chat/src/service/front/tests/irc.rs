@@ -11,7 +11,7 @@ fn group_request(action: group::Action, name: &str, user: Option<&str>) -> Route
     Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
 }
 
-/// Logs in with a password, and returns the connection and the lines after the greeting.
+/// Logs in with a password. Returns the connection, and the lines received after the greeting.
 fn log_in(cluster: &mut TestCluster, server: usize, nick: &str, password: &str) -> (TestClient, Vec<String>) {
     let client = cluster.connect_irc(server);
     let caps = "CAP REQ :server-time message-tags\n";

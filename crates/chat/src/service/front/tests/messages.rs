@@ -160,12 +160,12 @@ fn acknowledging_read_messages_again_notifies_only_that_session() {
     cluster.acknowledge(class, &messages);
     assert_eq!(all.map(|client| notified(&mut cluster, client)), [vec![], vec![], read(3), vec![]]);
     cluster.is_up = true;
-    // Acknowledging another user's conversation yields no notification.
+    // Acknowledging messages of a conversation that eve is not in yields no notification.
     let eve = cluster.user(1, "eve");
     cluster.acknowledge(eve, &messages);
     cluster.advance(100);
     assert_eq!(notified(&mut cluster, eve), []);
-    // An acknowledgement beyond the last message is clamped to it.
+    // An acknowledgement that points past the end of the conversation is clamped to the last message.
     let beyond = vec![Position { conversation, sequence: 99 }];
     cluster.send(again, &Route { acknowledged: beyond, ..Route::default() });
     assert_eq!(notified(&mut cluster, again), read(3));
@@ -226,7 +226,7 @@ fn history_is_read_by_page_and_by_time_from_memory_and_disk() {
     assert!(cluster.servers[0].scans > 0, "the history is on disk");
     pages.reverse();
     assert_eq!(pages.concat(), (1..=300).collect::<Vec<_>>());
-    // The messages were written ten milliseconds apart.
+    // The messages were sent ten milliseconds apart.
     let last =
         messages_of(cluster.ask(ann, history(messages_request::Type::User, "bob", History::default())));
     let at = |number: i64| last.last().expect("the last").time_ms() - (300 - number) * 10;

@@ -102,7 +102,7 @@ fn a_repeated_password_change_succeeds() {
 fn only_one_of_two_concurrent_password_changes_takes_effect() {
     let mut cluster = TestCluster::new(2);
     let clients = [cluster.user(0, "ann"), cluster.log_in(1, "ann", login("ann"))];
-    // Both passwords are compared before either change is in the log.
+    // Both clients pass the check of the old password before either change is in the log.
     for (client, new) in clients.into_iter().zip([NEW, "a third one"]) {
         cluster.send(client, &change(PASSWORD, new));
         cluster.settle_until_proposed();

@@ -11,7 +11,7 @@ fn request(words: &str, conversation: Option<u64>) -> Route {
     Route { search, ..Route::default() }
 }
 
-/// The matching texts, followed by `...` if there may be more.
+/// Runs a search and returns the matching texts, followed by `...` if there may be more.
 fn search(cluster: &mut TestCluster, client: TestClient, words: &str) -> Vec<String> {
     let answer = cluster.ask(client, request(words, None));
     let more = answer.history_end.expect("a search result").more.then(|| "...".to_owned());

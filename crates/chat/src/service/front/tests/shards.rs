@@ -98,8 +98,8 @@ fn a_retransmitted_message_does_not_also_reach_the_next_owner_of_a_name() {
 fn a_late_refusal_does_not_contradict_the_shard_that_has_accepted_the_message() {
     let (mut host, [ann, ..]) = chat("{}");
     let (again, _) = host.log_in(FAR, "ann");
-    // The verdict that there is no user `dan` becomes final only once every shard has responded, so hold back
-    // one shard's response.
+    // The front rejects a message to the unknown user `dan` only once every shard has responded. Hold back
+    // one shard's response to delay that rejection.
     host.held.insert((TWO, NEAR));
     host.send(ann, post("dan", "hello", Some(1)));
     host.held = [(NEAR, DIRECTORY)].into();

@@ -52,7 +52,7 @@ fn restarted(state: &mut State) -> State {
 fn reading_imported_messages_marks_exactly_those_as_read_in_the_source_cluster() {
     let mut state = State::new();
     let ann = register(&mut state, "ann");
-    // Every third message is ann's own, and is not fetched.
+    // Every third message in the source conversation is ann's own, and is therefore not imported.
     import(&mut state, ann, (1..=9).filter(|sequence| sequence % 3 > 0), "bob");
     assert_eq!(read(&mut state, ann, 1), Some(1));
     let mut state = restarted(&mut state);

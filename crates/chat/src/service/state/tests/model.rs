@@ -23,7 +23,8 @@ pub(super) struct Model {
 struct Import {
     upto: Sequence,
     read: Sequence,
-    /// The local and source places of the first few unread messages and of the last one.
+    /// The local place and source sequence number of the first few unread messages and of the last unread
+    /// one.
     unread: Vec<(Place, Sequence)>,
 }
 
@@ -76,7 +77,8 @@ impl Model {
         done.map_or_else(Outcome::Refused, Outcome::Done)
     }
 
-    /// All messages that a complete read must return. `state` determines the first stored message.
+    /// All messages that a complete read must return. The model never trims the history, so the oldest stored
+    /// message is taken from `state`.
     pub(super) fn read(&self, state: &State, wanted: &ReadRequest) -> Vec<Stored> {
         let Some(modelled) = self.conversations.get(&wanted.conversation) else { return Vec::new() };
         let Some((_, since)) = modelled.members.get(&wanted.reader) else { return Vec::new() };

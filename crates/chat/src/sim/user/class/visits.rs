@@ -14,8 +14,8 @@ pub(super) enum Visit {
     None,
     First,
     Requested,
-    /// The client sends messages until one is accepted. That shows that the log is working, so the read mark,
-    /// which was proposed long before, is committed too.
+    /// The client sends messages until one is accepted. An accepted message shows that the log is working,
+    /// and so that the read mark, which the server proposed long before, is committed too.
     Writing,
     Written,
     Second,
@@ -70,6 +70,6 @@ impl Class {
     }
 }
 
-/// The time after which a read mark has certainly been proposed. It allows for one retry, which happens if a
-/// proposal has no result after 5 s.
+/// How long the client waits after its request, so that the server has certainly proposed the read mark. The
+/// wait allows for one retry: the server repeats a proposal that has no result after 5 s.
 const COUNTED_AFTER_MS: u64 = 8_000;

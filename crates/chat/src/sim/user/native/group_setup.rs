@@ -23,7 +23,8 @@ struct Progress {
 }
 
 impl GroupSetup {
-    /// Creates a setup that skips the clusters in which an earlier client of the device completed the group.
+    /// Creates the setup of `group`. It skips the clusters in which an earlier client on this device has
+    /// already completed the setup.
     pub(super) fn new(group: &str, members: &[String], journal: &Journal) -> Self {
         let journal = journal.borrow();
         let complete = journal.iter().filter_map(|seen| match seen {

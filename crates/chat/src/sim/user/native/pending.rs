@@ -19,9 +19,9 @@ pub(super) enum PendingRequest {
     Leaving(String),
     /// Deleting the user's account.
     Deleting,
-    /// The list of contacts that are online.
+    /// Requesting the list of contacts that are online.
     Who,
-    /// A history page, with the newer pages read so far and the page size.
+    /// Requesting a page of history. Holds the newer pages read so far, and the page size.
     History(HistoryRead, u32),
 }
 

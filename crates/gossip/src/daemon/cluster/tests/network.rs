@@ -20,7 +20,7 @@ pub(super) struct Network {
     pub(super) false_deaths: usize,
     watched: fn(usize) -> bool,
     pub(super) name_taken: BTreeSet<usize>,
-    /// While this is `Some`, delivered packets are recorded with their receiver and sender.
+    /// While this is `Some`, each delivered packet is added to it, with its receiver and sender.
     pub(super) recorded: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
 }
 
@@ -103,7 +103,8 @@ impl Network {
         self.time_until(time, |_| false);
     }
 
-    /// Runs until the condition holds, at most for `time`. Returns how long it took.
+    /// Runs until `holds` returns true, but for at most `time`. Returns how long it took, or `None` on a
+    /// timeout.
     pub(super) fn time_until(&mut self, time: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration> {
         let (start, mut checked_at) = (self.sim.now, self.sim.now);
         while let Some(event) = self.sim.next_event(start + time) {

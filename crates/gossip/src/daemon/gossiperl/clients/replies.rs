@@ -15,8 +15,8 @@ use crate::daemon::gossiperl::message::{
 
 /// The maximum size of a reply, because the Java client truncates longer datagrams.
 pub(super) const PACKET_BYTES_MAX: usize = 1_024;
-/// The maximum number of clients listed in an ack, starting with the requester. No client needs the full
-/// list.
+/// The maximum number of clients listed in an ack. The list starts with the client that the ack is for. No
+/// client needs the full list.
 const LISTED_CLIENTS_MAX: usize = 50;
 const ERRORS_MAX: usize = 1_000;
 
@@ -118,7 +118,7 @@ impl LocalClients {
             if !client.subscriptions.contains(&message.kind) || Some(client.address) == publisher {
                 continue;
             }
-            // An unreachable client gets the message when it returns.
+            // If the client is unreachable, only queue the message. It is sent when the client returns.
             let sent = client.liveness.is_reachable().then_some(now);
             let lost = client.deliveries.push(message.clone(), sent);
             if lost > 0 && self.channel.should_warn() {

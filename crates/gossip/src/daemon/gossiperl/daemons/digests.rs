@@ -19,9 +19,10 @@ use crate::daemon::gossiperl::settings::seconds;
 const PACKET_BYTES_MAX: usize = 1_400;
 /// The id prefix of digests sent for [`Purpose::Alive`].
 const BRIEF: &str = "brief-";
-/// The maximum number of unknown members from one ack that are probed to verify that they exist.
+/// An ack may list unknown members, which are probed to verify that they exist. This is the maximum number of
+/// such probes per ack.
 const UNKNOWN_PROBES_MAX: usize = 64;
-/// The delay until the next round after a new member is discovered.
+/// How soon the next round runs after a new member is discovered.
 const EAGER_ROUND_AFTER: Duration = Duration::from_millis(250);
 /// The retry interval for probing an unknown member.
 const UNKNOWN_PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -118,8 +119,8 @@ impl Daemons {
         sender: Sender,
         local: &LocalClients,
     ) -> Vec<DigestMember> {
-        // gossiperl adopts every heartbeat that it receives, even over a newer one, so send it only recent
-        // heartbeats.
+        // gossiperl adopts every heartbeat that it receives, even if it already has a newer one, so send it
+        // only recent heartbeats.
         let lately = seconds(local.channel.settings.quarantine_after) / 2;
         let is_known = |(name, member): &(&String, &Daemon)| {
             let is_fresh = sender.is_signed || now.since(member.liveness.heard) < lately;
@@ -168,7 +169,8 @@ impl Daemons {
     ) {
         let publisher = self.members.iter().find(|(_, member)| member.address == sender.address);
         let Some((name, member)) = publisher else {
-            // Dropping the message is safe: the sender will retransmit it, and may be a member by then.
+            // Dropping the message is safe: the sender will retransmit it, and may have become a member by
+            // then.
             return log::debug!(
                 "gossiperl: ignored a message from {}, which is not a member",
                 sender.address
@@ -230,7 +232,8 @@ impl Daemons {
         local.changed(now, &ack.name, Change::In);
     }
 
-    /// Applies one entry of another daemon's member list.
+    /// Applies one entry of another daemon's member list. `clock` is that daemon's time when it sent the
+    /// list.
     fn hear(
         &mut self,
         now: Time,

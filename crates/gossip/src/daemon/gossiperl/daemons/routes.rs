@@ -10,8 +10,8 @@ use crate::daemon::gossiperl::clients::LocalClients;
 use crate::daemon::gossiperl::liveness::Change;
 use crate::daemon::gossiperl::message::{DigestSubscription, DigestSubscriptions};
 
-/// When each subscription was last announced, in Unix seconds, by type and daemon. Subscriptions expire
-/// unless they are refreshed.
+/// For each message type and daemon, the Unix time in seconds at which the subscription was last announced.
+/// Subscriptions expire unless they are refreshed.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     kinds: BTreeMap<String, BTreeMap<String, i64>>,
@@ -51,8 +51,8 @@ impl Routes {
         daemons.filter(move |(_, heard)| **heard > oldest).map(|(name, _)| name)
     }
 
-    /// The subscriptions to announce to the daemon named by `with`: our own clients' subscriptions, and the
-    /// subscriptions learned from other daemons.
+    /// The subscriptions to announce to the daemon `with`: those of our own clients, and those learned from
+    /// other daemons.
     pub(super) fn shared(&self, now: Time, with: &str, local: &LocalClients) -> Vec<DigestSubscription> {
         let own_name = &local.channel.settings.member_name;
         let subscribed = local.subscribed().into_iter().filter(|kind| !Change::is_name(kind));
@@ -79,7 +79,7 @@ impl Routes {
     }
 }
 
-/// Subscriptions that were last announced before this time have expired.
+/// The expiry cutoff, in Unix seconds. Subscriptions that have not been announced since then have expired.
 fn oldest(now: Time, channel: &Channel) -> i64 {
     channel.unix_seconds(now) - i64::from(channel.settings.drop_stale_subscriptions_after)
 }

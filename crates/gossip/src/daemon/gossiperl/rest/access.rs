@@ -4,7 +4,8 @@ use std::fmt;
 
 use ovid_agent::{HttpRequest, HttpResponse, is_same_secret};
 
-/// The API's users and passwords. If a user is not configured, its endpoints are unavailable.
+/// The API's users and passwords. If a user is not configured, the endpoints that require that user are
+/// unavailable.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Access {
     /// The user who may add overlays.

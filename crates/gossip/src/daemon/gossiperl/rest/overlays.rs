@@ -21,7 +21,8 @@ use crate::daemon::gossiperl::settings::Settings;
 pub enum Output {
     /// Send a datagram from the overlay's port.
     Datagram { overlay: String, datagram: Datagram },
-    /// For an overlay on the native protocol: forward this notification to its members.
+    /// Reports a published message or a membership change. In an overlay with the native protocol, the daemon
+    /// forwards a published message to the other members.
     Happened { overlay: String, happened: Happened },
     /// Bind a new overlay's sockets at [`Settings::addresses`]. If the setting `iface` names an interface,
     /// use that interface's first address instead of the setting `ip`. If binding fails, call
@@ -44,8 +45,8 @@ struct SavedOverlay {
     token: String,
     protocol: Protocol,
     settings: Settings,
-    /// Whether the overlay came from the daemon's configuration. If so, it is restored only if it is still
-    /// configured.
+    /// Whether the overlay came from the daemon's configuration. If so, it exists after a restart only if it
+    /// is still in the configuration.
     #[serde(default)]
     configured: bool,
 }
@@ -182,7 +183,7 @@ impl Overlays {
         self.overlays.get(name).is_some_and(|entry| entry.is_configured)
     }
 
-    /// Notifies an overlay's other daemons, then removes it.
+    /// Tells an overlay's other daemons that this daemon is leaving, then removes the overlay.
     pub fn remove(&mut self, now: Time, name: &str) {
         let Some(Entry { mut overlay, .. }) = self.overlays.remove(name) else {
             return;
@@ -198,7 +199,7 @@ impl Overlays {
     /// Removes an overlay whose port could not be opened. Returns the response for the client that added it.
     pub fn failed(&mut self, name: &str, why: &str) -> HttpResponse {
         self.overlays.remove(name);
-        // An overlay can have two ports, and the other one may have been opened, so close it.
+        // An overlay can have two ports. Close the other one, in case it was opened.
         self.push(Output::Close { overlay: name.to_owned() });
         self.push(Output::Save);
         HttpResponse::error(500, format!("the overlay {name} cannot be started: {why}"))

@@ -124,7 +124,7 @@ fn a_published_message_reaches_all_subscribers_except_its_publisher_and_is_forwa
     assert!(matches!(&happened, Some(Happened::Published { by, .. }) if by == "publisher"), "{happened:?}");
     assert_eq!(local.clients.next_happened(), None);
 
-    // When the overlay echoes the message to the publisher's daemon, it is dropped as a duplicate.
+    // The cluster delivers the message to the publisher's own daemon too, which drops it as a duplicate.
     let Some(Happened::Published { message, .. }) = happened else { panic!() };
     let event = Event { name: "deployed".to_owned(), payload: message.envelope, ..Event::default() };
     local.clients.publish(local.now, &event);

@@ -53,7 +53,7 @@ fn a_message_reaches_the_subscribers_of_all_daemons_in_spite_of_loss() {
     for _ in 0..18 {
         for (program, received) in programs.iter_mut().zip(&mut received) {
             // The message is retransmitted until it is acknowledged, so it may arrive again in a later round.
-            // Take the maximum per round instead of the sum.
+            // Therefore keep the highest count of any round instead of summing the counts.
             *received = (*received).max(net.take_published(program).len());
             let digest = program.digest();
             net.send(program, digest);

@@ -25,7 +25,7 @@ fn one_a_published_message_arrives_once_although_gossiperl_relays_it_endlessly()
         for (program, received) in programs.iter_mut().zip(&mut received) {
             *received += net.take_published(program).len();
         }
-        // gossiperl daemons relay the message to each other endlessly.
+        // Imitate gossiperl daemons, which relay the message to each other endlessly.
         let content = message::encode(&published("deployed", "1"), "");
         let keys = Keyring::new(KEY);
         let relayed = keys.seal(keys.newest(), [1; 16], content, true);
@@ -52,8 +52,8 @@ fn two_listing_members_does_not_delay_their_timeout() {
 
 #[test]
 fn three_no_healthy_member_ever_times_out() {
-    // gossiperl timed out healthy members in overlays of 60 or more members. That size takes a minute to
-    // simulate, so this test uses fewer members.
+    // gossiperl timed out healthy members in overlays of 60 or more members. An overlay of that size takes a
+    // minute to simulate, so this test uses fewer members.
     let mut net = Net::new(16);
     net.sim.loss = Probability::percent(5);
     net.run(20);
@@ -161,8 +161,8 @@ fn five_packets_have_unique_ivs_and_a_tampered_packet_is_ignored() {
     begins.dedup();
     assert_eq!(begins.len(), count);
 
-    // The first block holds the message type, so flipping a bit in the IV turns the packet into an
-    // application message.
+    // The first block holds the message type. Flipping a bit in the IV changes that type, so the packet looks
+    // like an application message.
     let mut changed = last.expect("there was a packet");
     changed[12] ^= 1;
     net.sim.drop_in_flight();
@@ -182,7 +182,7 @@ fn six_a_new_key_and_a_new_secret_cut_nobody_off() {
         let new = |secret: &str, key: &str, number| Settings {
             secret: secret.to_owned(),
             symmetric_key: key.to_owned(),
-            // Send fewer packets during the hour until the old key expires.
+            // Use long rounds, so that the hour until the old key expires takes fewer packets to simulate.
             gossip_round_every: 9,
             ..settings(number)
         };

@@ -39,7 +39,7 @@ pub(crate) struct Measured {
     pub(crate) missed: u64,
     /// How long each new node took to join, in milliseconds.
     pub(crate) joined_ms: Vec<u64>,
-    /// Packets and bytes by category: contacts, lookups, records.
+    /// The packets sent for each kind of work: contacts, lookups, records. `bytes` has the same order.
     pub(crate) packets: [u64; 3],
     pub(crate) bytes: [u64; 3],
     pub(crate) node_seconds: f64,
@@ -313,7 +313,7 @@ impl Network {
         }
     }
 
-    /// Adds the traffic that a node has sent since the last call.
+    /// Adds the traffic that a node has sent since the last call to the totals.
     fn count(&mut self, host: u32) {
         let host = &mut self.hosts[host as usize];
         for work in [Work::Contacts, Work::Lookups, Work::Records] {

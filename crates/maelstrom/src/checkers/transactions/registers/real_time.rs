@@ -1,10 +1,11 @@
-//! Infers the version order of a key (the order in which its values were written) from real time, for strict
-//! serializability.
+//! Uses real time to infer the order in which a key's values were written (its version order). This is needed
+//! for strict serializability.
 //!
 //! If a transaction read or wrote a value, the key held that value at some point between the transaction's
-//! start and its completion. The value was therefore written before the earliest completion of any such
-//! transaction, and was still current after the latest start. Value A is older than value B if A's earliest
-//! completion precedes B's latest start.
+//! start and its completion. Among all transactions that read or wrote a value, take the *earliest
+//! completion* and the *latest start*. The value was written before the earliest completion, and was still
+//! current after the latest start. So value A is older than value B if A's earliest completion precedes B's
+//! latest start.
 //!
 //! The interval between a value's earliest completion and its latest start is its *zone*, in the terms of
 //! Gibbons and Korach, "Testing Shared Memories" (1997).
@@ -59,7 +60,7 @@ pub(super) fn add_order(check: &mut Check<Option<u64>>, writers: &Writers, key: 
     let no_readers = Vec::new();
     for (number, zone) in zones.iter().enumerate() {
         let later = zones.partition_point(|other| other.current.0 <= zone.written.0);
-        // A later value needs no edge if a third value lies between the two.
+        // A later value needs no edge from this one if a third value lies between them.
         let is_next = |index: &usize| {
             let mut between =
                 earliest[later].iter().filter(|between| **between != number && *between != index);
@@ -121,7 +122,7 @@ fn zones(check: &Check<Option<u64>>, key: u64, register: &Register) -> Vec<Zone>
 fn find_version_cycle(zones: &[Zone]) -> Option<(Zone, Zone)> {
     let mut by_written: Vec<usize> = (0..zones.len()).collect();
     by_written.sort_by_key(|index| zones[*index].written);
-    // Among the values written so far, the two that were current most recently.
+    // The two values with the latest `current` time, among those that are older than `zone`.
     let mut latest = [None::<usize>; 2];
     let mut next = 0;
     for (index, zone) in zones.iter().enumerate() {

@@ -131,8 +131,8 @@ fn internal_consistency() {
 
 #[test]
 fn a_long_cycle_is_abbreviated() {
-    // Each transaction appends after its predecessor to a key that the two share. A final reader observes the
-    // last transaction but misses the first.
+    // Each transaction shares a key with its predecessor, and appends to that key after the predecessor does.
+    // A final reader observes the last transaction but misses the first.
     let mut history = History::new();
     for turn in 0..30 {
         let appends = [(turn, 2), (turn + 1, 1)].map(|(key, value)| Step::Append { key, value });

@@ -20,8 +20,8 @@ fn g0_dirty_write() {
     let verdict = transactions(&mixed, ReadUncommitted, REGISTERS);
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");
     expect(REGISTERS, &concurrent(REGISTERS, &["rx3wx5rx5wx6", "wx1rx1wx2wx3rx3"]), &[], "");
-    // Reading an old value after a write is not a dirty write. It violates only the levels at which a
-    // transaction must see its own writes.
+    // Reading an old value after a write is not a dirty write. It violates only the isolation levels at which
+    // a transaction must see its own writes.
     let old = sequential(REGISTERS, &["wx1", "wx2rx1wx3"]);
     expect(REGISTERS, &old, &FROM_REPEATABLE_READ, "internal");
 }
@@ -68,7 +68,7 @@ fn a_second_read_finds_another_value() {
 
 #[test]
 fn real_time_orders_values() {
-    // Elle finds these anomalies only if it may assume linearizable keys, an option that Maelstrom does not
+    // Elle finds these anomalies only with its option to assume linearizable keys, which Maelstrom does not
     // set.
     let stale = sequential(REGISTERS, &["wx1", "wx2", "rx1"]);
     expect(REGISTERS, &stale, &[StrictSerializable], "cyclic-versions");

@@ -11,8 +11,8 @@ use super::*;
 #[derive(Clone, Debug)]
 struct Plan {
     steps: Vec<(u64, bool)>,
-    /// How long before its commit point the transaction starts, and how long after it the transaction
-    /// completes.
+    /// The time from the transaction's start to its commit point, and from its commit point to its
+    /// completion.
     slack: (u64, u64),
     fate: Ending,
 }
@@ -218,7 +218,7 @@ proptest! {
             }
             let pick = pick.index(reads.len());
             // Pick a plausible but incorrect result: the initial state, or the result of another read of the
-            // key.
+            // same key.
             let empty = if kind == TransactionKind::Register { Value::Null } else { json!([]) };
             let (key, right) = (reads[pick].0, reads[pick].1.clone());
             let others: Vec<Value> = reads

@@ -48,7 +48,7 @@ pub struct SentRequest {
 /// A response, a part of a response, or a connection failure observed by an HTTP client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpReply {
-    /// The request.
+    /// The request that this replies to.
     pub to: Arc<SentRequest>,
     /// What the client received.
     pub outcome: HttpOutcome,
@@ -211,7 +211,7 @@ impl<A: Agent> World<A> {
     /// response, returns only the first part. Returns `None` if there is no response within two minutes.
     ///
     /// Use this to test single requests. Do not use it in a [`Service`](crate::Service), whose checkers would
-    /// miss the events in between.
+    /// not run on the events during the wait.
     pub fn fetch(&mut self, to: Peer, port: u16, request: HttpRequest) -> Option<HttpResponse> {
         let (limit, mut seen) = (self.now + FETCH_TIMEOUT, self.happened.replies.len());
         let id = self.request(to, port, request);
@@ -226,9 +226,9 @@ impl<A: Agent> World<A> {
         }
     }
 
-    /// Makes a request's client close its connection, so that it receives nothing more. The agent may still
-    /// receive the request, and is notified if it has not finished responding. Returns whether the client was
-    /// still waiting.
+    /// Makes a request's client close its connection, so that the client receives nothing more. The agent may
+    /// still receive the request, and is notified of the close if it has not finished responding. Returns
+    /// whether the client was still waiting.
     pub fn give_up(&mut self, request: RequestId) -> bool {
         let now = self.now;
         let Some(call) = self.outside.calls.get(request).filter(|call| !call.given_up) else { return false };

@@ -132,8 +132,8 @@ fn peak_mib() -> anyhow::Result<f64> {
     Ok(float(kib) / 1_024.0)
 }
 
-/// Measures the world and the loop alternately. The requested size is run with every seed, and the other
-/// sizes with only the first seed.
+/// Measures the world and the loop alternately. The size in `setup` is run with every seed, and the other
+/// `SIZES` with only the first seed.
 #[expect(clippy::disallowed_methods, reason = "the report includes the duration of an experiment")]
 pub(super) fn measure_all(setup: &Setup) -> anyhow::Result<Done> {
     let started = Instant::now();

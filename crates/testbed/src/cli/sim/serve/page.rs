@@ -12,8 +12,8 @@ use ovid_trace::{History, Trace};
 use super::request::{self, DELAY_MS_MAX, Permitted};
 use super::{default_page_plan, find};
 
-/// Builds the response to a request. The scenario and plan from the command line are served at `/`, and every
-/// other scenario at `/<name>`.
+/// Builds the response to a request. `/` serves the scenario and plan from the command line, and `/<name>`
+/// serves the scenario of that name.
 pub(super) fn answer(
     scenarios: &[Box<dyn Scenario>],
     (scenario, plan): (&dyn Scenario, &Plan),

@@ -75,8 +75,8 @@ pub(super) fn parameters(plan: &Plan) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// The kinds of edits (dropping or delaying a message) that the user may make. Only faults that the service
-/// is meant to tolerate are allowed. Any other fault could cause a violation that is not the service's bug.
+/// The kinds of edits (dropping or delaying a message) that the user may make. An edit is allowed only if the
+/// service is meant to tolerate that fault, so that every violation points to a bug in the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Permitted {
     pub(super) drops: bool,

@@ -28,7 +28,7 @@ pub(super) const TWO: u32 = 2;
 pub(super) const NEAR: u32 = 3;
 pub(super) const FAR: u32 = 4;
 
-/// A front, and a connection to it.
+/// A client, identified by its front and its connection to that front.
 pub(super) type Client = (u32, Conn);
 
 pub(super) struct Host {
@@ -134,7 +134,7 @@ impl Host {
         answers.remove(0)
     }
 
-    /// Takes a client's responses (`id` 1) or pushes (`id` 0).
+    /// Takes the `Route`s with this `id` that a client was sent. Responses have id 1, and pushes have id 0.
     pub(super) fn take(&mut self, (_, conn): Client, id: i64) -> Vec<Route> {
         self.settle();
         self.received.entry(conn).or_default().extract_if(.., |route| route.id == id).collect()

@@ -1,6 +1,6 @@
-//! Tests of file imports into a sharded chat. Each import is applied both by the first shard (the directory)
-//! and by every front (client-facing agent) to its own view of the state, and all of them must reach the same
-//! decisions.
+//! Tests of file imports into a sharded chat. The first shard (the directory) applies each import to its
+//! state, and every front (client-facing agent) applies it to its own view of the state. All of them must
+//! reach the same decisions.
 
 use super::*;
 use crate::service::file_import::{Account, Form, Header, Part, SourceKey, Step, Text};
@@ -13,7 +13,7 @@ fn merged(name: &str) -> Step {
     Step::User(Account { key: key(name), name: name.to_owned(), email: None, hash: None })
 }
 
-/// A conversation between ann and bob, with messages from ann that bob has read up to number 5.
+/// A conversation between ann and bob in which ann sent the messages `numbers`. Bob has read up to number 5.
 fn conversation(form: Form, numbers: &[u64]) -> Step {
     let members = vec![(key("ann"), 9), (key("bob"), 5)];
     let header = Header { key: key(&format!("{form:?}")), form, membership: [0; 16], start: 4, members };
@@ -68,7 +68,8 @@ fn users_with_a_conversation_in_another_shard_get_closed_copies() {
     host.done(ann, post("bob", "still here", None));
     assert!(String::from_utf8_lossy(&host.logs[&ONE]).contains("still here"));
     // Ann and bob already had a conversation in another shard, so each got a separate copy of the imported
-    // one. Deleting ann removes that conflict, but the import still continues into bob's copy.
+    // conversation. Deleting ann removes the reason for the copies, but later messages must still be imported
+    // into bob's copy.
     host.done(ann, user_route("ann", None, user::Action::Delete));
     assert_eq!(import(&mut host, FAR, "apply", vec![direct(&[6, 7])]), "ok applied");
     let mut texts = host.texts(bob);

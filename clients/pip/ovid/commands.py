@@ -15,8 +15,8 @@ CHECKOUT = INSTALLED if INSTALLED.is_dir() else HERE.parents[2]
 USAGE = 2
 # Options that name the submission, or need none. They may be abbreviated.
 OPTIONS = ("--di", "--pr", "--dr", "--h", "-h")
-NO_SERVERS = """ovid-master: there are no servers to start. Go to the folder that has build, process and stopall, \
-or name it: ovid-master --directory DIR"""
+NO_SERVERS = """ovid-master: no servers to start. Run it in the folder that has build, process and stopall, \
+or pass that folder: ovid-master --directory DIR"""
 
 
 def master() -> NoReturn:

@@ -101,14 +101,14 @@ class Texts(unittest.TestCase):
 
     def test_the_error_is_one_of_the_chat_and_one_of_text(self) -> None:
         with self.assertRaisesRegex(
-            BadText, r"the password has half of a character \(character 3, U\+D83D\)"
+            BadText, r"the password contains an unpaired surrogate \(character 3, U\+D83D\)"
         ) as told:
             Client("bob", "ab" + HALF, ["127.0.0.1:1"])
         for kind in (Invalid, ChatError, UnicodeError, ValueError):
             self.assertIsInstance(told.exception, kind)
         # As a command line has it.
         latin = b"J\xfcrg".decode(errors="surrogateescape")
-        with self.assertRaisesRegex(BadText, "the user's name has a byte that is not UTF-8"):
+        with self.assertRaisesRegex(BadText, "the user name contains invalid UTF-8"):
             Client(latin, "secret", ["127.0.0.1:1"])
         with self.assertRaises(BadText):
             AsyncClient("bob", "secret", ["127.0.0.1:1"], secret=HALF)

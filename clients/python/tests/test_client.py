@@ -112,7 +112,7 @@ class Users(unittest.TestCase):
         with fake_chat() as chat, client(chat, "bob", timeout=0.5) as bob:
             bob.register()
             chat.hook = lambda _, route: DROP_AFTER if route.HasField("passwordChange") else DROP
-            with self.assertRaisesRegex(ovid_chat.Unknown, "either password may hold"):
+            with self.assertRaisesRegex(ovid_chat.Unknown, "the password may or may not have been changed"):
                 bob.change_password("new")
             self.assertEqual(chat.users, {"bob": "new"})
             chat.hook = lambda _, __: None
@@ -420,8 +420,10 @@ class Ways(unittest.TestCase):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as listener:
             listener.bind(("127.0.0.1", 0))
             target = f"127.0.0.1:{listener.getsockname()[1]}"
-            self.assertIn(f"discovery at {target}: no answer; only the server that leads", told(target))
-            self.assertIn("none was given", told(target, secret=""))
+            self.assertIn(
+                f"discovery at {target}: no response; check that this is the cluster's leader", told(target)
+            )
+            self.assertIn("no secret was given", told(target, secret=""))
 
             def answer() -> None:
                 with contextlib.suppress(OSError):
@@ -436,8 +438,8 @@ class Ways(unittest.TestCase):
                         listener.sendto(route.SerializeToString(), source)
 
             threading.Thread(target=answer, daemon=True).start()
-            self.assertIn("the group tag there is 'here', not 'elsewhere'", told(target, "elsewhere"))
-        self.assertIn("nobody listens there", told(target))
+            self.assertIn("the server's group tag is 'here', not 'elsewhere'", told(target, "elsewhere"))
+        self.assertIn("connection refused; only the cluster's leader", told(target))
 
     def test_addresses_are_read_or_refused(self) -> None:
         self.assertEqual(str(ovid_chat.Address.parse("[::1]:4001")), "[::1]:4001")
@@ -480,9 +482,7 @@ class Encryption(unittest.TestCase):
         with fake_chat(2, tls=server) as chat:
             # Far longer than this test may take.
             with client(chat, "ann", tls=other, timeout=60, on_event=happened.append) as ann:
-                with self.assertRaisesRegex(
-                    ovid_chat.Untrusted, "certificate.*was the right authority given"
-                ):
+                with self.assertRaisesRegex(ovid_chat.Untrusted, "certificate.*check the CA certificate"):
                     ann.register()
                 with self.assertRaises(ovid_chat.Untrusted):
                     ann.send("ann", "hush")
@@ -521,14 +521,14 @@ class Encryption(unittest.TestCase):
 
     def test_both_ends_have_to_encrypt(self) -> None:
         certificate, _ = self.certificate("IP:127.0.0.1")
-        told = self.assertRaisesRegex(ovid_chat.Unreachable, "does the server speak TLS")
+        told = self.assertRaisesRegex(ovid_chat.Unreachable, "check that the server uses TLS")
         with fake_chat() as chat, client(chat, "ann", tls=certificate, timeout=2) as ann, told:
             ann.register()
 
     def test_files_that_are_of_no_use_are_told(self) -> None:
         (self.folder / "empty.pem").write_text("")
-        missing = "cannot read the authority .*nothing.pem: No such file"
-        for name, what in (("nothing.pem", missing), ("empty.pem", "no certificate")):
+        missing = "cannot read the CA file .*nothing.pem: No such file"
+        for name, what in (("nothing.pem", missing), ("empty.pem", "no CA certificate")):
             with self.assertRaisesRegex(ValueError, what):
                 Client("ann", "secret", ["127.0.0.1:1"], tls=self.folder / name)
 

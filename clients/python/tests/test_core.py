@@ -492,7 +492,7 @@ class Connecting(Play):
         (stopped,) = [
             event for event in self.events if isinstance(event, Stopped) and event.error is not error
         ]
-        self.assertIn("two:2: the server speaks TLS", str(stopped.error))
+        self.assertIn("two:2: the server requires TLS", str(stopped.error))
 
     def test_what_is_no_route_ends_the_connection(self) -> None:
         for noise in (b"\0\0\0\1\xff", b"\xff\xff\xff\xff"):

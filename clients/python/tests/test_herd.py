@@ -46,7 +46,7 @@ class Requests(unittest.TestCase):
     def test_it_is_unknown_whether_a_server_that_started_again_has_a_message(self) -> None:
         with fake_herd() as server, connect(server) as herd:
             server.hook = first(RESTART_AFTER, 1, "POST")
-            with self.assertRaisesRegex(ovid_herd.Unknown, "started again") as caught:
+            with self.assertRaisesRegex(ovid_herd.Unknown, "server restarted") as caught:
                 herd.say("tea", "hello", id="mine")
             self.assertEqual(caught.exception.id, "mine")
             self.assertEqual(server.texts, ["hello"])
@@ -136,7 +136,7 @@ class Requests(unittest.TestCase):
                     connection.sendall(b"ERROR :what is that?\r\n")
 
             threading.Thread(target=answer).start()
-            with self.assertRaisesRegex(ovid_herd.Unreachable, "is it the right port"):
+            with self.assertRaisesRegex(ovid_herd.Unreachable, "check the port"):
                 ovid_herd.connect(f"127.0.0.1:{other.getsockname()[1]}")
 
     def test_half_of_a_character_is_not_sent(self) -> None:
@@ -149,7 +149,7 @@ class Requests(unittest.TestCase):
                 self.assertEqual(len(server.sessions), 1)
             self.assertEqual(server.sessions, {})
             herd.close()
-            with self.assertRaisesRegex(ovid_herd.Unreachable, "closed"):
+            with self.assertRaisesRegex(ovid_herd.Unreachable, "client is closed"):
                 herd.groups()
 
 

@@ -259,13 +259,13 @@ class Faults(Real):
                     return line
             raise AssertionError(f"{words!r} does not come: {said}")
 
-        server = until("on the server").split("server ")[1].split(";")[0]
+        server = until("logged in to").split("logged in to ")[1].split(" as ")[0]
         terminal.stdin.write("/msg ann-10\nbefore\n")
         terminal.stdin.flush()
         until("before")
         self.servers.kill(self.servers.number(server))
-        until("lost the server")
-        until("now")
+        until("lost the connection to")
+        until("* connected to")
         terminal.stdin.write("after\n/quit\n")
         terminal.stdin.close()
         until("after")
@@ -356,7 +356,7 @@ class Encrypted(unittest.TestCase):
             authority = f"{folder}/authority.pem"
             with (
                 Client("ann", "secret", self.servers.addresses, tls=authority, timeout=600) as ann,
-                self.assertRaisesRegex(ovid_chat.Untrusted, "was the right authority given"),
+                self.assertRaisesRegex(ovid_chat.Untrusted, "check the CA certificate"),
             ):
                 ann.log_in()
             done = self.run_program("--ca", authority)
@@ -364,12 +364,12 @@ class Encrypted(unittest.TestCase):
             self.assertIn("ovid-chat: the certificate of 127.0.0.1:", done.stderr)
         with (
             Client("ann", "secret", self.servers.addresses, timeout=600) as ann,
-            self.assertRaisesRegex(ovid_chat.Unreachable, "the server speaks TLS, and this client does not"),
+            self.assertRaisesRegex(ovid_chat.Unreachable, "the server requires TLS; enable it in the client"),
         ):
             ann.log_in()
         done = self.run_program("--ca", "nowhere.pem")
         self.assertEqual(done.returncode, 2)
-        self.assertIn("ovid-chat: cannot read the authority nowhere.pem: No such file", done.stderr)
+        self.assertIn("ovid-chat: cannot read the CA file nowhere.pem: No such file", done.stderr)
 
     def test_the_terminal_encrypts(self) -> None:
         done = self.run_program("--ca", str(self.servers.authority), "--register", lines="/msg carl\nhello\n")

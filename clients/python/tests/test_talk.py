@@ -69,7 +69,7 @@ class Commands(unittest.TestCase):
         opened = [*(f"ann: old {number}" for number in range(3, 13)), "* -- unread (2) --"]
         new = ["ann: old 13", "ann: old 14", "ann: new"]
         older = [f"ann: old {number}" for number in (1, 2, 0)]
-        self.assertEqual(said[first + 1 :], [*opened, *new, *older, "* there is nothing older"])
+        self.assertEqual(said[first + 1 :], [*opened, *new, *older, "* no older messages"])
         self.assertTrue(said[0].startswith("* ann: "))
 
     def test_own_messages_are_shown_when_they_are_accepted(self) -> None:
@@ -148,11 +148,11 @@ class Commands(unittest.TestCase):
 
             async def what(talk: Talk, said: list[str]) -> None:
                 chat.kill(0)
-                await self.until(lambda: any("now" in line for line in said))
+                await self.until(lambda: any("* connected to" in line for line in said))
 
             said = self.run_talk(chat, what)
-        self.assertIn(f"* lost the server {chat.addresses[0]}", said[-2])
-        self.assertEqual(said[-1], f"* on the server {chat.addresses[1]} now")
+        self.assertIn(f"* lost the connection to {chat.addresses[0]}", said[-2])
+        self.assertEqual(said[-1], f"* connected to {chat.addresses[1]}")
 
     def test_who_moves_to_another_cluster_is_shown_its_past_and_what_waits(self) -> None:
         with fake_chat() as east, fake_chat() as west:
@@ -175,7 +175,7 @@ class Commands(unittest.TestCase):
                 (own,) = [known.own for known in talk._known.values() if known.own]
                 west.hook, east.hook = (lambda _, __: None), (lambda _, __: DROP)
                 east.drop(0)
-                await self.until(lambda: f"* on the server {west.addresses[0]} now" in said)
+                await self.until(lambda: f"* connected to {west.addresses[0]}" in said)
                 talk.room = Room("cat", False)
                 talk._on_event(Read("cat", Position(own.conversation, own.sequence, b"west")))
                 await talk.line("/msg ann")
@@ -187,8 +187,10 @@ class Commands(unittest.TestCase):
             self.assertEqual(west.marks, {("bob", 1): 3})
         first = len(said) - 1 - said[::-1].index("* -- ann --")
         older = [f"ann: west {number}" for number in range(3)]
-        self.assertEqual(said[first + 1 :], [*older, "* -- unread (1) --", "ann: east", "* cat has read it"])
-        self.assertNotIn("* cat has read it", said[:first])
+        self.assertEqual(
+            said[first + 1 :], [*older, "* -- unread (1) --", "ann: east", "* cat has read your message"]
+        )
+        self.assertNotIn("* cat has read your message", said[:first])
 
     def test_commands_and_names_are_completed(self) -> None:
         with fake_chat() as chat:
@@ -207,7 +209,7 @@ class Commands(unittest.TestCase):
 
             said = self.run_talk(chat, what)
         self.assertEqual(said[-4:-1], ["  ○ ann", "  ○ anton", "  ● bob"])
-        self.assertEqual(said[-1], "* there is no /what: /help tells what there is")
+        self.assertEqual(said[-1], "* unknown command /what; /help lists all commands")
 
     def test_what_others_write_cannot_steer_the_terminal(self) -> None:
         self.assertEqual(clean("a\x1b[2J\n\u202eb é 🦊"), "a�[2J��b é 🦊")
@@ -295,7 +297,7 @@ class Commands(unittest.TestCase):
         with fake_chat() as chat:
             chat.users.update(ann="secret", bob="secret")
             said = self.run_talk(chat, what)
-        self.assertEqual(said[-2:], ["* what was written before cannot be shown: no", "ann: new"])
+        self.assertEqual(said[-2:], ["* cannot load the history: no", "ann: new"])
 
     def test_who_is_taken_into_a_group_and_out_of_it_is_told(self) -> None:
         async def what(talk: Talk, said: list[str]) -> None:
@@ -305,33 +307,33 @@ class Commands(unittest.TestCase):
                 chat.tell("bob", route)
 
             news(joined=["bob"])
-            await self.until(lambda: "* you belong to #tea now; /msg #tea opens it" in said)
+            await self.until(lambda: "* you are now a member of #tea; /msg #tea opens it" in said)
             talk.room = Room("tea", True)
             # Servers tell of it before they answer, or later.
             news(joined=["ann"])
-            await self.until(lambda: "* ann belongs to #tea now" in said)
+            await self.until(lambda: "* ann is now a member of #tea" in said)
             await talk.line("/add ann")
             await talk.line("/add eve")
             news(joined=["eve"])
             news(left=["ann"])
-            await self.until(lambda: "* ann does not belong to #tea any more" in said)
+            await self.until(lambda: "* ann is no longer a member of #tea" in said)
             talk.room = None
             talk._on_message(Message("eve", "last words", "tea", True))
             news(left=["bob"])
-            await self.until(lambda: "* you do not belong to #tea any more" in said)
+            await self.until(lambda: "* you are no longer a member of #tea" in said)
             self.assertNotIn("#tea", talk.status())
 
         with fake_chat() as chat:
             said = self.run_talk(chat, what)
         told = [
-            "* you belong to #tea now; /msg #tea opens it",
-            "* ann belongs to #tea now",
-            "* ann belongs to #tea already",
-            "* eve belongs to #tea now",
-            "* ann does not belong to #tea any more",
+            "* you are now a member of #tea; /msg #tea opens it",
+            "* ann is now a member of #tea",
+            "* ann is already a member of #tea",
+            "* eve is now a member of #tea",
+            "* ann is no longer a member of #tea",
             "* #tea: 1 unread; /msg #tea shows it",
             "eve: last words",
-            "* you do not belong to #tea any more",
+            "* you are no longer a member of #tea",
         ]
         self.assertEqual(said[1:], told)
 
@@ -363,8 +365,8 @@ class Program(unittest.TestCase):
             done = run_program("bob", chat.addresses, "--register", lines=lines)
             self.assertEqual((done.returncode, done.stderr), (0, ""))
             self.assertEqual(chat.texts("ann", "bob"), ["first", "last"])
-        self.assertIn("* not sent: J�rg: the message has a byte that is not UTF-8", done.stdout)
-        self.assertIn("* /who: the user's name has a byte that is not UTF-8", done.stdout)
+        self.assertIn("* not sent: J�rg: the message contains invalid UTF-8", done.stdout)
+        self.assertIn("* /who: the user name contains invalid UTF-8", done.stdout)
 
     def test_a_password_is_changed(self) -> None:
         with fake_chat() as chat:
@@ -372,8 +374,8 @@ class Program(unittest.TestCase):
             done = run_program("bob", chat.addresses, "--register", lines=lines)
             self.assertEqual((done.returncode, done.stderr), (0, ""))
             self.assertEqual(chat.users, {"bob": "new"})
-        self.assertEqual(done.stdout.count("the password stays as it was"), 2)
-        self.assertIn("* you have another password now", done.stdout)
+        self.assertEqual(done.stdout.count("password not changed"), 2)
+        self.assertIn("* password changed", done.stdout)
 
     def test_what_the_terminal_cannot_show_does_not_end_it(self) -> None:
         with fake_chat() as chat, unittest.mock.patch.dict(ENVIRONMENT, PYTHONIOENCODING="ascii"):
@@ -392,7 +394,7 @@ class Program(unittest.TestCase):
         with fake_chat() as chat:
             done = run_program("bob", [*chat.addresses, "nonsense"])
         self.assertEqual(done.returncode, 2)
-        self.assertIn("'nonsense' is no address", done.stderr)
+        self.assertIn("invalid address 'nonsense'", done.stderr)
 
 
 if __name__ == "__main__":

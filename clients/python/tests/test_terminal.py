@@ -121,13 +121,13 @@ class Keys(unittest.TestCase):
     def test_a_new_password_is_asked_for_twice(self) -> None:
         with fake_chat() as chat, self.screen(chat.addresses, "--register", "--plain") as screen:
             screen.press("secret\n")
-            screen.until("again: ")
+            screen.until("Repeat the password: ")
             screen.press("sceret\n")
-            screen.until("not the same")
-            for words in ("bob's password: ", "again: "):
+            screen.until("do not match")
+            for words in ("bob's password: ", "Repeat the password: "):
                 screen.until(words)
                 screen.press("secret\n")
-            screen.until("/help tells the rest")
+            screen.until("sends a message; /help lists all commands")
             screen.press(CTRL_D)
             self.ends(screen, 0)
             self.assertEqual(chat.users, {"bob": "secret"})
@@ -139,13 +139,13 @@ class Keys(unittest.TestCase):
                 with self.logged_in(chat.addresses, option) as screen:
                     screen.press("/password\r")
                     for words, key in (
-                        ("until now:", "secret"),
-                        ("new password:", "hush"),
-                        ("again:", "hush"),
+                        ("Current password:", "secret"),
+                        ("New password:", "hush"),
+                        ("Repeat the password:", "hush"),
                     ):
                         screen.until(words)
                         screen.press(key + "\r")
-                    screen.until("another password now")
+                    screen.until("password changed")
                     self.assertNotIn("hush", screen.passed)
                     screen.press("/quit\r")
                     self.ends(screen, 0)
@@ -213,7 +213,7 @@ class Keys(unittest.TestCase):
     def logged_in(self, servers: Iterable[str], *options: str) -> Iterator[Screen]:
         with self.screen(servers, *options) as screen:
             screen.press("secret\n")
-            screen.until("/help tells the rest")
+            screen.until("sends a message; /help lists all commands")
             if "--plain" not in options:
                 screen.until("bob:")
             yield screen

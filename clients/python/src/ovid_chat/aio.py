@@ -70,7 +70,7 @@ class AsyncClient:
         on_event: Callable[[Happening], None] | None = None,
         rng: random.Random | None = None,
     ) -> None:
-        user = name_of("the user's name", user)
+        user = name_of("the user name", user)
         settings = Settings(
             user=user,
             password=name_of("the password", password),
@@ -81,7 +81,7 @@ class AsyncClient:
             echo=echo,
         )
         if not settings.servers and not settings.discovery:
-            raise ValueError("give at least one address, of a server or of discovery")
+            raise ValueError("no address given: pass at least one server or discovery address")
         self.user = user
         self.timeout = timeout
         self.on_event = on_event
@@ -165,7 +165,7 @@ class AsyncClient:
             await self._ask(lambda now, ticket: self._core.change_password(now, ticket, new, old))
         except Unreachable as error:
             # It may have been done before the last server was lost.
-            raise Unknown(f"{error}; either password may hold") from None
+            raise Unknown(f"{error}; the password may or may not have been changed") from None
 
     async def unregister(self, password: str) -> None:
         """Removes the user for good."""
@@ -178,9 +178,9 @@ class AsyncClient:
     def post(self, to: str, text: str, *, group: bool = False) -> asyncio.Future[Sent]:
         """Sends a message, without waiting. It is tried until a server has answered, on whatever server that is, and
         accepted at most once; messages keep their order. Raises `Busy` if too many wait."""
-        to, text = name_of("the receiver's name", to), text_of("the message", text)
+        to, text = name_of("the recipient name", to), text_of("the message", text)
         if self._core.under_way() >= POSTS_MAX:
-            raise Busy(f"{POSTS_MAX} messages wait to be accepted")
+            raise Busy(f"{POSTS_MAX} messages are already pending; try again later")
         return self._start(lambda now, ticket: self._core.post(now, ticket, to, text, group))
 
     async def send(self, to: str, text: str, *, group: bool = False, timeout: float | None = None) -> Sent:
@@ -190,9 +190,7 @@ class AsyncClient:
         seconds = self.timeout if timeout is None else timeout
         done, _ = await asyncio.wait({pending}, timeout=seconds)
         if not done:
-            raise Unknown(
-                f"no server has accepted the message within {seconds} s; it goes on being tried", pending
-            )
+            raise Unknown(f"no server accepted the message within {seconds} s; still retrying", pending)
         return pending.result()
 
     async def messages(
@@ -269,7 +267,9 @@ class AsyncClient:
     async def search(self, words: str, *, conversation: int | None = None, limit: int = 50) -> Found:
         """The newest messages with all these words, in one conversation (`Conversation.id`) or in all. The server may
         give fewer than `limit`."""
-        search = pb.SearchRequest(words=text_of("the words", words), conversation=conversation, limit=limit)
+        search = pb.SearchRequest(
+            words=text_of("the search text", words), conversation=conversation, limit=limit
+        )
         route = pb.Route(path=pb.Route.MESSAGES_REQUEST, search=search)
         found: Found = await self._request(route, lambda answer: _found(answer, self._core.cluster))
         return found
@@ -286,11 +286,11 @@ class AsyncClient:
 
     async def add_to_group(self, name: str, user: str) -> None:
         """Takes somebody into a group that the user belongs to."""
-        await self._group(name, pb.Group.ADDUSER, name_of("the user's name", user))
+        await self._group(name, pb.Group.ADDUSER, name_of("the user name", user))
 
     async def remove_from_group(self, name: str, user: str) -> None:
         """Takes somebody out of a group."""
-        await self._group(name, pb.Group.REMOVEUSER, name_of("the user's name", user))
+        await self._group(name, pb.Group.REMOVEUSER, name_of("the user name", user))
 
     async def leave_group(self, name: str) -> None:
         """Leaves a group."""
@@ -305,7 +305,7 @@ class AsyncClient:
 
     async def who(self, *users: str) -> dict[str, bool]:
         """Who is online: of these, or of all whom the user writes with."""
-        asked = [name_of("the user's name", user) for user in users]
+        asked = [name_of("the user name", user) for user in users]
         route = pb.Route(path=pb.Route.USER, who=pb.WhoRequest(users=asked))
         found: dict[str, bool] = await self._request(route, _who)
         return found
@@ -313,7 +313,7 @@ class AsyncClient:
     # How it is done.
 
     async def _group(self, name: str, action: pb.Group.Action, user: str | None = None) -> None:
-        group = pb.Group(gname=name_of("the group's name", name), action=action)
+        group = pb.Group(gname=name_of("the group name", name), action=action)
         if user is not None:
             group.username = user
         await self._request(pb.Route(path=pb.Route.GROUP, group=group), reads=False)
@@ -333,9 +333,9 @@ class AsyncClient:
         if done:
             return pending.result()
         if self._core.phase is Phase.READY:
-            raise Unknown(f"no answer within {self.timeout} s")
+            raise Unknown(f"no response within {self.timeout} s")
         why = f" ({self.trouble})" if self.trouble else ""
-        raise Unreachable(f"no server could be reached that logs the user in within {self.timeout} s{why}")
+        raise Unreachable(f"cannot log in to any server within {self.timeout} s{why}")
 
     def _start(self, ask: Callable[[float, Any], None]) -> asyncio.Future[Any]:
         driver = self._running()
@@ -347,7 +347,7 @@ class AsyncClient:
 
     def _running(self) -> Driver:
         if self._driver is None or self._core.phase is Phase.CLOSED:
-            raise Unreachable("the client is not open: use it by `with`")
+            raise Unreachable("the client is not open: use it in a `with` or `async with` block")
         return self._driver
 
     async def _until(self, what: Callable[[], bool]) -> None:

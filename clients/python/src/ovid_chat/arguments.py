@@ -12,16 +12,16 @@ def text_of(what: str, text: str) -> str:
         try:
             return text.decode()
         except UnicodeDecodeError as error:
-            raise BadText(f"{what} has a byte that is not UTF-8 (the {error.start + 1}th)") from None
+            raise BadText(f"{what} contains invalid UTF-8 (byte {error.start + 1})") from None
     if not isinstance(text, str):
-        raise TypeError(f"{what} has to be text, and is of type {type(text).__name__}")
+        raise TypeError(f"{what} must be a string, not {type(text).__name__}")
     if not text.isascii():
         try:
             text.encode()
         except UnicodeEncodeError as error:
             code = ord(text[error.start])
-            why = "a byte that is not UTF-8" if 0xDC80 <= code <= 0xDCFF else "half of a character"
-            raise BadText(f"{what} has {why} (character {error.start + 1}, U+{code:04X})") from None
+            why = "invalid UTF-8" if 0xDC80 <= code <= 0xDCFF else "an unpaired surrogate"
+            raise BadText(f"{what} contains {why} (character {error.start + 1}, U+{code:04X})") from None
     return text
 
 
@@ -30,7 +30,7 @@ def name_of(what: str, name: str) -> str:
     a connection on which that comes."""
     name = text_of(what, name)
     if len(name) > NAME_LENGTH_MAX:
-        raise BadText(f"{what} is too long: it has {len(name)} characters")
+        raise BadText(f"{what} is too long: {len(name)} characters, but the limit is {NAME_LENGTH_MAX}")
     return name
 
 

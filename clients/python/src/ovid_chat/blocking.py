@@ -139,9 +139,9 @@ class Client:
     def post(self, to: str, text: str, *, group: bool = False) -> concurrent.futures.Future[Sent]:
         """Sends a message, without waiting. It is tried until a server has answered, on whatever server that is, and
         accepted at most once; messages keep their order. Raises `Busy` if too many wait."""
-        to, text = name_of("the receiver's name", to), text_of("the message", text)
+        to, text = name_of("the recipient name", to), text_of("the message", text)
         if not self._room.acquire(blocking=False):
-            raise Busy(f"{POSTS_MAX} messages wait to be accepted")
+            raise Busy(f"{POSTS_MAX} messages are already pending; try again later")
         pending: concurrent.futures.Future[Sent] = concurrent.futures.Future()
         pending.add_done_callback(lambda _: self._room.release())
         try:
@@ -159,7 +159,7 @@ class Client:
         try:
             return pending.result(seconds)
         except concurrent.futures.TimeoutError:
-            text = f"no server has accepted the message within {seconds} s; it goes on being tried"
+            text = f"no server accepted the message within {seconds} s; still retrying"
             raise Unknown(text, pending) from None
 
     def messages(self, timeout: float | None = None, acknowledge: bool = True) -> Iterator[Message]:
@@ -281,7 +281,7 @@ class Client:
 
     def _running(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
-            raise Unreachable("the client is not open: use it by `with`")
+            raise Unreachable("the client is not open: use it in a `with` block")
         return self._loop
 
     def _wait(self, asked: Coroutine[Any, Any, T]) -> T:

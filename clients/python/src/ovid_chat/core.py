@@ -114,7 +114,9 @@ class Core:
         """Registers the user and logs in: the value is None. With `exist_ok` a name that is taken is no error if the
         password is right."""
         if self.phase is Phase.READY:
-            self._events.append(Settled(ticket, None, error_of(pb.NAME_TAKEN, "the user is logged in")))
+            self._events.append(
+                Settled(ticket, None, error_of(pb.NAME_TAKEN, "the user is already logged in"))
+            )
             return
         self._login.want_registration(ticket, email, exist_ok)
         self._begin(now)
@@ -150,7 +152,7 @@ class Core:
         if the connection breaks."""
         route.id = self._number()
         if route.ByteSize() > REQUEST_BYTES_MAX:
-            error = error_of(pb.TOO_LONG, f"a request has at most {REQUEST_BYTES_MAX} bytes")
+            error = error_of(pb.TOO_LONG, f"the request exceeds the limit of {REQUEST_BYTES_MAX} bytes")
             self._events.append(Settled(ticket, None, error))
             return
         self._requests.put(ticket, route, value, reads)
@@ -213,7 +215,7 @@ class Core:
         except FrameTooLong as error:
             self._lose(now, str(error))
         except DecodeError:
-            self._lose(now, "the server sent what is no Route")
+            self._lose(now, "the server sent a malformed message")
         self._send_posts(now)
 
     def closed(self, now: float, why: str) -> None:
@@ -241,7 +243,7 @@ class Core:
     def not_discovered(self, target: Address, why: str) -> None:
         """Nobody has answered there: `why` is empty if nothing is known of it."""
         if not self._settings.secret:
-            why = "who does not know the cluster's secret gets no answer, and none was given"
+            why = "no secret was given; set the cluster's secret (secret=, OVID_CHAT_SECRET)"
         self._discovery_trouble[target] = why or NO_ANSWER
 
     def watch(self, now: float, watched: bool) -> None:
@@ -253,7 +255,7 @@ class Core:
         Those messages are dropped, and come again with a new connection when there is room."""
         self._is_full = is_full
         if self._has_skipped and not is_full and self.phase is Phase.READY and not self._requests:
-            self._lose(now, "connecting anew for the messages that had no room")
+            self._lose(now, "reconnecting to fetch messages dropped while the receive queue was full")
         return not is_full or self.phase is not Phase.READY or bool(self._outbox or self._requests)
 
     def deadline(self) -> float | None:
@@ -270,14 +272,14 @@ class Core:
         if self._act_at is not None and now >= self._act_at:
             self._act_at = None
             if self.phase is Phase.CONNECTING:
-                self._lose(now, "no connection came about in time")
+                self._lose(now, "the connection attempt timed out")
             elif self.phase is Phase.WAITING:
                 self._connect_next(now)
         if self.phase in (Phase.LOGGING_IN, Phase.READY):
             load = self._outbox.load
             if self._pulse.is_dead(now, load):
                 self._pulse.gave_up(load)
-                self._lose(now, "the server is silent")
+                self._lose(now, "the server is not responding")
             elif self._pulse.wants_ping(now):
                 number = self._number()
                 self._pulse.pinged(now, number)
@@ -439,7 +441,7 @@ class Core:
             self._servers.discovered(self.server)
         # Nobody needs to know of that: the server lives.
         self.phase = Phase.LOGGING_IN
-        self._lose(now, "the client numbers its messages anew")
+        self._lose(now, "reconnecting to restart message numbering")
 
     # What goes out.
 
@@ -510,7 +512,7 @@ class Core:
             if self._settings.echo and route.posted.HasField("position"):
                 self._inbox.note_own(position_of(route.posted.position, self.cluster))
             if verdict is Verdict.LOG_IN:
-                self._lose(now, "the server does not know that the user has logged in")
+                self._lose(now, "the server no longer recognises the login")
             elif verdict is not Verdict.ON:
                 self._renew(now, forgotten=verdict is Verdict.FORGOTTEN)
         elif self._requests.has(route.id):

@@ -233,6 +233,6 @@ class _Asker(asyncio.DatagramProtocol):
 
     def error_received(self, exc: Exception) -> None:
         if isinstance(exc, ConnectionRefusedError):
-            self.trouble = "nobody listens there; only the server that leads its cluster does"
+            self.trouble = "connection refused; only the cluster's leader listens for discovery"
         else:
             self.trouble = str(exc)

@@ -165,7 +165,7 @@ class LogIn:
             # It was asked for while a log-in was under way.
             self._registering = self._registration.exist_ok
             if not self._registering:
-                taken = error_of(pb.NAME_TAKEN, "the user is logged in")
+                taken = error_of(pb.NAME_TAKEN, "the user is already logged in")
                 settled.append(Settled(self._registration.ticket, None, taken))
                 self._registration = None
         return settled + self._settle(None)
@@ -207,7 +207,7 @@ class LogIn:
         settled = []
         for ticket in tickets:
             if isinstance(ticket, _Existing):
-                taken = error_of(pb.NAME_TAKEN, "the name is taken, by somebody with another password")
+                taken = error_of(pb.NAME_TAKEN, "the name is already registered with a different password")
                 wrong = taken if isinstance(error, WrongPassword) else error
                 settled.append(Settled(ticket.ticket, None, wrong))
             else:

@@ -42,13 +42,13 @@ class Address(NamedTuple):
         if host.startswith("[") and host.endswith("]"):
             host = host[1:-1]
         if not colon or not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
-            raise ValueError(f"{text!r} is no address: write host:port")
+            raise ValueError(f"invalid address {text!r}: expected host:port")
         try:
             host.encode("idna")
         except UnicodeError:
-            raise ValueError(f"{text!r} is no address: there can be no host {host!r}") from None
+            raise ValueError(f"invalid address {text!r}: {host!r} is not a valid host name") from None
         if not host.isprintable() or " " in host:
-            raise ValueError(f"{text!r} is no address: there can be no host {host!r}")
+            raise ValueError(f"invalid address {text!r}: {host!r} is not a valid host name")
         return cls(host, int(port))
 
 

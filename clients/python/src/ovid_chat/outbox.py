@@ -260,7 +260,7 @@ class Outbox:
         for post in posts:
             if post.doubtful and forgotten:
                 error = Unknown(
-                    "the servers do not know this client any more, nor what became of its message"
+                    "the servers no longer know this client; the message may or may not have been sent"
                 )
                 self.settled.append((post.ticket, None, error))
                 continue
@@ -274,7 +274,7 @@ class Outbox:
         for post in [*self._posts.values(), *self._waiting]:
             never = not post.doubtful and post.number not in under_way
             self.settled.append(
-                (post.ticket, None, error if never else Unknown(f"{error}; it may have been sent"))
+                (post.ticket, None, error if never else Unknown(f"{error}; the message may have been sent"))
             )
         self._posts.clear()
         self._waiting.clear()
@@ -285,7 +285,7 @@ def too_long(size: int, payload_bytes_max: int | None) -> ChatError | None:
     """What is wrong with a message of so many bytes, if it is more than the server takes."""
     if payload_bytes_max is None or size <= payload_bytes_max:
         return None
-    return error_of(pb.TOO_LONG, f"a message has at most {payload_bytes_max} bytes, this one {size}")
+    return error_of(pb.TOO_LONG, f"the message has {size} bytes, but the limit is {payload_bytes_max}")
 
 
 def sent_of(route: pb.Route, cluster: bytes) -> Sent:

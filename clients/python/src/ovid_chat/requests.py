@@ -62,7 +62,7 @@ class Requests:
 
     def disconnected(self, why: str) -> list[Settled]:
         """What was sent and does not only read may have been done: it is not asked again."""
-        broken = Unknown(f"the connection broke before the answer: {why}")
+        broken = Unknown(f"the connection was lost ({why}); the request may have been executed")
         settled = []
         for number, request in list(self._requests.items()):
             if request.sent and not request.reads:

@@ -13,9 +13,7 @@ from ovid_chat.model import Address
 PAUSE_S_MIN = 0.05
 PAUSE_S_MAX = 2.0
 PATIENCE_MAX = 4
-NO_ANSWER = (
-    "no answer; only the server that leads its cluster gives one, and only to who knows the cluster's secret"
-)
+NO_ANSWER = "no response; check that this is the cluster's leader and that the secret is correct"
 """What is known when discovery is silent."""
 
 
@@ -128,6 +126,6 @@ def discovery_answer(data: bytes, group_tag: str) -> Address | str | None:
     if not route.HasField("networkDiscoveryPacket") or packet.mode != pb.NetworkDiscoveryPacket.RESPONSE:
         return None
     if group_tag and packet.groupTag and packet.groupTag != group_tag:
-        return f"the group tag there is {packet.groupTag!r}, not {group_tag!r}"
+        return f"the server's group tag is {packet.groupTag!r}, not {group_tag!r}"
     found = addresses_of([f"[{packet.nodeAddress}]:{packet.nodePort}"])
-    return found[0] if found else "the answer names no server"
+    return found[0] if found else "the response contains no valid server address"

@@ -87,7 +87,7 @@ class Talk:
         await self._learn()
         self.online.update(await self._client.who())
         if not self._known:
-            self._say("* /msg NAME TEXT writes to somebody; /help tells the rest")
+            self._say("* /msg NAME TEXT sends a message; /help lists all commands")
         for room in [room for room, known in self._known.items() if known.unread > 1]:
             self._notice(room)
 
@@ -105,7 +105,7 @@ class Talk:
         name, *words = line.split()
         command = self._commands.get(name)
         if command is None:
-            self._say(f"* there is no {clean(name)}: /help tells what there is")
+            self._say(f"* unknown command {clean(name)}; /help lists all commands")
             return
         try:
             await command(words, line)
@@ -115,7 +115,7 @@ class Talk:
     async def end(self) -> None:
         """Waits for messages that are pending, for a while."""
         if self._own:
-            self._say(f"* waiting for {len(self._own)} pending")
+            self._say(f"* waiting for {len(self._own)} pending message(s)")
             done, _ = await asyncio.wait(set(self._own), timeout=self._client.timeout)
             for pending in done:
                 self._settle(pending)
@@ -129,7 +129,7 @@ class Talk:
     def status(self) -> str:
         """One line about now."""
         server = self._client.server
-        parts = [f"on {server}" if server else "NO SERVER, looking for one"]
+        parts = [f"connected to {server}" if server else "DISCONNECTED, reconnecting"]
         if self._own:
             parts.append(f"{len(self._own)} pending")
         unread = [f"{room} ({known.unread})" for room, known in self._known.items() if known.unread]
@@ -137,7 +137,7 @@ class Talk:
             parts.append("unread: " + ", ".join(unread))
         there = sorted(user for user, online in self.online.items() if online and user != self._client.user)
         if there:
-            parts.append("there: " + ", ".join(there[:8]) + (" ..." if len(there) > 8 else ""))
+            parts.append("online: " + ", ".join(there[:8]) + (" ..." if len(there) > 8 else ""))
         return " | ".join(parts)
 
     def completions(self, text: str) -> list[str]:
@@ -148,7 +148,7 @@ class Talk:
 
     async def _msg(self, words: list[str], line: str) -> None:
         if not words:
-            self._say("* /msg NAME [TEXT]: to whom?")
+            self._say("* usage: /msg NAME [TEXT]")
             return
         room = self._room(words[0])
         if len(words) == 1:
@@ -161,7 +161,7 @@ class Talk:
 
     async def _join(self, words: list[str], _: str) -> None:
         if len(words) != 1:
-            self._say("* /join NAME: which group?")
+            self._say("* usage: /join NAME")
             return
         room = Room(words[0].lstrip("#"), True)
         await self._learn()
@@ -173,13 +173,13 @@ class Talk:
                     f"* {clean(room.name)} is taken; if it is a group, ask one of its members to /add you"
                 )
                 return
-            self._say(f"* made the group {room}; /add USER takes others in")
+            self._say(f"* created the group {room}; /add USER adds members")
             await self._learn()
         await self._open(room)
 
     async def _create(self, words: list[str], _: str) -> None:
         if len(words) != 1:
-            self._say("* /create NAME: which group?")
+            self._say("* usage: /create NAME")
             return
         room = Room(words[0].lstrip("#"), True)
         await self._client.create_group(room.name)
@@ -188,7 +188,7 @@ class Talk:
 
     async def _add(self, words: list[str], _: str) -> None:
         if self.room is None or not self.room.is_group or not words:
-            self._say("* /add USER: open a group first (/join NAME), and name somebody")
+            self._say("* usage: /add USER, after opening a group with /join NAME")
             return
         for user in words:
             room = self.room
@@ -196,16 +196,16 @@ class Talk:
             try:
                 await self._client.add_to_group(room.name, user)
             except ChatError as error:
-                self._say(f"* {clean(user)} is not taken in: {clean(str(error))}")
+                self._say(f"* cannot add {clean(user)}: {clean(str(error))}")
             else:
                 if belonged:
-                    self._say(f"* {clean(user)} belongs to {room} already")
+                    self._say(f"* {clean(user)} is already a member of {room}")
                 self._on_membership(Membership(room.name, user, True))
 
     async def _part(self, words: list[str], _: str) -> None:
         room = self._room(words[0]) if words else self.room
         if room is None:
-            self._say("* /part NAME: which group?")
+            self._say("* no conversation is open; usage: /part NAME")
             return
         if room.is_group:
             self._known.setdefault(room, Known())
@@ -221,7 +221,7 @@ class Talk:
             members = ": " + ", ".join(one.members) if one.is_group else ""
             self._say(clean(f"  {room}{members}" + (f" ({unread} unread)" if unread else "")))
         if not self._known:
-            self._say("* none yet")
+            self._say("* no conversations yet")
 
     async def _who(self, words: list[str], _: str) -> None:
         if not words and self.room is not None and self.room.is_group:
@@ -233,13 +233,13 @@ class Talk:
             # Servers tell of others only.
             found = {**found, self._client.user: True}
         if not found:
-            self._say("* you write with nobody yet")
+            self._say("* no contacts yet; /msg NAME starts a conversation")
         for user, online in sorted(found.items()):
             self._say(f"  {'●' if online else '○'} {clean(user)}")
 
     async def _history(self, words: list[str], _: str) -> None:
         if self.room is None:
-            self._say("* /history: open a conversation first, by /msg NAME or /join NAME")
+            self._say("* /history: open a conversation first with /msg NAME or /join NAME")
             return
         count = int(words[0]) if words and words[0].isascii() and words[0].isdigit() else SHOWN_AT_FIRST
         await self._show_older(self.room, max(1, min(count, 1000)))
@@ -248,19 +248,21 @@ class Talk:
         found = await self._client.search(" ".join(words))
         for one in reversed(found.messages):
             self._show(one, f" ({'in' if one.is_group else 'with'} {clean(str(self._room_of(one)))})")
-        self._say(f"* {len(found.messages)} found" + ("" if found.complete else "; there may be older ones"))
+        self._say(
+            f"* {len(found.messages)} found" + ("" if found.complete else "; there may be older matches")
+        )
 
     async def _password(self, _: list[str], __: str) -> None:
         if self.ask is None:
-            self._say("* /password: there is no way to ask for one here")
+            self._say("* /password: cannot prompt for a password here")
             return
-        old = await self.ask("The password until now: ")
-        new = await self.ask("The new password: ") if old else ""
-        if not new or await self.ask("The same again: ") != new:
-            self._say("* that was none, or not the same: the password stays as it was")
+        old = await self.ask("Current password: ")
+        new = await self.ask("New password: ") if old else ""
+        if not new or await self.ask("Repeat the password: ") != new:
+            self._say("* password not changed: an entry was empty or the new passwords did not match")
             return
         await self._client.change_password(new, old)
-        self._say("* you have another password now; other devices have to log in with it")
+        self._say("* password changed; log in with the new password on your other devices")
 
     async def _help(self, _: list[str], __: str) -> None:
         for command, what in HELP.items():
@@ -289,7 +291,7 @@ class Talk:
             await self._learn()
         if room not in self._known and room.is_group:
             self._say(
-                f"* you do not belong to {clean(str(room))}; its members can /add you, or /join makes it"
+                f"* you are not in {clean(str(room))}; ask a member to /add you, or create it with /join"
             )
             return
         # Whether there is such a user is known when the first message is sent.
@@ -301,7 +303,7 @@ class Talk:
             if known.before is None and not known.ended:
                 await self._show_older(room, SHOWN_AT_FIRST)
         except ChatError as error:
-            self._say(f"* what was written before cannot be shown: {clean(str(error))}")
+            self._say(f"* cannot load the history: {clean(str(error))}")
         with contextlib.suppress(ChatError):
             self.online.update(await self._client.who(*(known.members or [room.name])))
         self.room = room
@@ -324,7 +326,7 @@ class Talk:
     async def _show_older(self, room: Room, count: int) -> None:
         known = self._past(room)
         if known.ended:
-            self._say("* there is nothing older")
+            self._say("* no older messages")
             return
         before = known.before
         positions = [one.position for one in known.waiting if one.position is not None]
@@ -437,15 +439,15 @@ class Talk:
     def _on_event(self, event: Happening) -> None:
         if isinstance(event, Down):
             self._is_lost = True
-            self._say(f"* lost the server {event.server} ({clean(event.why)}); looking for another one")
+            self._say(f"* lost the connection to {event.server} ({clean(event.why)}); reconnecting")
         elif isinstance(event, Stopped):
             if self._is_lost:
                 self._say(
-                    f"* no server can be used ({clean(str(event.error))}); what you enter next tries them again"
+                    f"* cannot use any server ({clean(str(event.error))}); send a message or command to retry"
                 )
         elif isinstance(event, Up):
             if self._is_lost:
-                self._say(f"* on the server {event.server} now")
+                self._say(f"* connected to {event.server}")
             self._is_lost = False
         elif isinstance(event, Online):
             self._on_online(event)
@@ -461,7 +463,7 @@ class Talk:
             event.user == self.room.name or event.user in self._known.get(self.room, Known()).members
         )
         if before is not None and before != event.online and is_near and event.user != self._client.user:
-            self._say(f"* {clean(event.user)} {'is here' if event.online else 'has gone'}")
+            self._say(f"* {clean(event.user)} {'is online' if event.online else 'is offline'}")
 
     def _on_read(self, event: Read) -> None:
         if event.user == self._client.user:
@@ -475,7 +477,7 @@ class Talk:
         if known.own is not None and event.position.reaches(known.own):
             known.told.add(event.user)
             if room == self.room:
-                self._say(f"* {clean(event.user)} has read it")
+                self._say(f"* {clean(event.user)} has read your message")
 
     def _on_membership(self, event: Membership) -> None:
         """Tells it once: servers tell of what the user has done, too."""
@@ -483,7 +485,7 @@ class Talk:
         known, is_own = self._known.get(room), user == self._client.user
         if is_own and event.belongs and known is None:
             self._known[room] = Known()
-            self._say(f"* you belong to {clean(str(room))} now; /msg {clean(str(room))} opens it")
+            self._say(f"* you are now a member of {clean(str(room))}; /msg {clean(str(room))} opens it")
         elif known is None:
             return
         elif is_own and not event.belongs:
@@ -492,10 +494,10 @@ class Talk:
                 self._show(one)
             del self._known[room]
             self.room = None if room == self.room else self.room
-            self._say(f"* you do not belong to {clean(str(room))} any more")
+            self._say(f"* you are no longer a member of {clean(str(room))}")
         elif not is_own and event.belongs != (user in known.members):
             others = tuple(member for member in known.members if member != user)
             known.members = (*others, user) if event.belongs else others
             if room == self.room:
-                what = f"belongs to {room} now" if event.belongs else f"does not belong to {room} any more"
+                what = f"is now a member of {room}" if event.belongs else f"is no longer a member of {room}"
                 self._say(f"* {clean(user)} {what}")

@@ -51,39 +51,41 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="ovid-chat",
-        description="The chat in a terminal.",
-        epilog="The password is asked for or taken from OVID_CHAT_PASSWORD, discovery's secret from OVID_CHAT_SECRET.",
+        description="A terminal client for the ovid chat.",
+        epilog="Prompts for the password unless OVID_CHAT_PASSWORD is set. Discovery requires OVID_CHAT_SECRET.",
     )
-    parser.add_argument("--user", required=True, metavar="NAME", help="who you are")
+    parser.add_argument("--user", required=True, metavar="NAME", help="your user name")
     parser.add_argument(
         "--server",
         action="append",
         default=[],
         metavar="HOST:PORT",
-        help="a server; more than one may be given",
+        help="a server's address; may be repeated",
     )
     parser.add_argument(
         "--discovery",
         action="append",
         default=[],
         metavar="HOST:PORT",
-        help="where to ask for a server, by UDP",
+        help="a UDP address at which to discover a server; may be repeated",
     )
-    parser.add_argument("--group-tag", default="", metavar="TAG", help="the cluster, for discovery")
-    parser.add_argument("--register", action="store_true", help="register the user if the name is free")
+    parser.add_argument(
+        "--group-tag", default="", metavar="TAG", help="the group tag of the cluster to discover"
+    )
+    parser.add_argument("--register", action="store_true", help="register the user if the name is not taken")
     parser.add_argument("--tls", action="store_true", help="encrypt the connection")
     parser.add_argument(
-        "--ca", metavar="FILE", help="trust the authority in this file (PEM), and no other; implies --tls"
+        "--ca", metavar="FILE", help="trust only the CA certificate in this PEM file; implies --tls"
     )
     parser.add_argument(
         "--tls-name",
         metavar="NAME",
-        help="what the servers' certificates name, if not their addresses; implies --tls",
+        help="the name to expect in server certificates, instead of the address; implies --tls",
     )
     parser.add_argument("--plain", action="store_true", help="read plain lines, without prompt_toolkit")
     options = parser.parse_args(arguments)
     if not options.server and not options.discovery:
-        parser.error("give --server HOST:PORT, or --discovery HOST:PORT")
+        parser.error("either --server HOST:PORT or --discovery HOST:PORT is required")
     if not options.server and not os.environ.get("OVID_CHAT_SECRET"):
         parser.error("--discovery needs the cluster's secret: set OVID_CHAT_SECRET to it")
     return options
@@ -93,7 +95,7 @@ def _client(options: argparse.Namespace) -> AsyncClient:
     password = os.environ.get("OVID_CHAT_PASSWORD")
     if password is None:
         if not sys.stdin.isatty():
-            raise ValueError("set OVID_CHAT_PASSWORD, since there is no terminal to ask for the password")
+            raise ValueError("cannot prompt for the password without a terminal; set OVID_CHAT_PASSWORD")
         password = _ask_password(options.user, options.register)
     return AsyncClient(
         options.user,
@@ -112,9 +114,9 @@ def _ask_password(user: str, is_new: bool) -> str:
     """Asks for a password; for a new one twice, since it is not shown."""
     while True:
         password = getpass.getpass(f"{user}'s password: ")
-        if not is_new or getpass.getpass("The same again: ") == password:
+        if not is_new or getpass.getpass("Repeat the password: ") == password:
             return password
-        print("These were not the same.", file=sys.stderr)
+        print("The passwords do not match. Try again.", file=sys.stderr)
 
 
 async def _until_ctrl_c(run: Coroutine[None, None, int]) -> int:
@@ -140,11 +142,11 @@ async def _run(client: AsyncClient, read: Callable[[Talk], Awaitable[None]], reg
             else:
                 await client.log_in()
             slow.cancel()
-            print(f"* {client.user} on the server {client.server}; /help tells the commands", flush=True)
+            print(f"* logged in to {client.server} as {client.user}; /help lists all commands", flush=True)
             await talk.begin()
         except WrongPassword:
-            hint = "" if register else "; --register makes a new user"
-            print(f"ovid-chat: the name or the password is wrong{hint}", file=sys.stderr)
+            hint = "" if register else "; use --register to create a new user"
+            print(f"ovid-chat: wrong user name or password{hint}", file=sys.stderr)
             return 1
         except ChatError as error:
             print(f"ovid-chat: {error}", file=sys.stderr)
@@ -158,7 +160,7 @@ async def _run(client: AsyncClient, read: Callable[[Talk], Awaitable[None]], reg
 
 def _tell_slow(client: AsyncClient) -> None:
     why = f" ({clean(client.trouble)})" if client.trouble else ""
-    print(f"* no server has let you in yet{why}; it is tried on (Ctrl-C ends)", file=sys.stderr, flush=True)
+    print(f"* cannot reach a server{why}; retrying (press Ctrl-C to quit)", file=sys.stderr, flush=True)
 
 
 async def _plain(talk: Talk) -> None:

@@ -25,9 +25,9 @@ def context_of(tls: Tls) -> ssl.SSLContext | None:
     try:
         return ssl.create_default_context(cafile=os.fspath(tls))
     except ssl.SSLError:
-        raise ValueError(f"{os.fspath(tls)} holds no certificate of an authority in PEM form") from None
+        raise ValueError(f"{os.fspath(tls)} contains no CA certificate in PEM format") from None
     except OSError as error:
-        raise ValueError(f"cannot read the authority {os.fspath(tls)}: {error.strerror}") from None
+        raise ValueError(f"cannot read the CA file {os.fspath(tls)}: {error.strerror}") from None
 
 
 def check_name(context: ssl.SSLContext | None, name: str | None) -> None:
@@ -45,17 +45,17 @@ def refusal(server: Address, error: OSError) -> ChatError | None:
         return None
     why = error.verify_message.rstrip(".")
     if error.verify_code in _OF_ANOTHER:
-        why += "; was the right authority given (tls=, --ca)?"
+        why += "; check the CA certificate (tls=, --ca)"
     elif error.verify_code in _OF_ANOTHER_NAME:
-        why += "; if it is the right server, give the name in its certificate (tls_name=, --tls-name)"
-    return Untrusted(f"the certificate of {server} is not to be believed: {why}")
+        why += "; if it is the right server, pass the name from its certificate (tls_name=, --tls-name)"
+    return Untrusted(f"the certificate of {server} is not trusted: {why}")
 
 
 def trouble(error: OSError, encrypted: bool) -> str:
     """Why no connection came about, for people."""
     text = str(error) or type(error).__name__
     if encrypted and isinstance(error, (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)):
-        return f"{text}, while encryption was agreed on; does the server speak TLS?"
+        return f"TLS handshake failed: {text}; check that the server uses TLS"
     return text
 
 

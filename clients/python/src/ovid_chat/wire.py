@@ -45,8 +45,8 @@ class Frames:
                 if length > self._bytes_max:
                     # A record of TLS begins with its kind and a version of two bytes, the first of them 3.
                     if buffer[at] in _TLS_RECORDS and buffer[at + 1] == _TLS_VERSION:
-                        raise Encrypted("the server speaks TLS, and this client does not (tls=, --tls)")
-                    raise FrameTooLong(f"a frame of {length} bytes is longer than {self._bytes_max}")
+                        raise Encrypted("the server requires TLS; enable it in the client (tls=, --tls)")
+                    raise FrameTooLong(f"a frame of {length} bytes exceeds the limit of {self._bytes_max}")
                 start = at + _LENGTH_BYTES
                 if len(buffer) - start < length:
                     break

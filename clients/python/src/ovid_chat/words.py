@@ -7,18 +7,18 @@ from collections.abc import Iterable
 from ovid_chat.rooms import Room
 
 HELP = {
-    "/msg NAME [TEXT]": "write to somebody or to a group; without a text, or if none is open, open the conversation",
-    "/join NAME": "open a group; a name that is free becomes a new group",
-    "/create NAME": "make a group",
-    "/add USER": "take somebody into the open group",
-    "/part [NAME]": "leave a group; a conversation with one other is closed",
-    "/groups": "groups and whom you write with, and what is unread there",
-    "/who [NAME...]": "who is there: of the open group, of these, or of all whom you write with",
-    "/history [COUNT]": "older messages of the open conversation; again, and still older ones",
-    "/search WORD...": "the newest messages with all these words, in all your conversations",
-    "/password": "get another password; it is asked for",
-    "/help": "this",
-    "/quit": "end",
+    "/msg NAME [TEXT]": "message a user or group; opens the conversation if TEXT is omitted or none is open",
+    "/join NAME": "open a group, creating it if it does not exist",
+    "/create NAME": "create a group",
+    "/add USER": "add a user to the open group",
+    "/part [NAME]": "leave a group, or close a direct conversation",
+    "/groups": "list your groups and direct conversations, with unread counts",
+    "/who [NAME...]": "show who is online (default: the open group's members, or else all your contacts)",
+    "/history [COUNT]": "show older messages of the open conversation; repeat to go further back",
+    "/search WORD...": "search your conversations for the newest messages that contain all the words",
+    "/password": "change your password (prompts for the old and the new one)",
+    "/help": "show this help",
+    "/quit": "exit",
 }
 
 

@@ -133,7 +133,7 @@ class AsyncClient:
         places = {"before": before, "after": after, "around": around}
         given = [(side, place) for side, place in places.items() if place is not None]
         if len(given) > 1:
-            raise Invalid("expected one of before, after and around")
+            raise Invalid("pass at most one of before, after and around")
         return await history(self._session, where, limit, *(given[0] if given else ()))
 
     async def search(self, words: str, where: str | None = None, limit: int = 50) -> Found:

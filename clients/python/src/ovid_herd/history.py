@@ -62,7 +62,7 @@ def path_of(where: str) -> str:
 def id_of(place: Place) -> str:
     id = place if isinstance(place, str) else place.id
     if not id:
-        raise Invalid("the server does not keep this message")
+        raise Invalid("the message has no id because the server does not store it")
     return id
 
 
@@ -71,5 +71,5 @@ def query_of(**values: object) -> str:
     try:
         text = urlencode({name: value for name, value in values.items() if value not in (None, "")})
     except UnicodeEncodeError:
-        raise Invalid("a character cannot be sent") from None
+        raise Invalid("a parameter contains a character that cannot be encoded as UTF-8") from None
     return f"?{text}" if text else ""

@@ -110,7 +110,7 @@ class Session:
                 self.trouble, wait = str(error), pauses.next()
                 may_be_done = may_be_done or (error.sent and method != "GET")
                 if time.monotonic() + wait > until:
-                    text = f"no answer within {self.timeout:g} s: {error}"
+                    text = f"no response within {self.timeout:g} s: {error}"
                     raise (Unknown(text, id=id or None) if may_be_done else Unreachable(text)) from None
             else:
                 self.trouble = ""
@@ -139,7 +139,7 @@ class Session:
         except Interrupted as error:
             raise Interrupted(str(error), sent=False) from None
         if self._tried.get(id, token) != token:
-            text = "the server has started again, and does not know whether the message was posted"
+            text = "the server restarted; the message may or may not have been posted"
             raise Unknown(text, id=id)
         try:
             answer = await within(until - time.monotonic(), self.server.ask(method, path, token, body))
@@ -164,7 +164,7 @@ class Session:
                 raise Conflict(answer.error, answer.status)
             answer = again
         if answer.status in (404, 405) or (answer.status < 300 and not isinstance(answer.data, dict)):
-            raise Unreachable(f"{self.server} has neither groups nor a chat; is it the right port?")
+            raise Unreachable(f"{self.server} is not a Herd node or chat server; check the port")
         if answer.status >= 300:
             raise error_of(answer.status, answer.error)
         self._login["register"] = False
@@ -178,7 +178,7 @@ class Session:
         answer = await self.server.ask("PUT", path, self._token, {"key": key})
         if answer.status == 401:
             self._token = ""
-            raise Interrupted("the session has ended again", sent=False)
+            raise Interrupted("the session ended again while reconnecting", sent=False)
 
     def _note_tried(self, id: str, token: str) -> None:
         self._tried[id] = token

@@ -49,7 +49,7 @@ class Answer(NamedTuple):
     def error(self) -> str:
         """Why the request failed."""
         text = self.data.get("error") if isinstance(self.data, dict) else None
-        return text if isinstance(text, str) else f"the answer has status {self.status}"
+        return text if isinstance(text, str) else f"the server returned HTTP status {self.status}"
 
     @property
     def retry_after(self) -> float | None:
@@ -74,7 +74,7 @@ class Server:
         except ValueError:
             host, port = None, None
         if not host or url.scheme not in ("http", "https"):
-            raise ValueError(f"{address!r} is no address: expected host:port or https://host:port")
+            raise ValueError(f"invalid address {address!r}: expected host:port or https://host:port")
         encrypted = url.scheme == "https" or tls is not None
         self._tls = _context_of(tls) if encrypted else None
         self._host, self._port = host, port or (443 if encrypted else 80)
@@ -146,7 +146,7 @@ class Server:
         except Unreachable:
             raise
         except (OSError, EOFError, asyncio.LimitOverrunError, http.client.HTTPException) as error:
-            raise Interrupted(f"the connection to {self} broke: {_text_of(error)}", sent=True) from None
+            raise Interrupted(f"the connection to {self} was lost: {_text_of(error)}", sent=True) from None
 
     async def _connect(self) -> Connection:
         try:
@@ -155,7 +155,7 @@ class Server:
             text = f"the certificate of {self} is not trusted: {error.verify_message}"
             raise Untrusted(text) from None
         except (OSError, UnicodeError) as error:
-            hint = "; does the server use TLS?" if isinstance(error, ssl.SSLError) else ""
+            hint = "; check that the server uses TLS" if isinstance(error, ssl.SSLError) else ""
             text = f"cannot connect to {self}: {_text_of(error)}{hint}"
             raise Interrupted(text, sent=False) from None
         connection = Connection(reader, writer, str(self))
@@ -197,7 +197,7 @@ class Connection:
         try:
             return Answer(status, headers, json.loads(data))
         except ValueError:
-            raise Unreachable(f"{self._server} answers with broken JSON") from None
+            raise Unreachable(f"{self._server} returned invalid JSON") from None
 
     async def send(self, head: str, body: object) -> tuple[int, http.client.HTTPMessage]:
         """Sends a request. Returns the status and the headers of the answer."""
@@ -215,7 +215,7 @@ class Connection:
         version, _, status = first.partition(b" ")
         if not version.startswith(b"HTTP/1.") or not status[:3].isdigit():
             raise Unreachable(
-                f"{self._server} does not answer by HTTP; is it the right port, or is TLS needed?"
+                f"{self._server} did not respond with HTTP; check the port and whether it requires TLS"
             )
         return int(status[:3]), http.client.parse_headers(io.BytesIO(rest))
 
@@ -249,7 +249,7 @@ class Events:
         with self._server._interruptions():
             async for part in self._parts:
                 return list(self._cut(part))
-            raise EOFError("the stream has ended")
+            raise EOFError("the server closed the event stream")
 
     def close(self) -> None:
         self._server._drop(self._connection)
@@ -292,14 +292,14 @@ def quoted(text: str) -> str:
     try:
         return urllib.parse.quote(text, safe="")
     except UnicodeEncodeError:
-        raise Invalid(f"{text!r} has a character that cannot be sent") from None
+        raise Invalid(f"{text!r} contains a character that cannot be encoded as UTF-8") from None
 
 
 def _size_of(line: bytes) -> int:
     try:
         return int(line.partition(b";")[0], 16)
     except ValueError:
-        raise http.client.HTTPException("a part of the answer has no length") from None
+        raise http.client.HTTPException("invalid chunk size in the response") from None
 
 
 def _text_of(error: BaseException) -> str:
@@ -312,4 +312,4 @@ def _context_of(tls: Tls) -> ssl.SSLContext:
     try:
         return ssl.create_default_context(cafile=None if tls is None else os.fspath(tls))
     except OSError as error:
-        raise ValueError(f"cannot use the certificate {tls}: {_text_of(error)}") from None
+        raise ValueError(f"cannot load the CA file {tls}: {_text_of(error)}") from None

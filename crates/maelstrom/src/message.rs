@@ -116,7 +116,7 @@ impl Message {
 
     /// The raw text of the body, truncated for display in a trace.
     pub fn text(&self) -> String {
-        // Search the line for the key `"body":`, since parsing the line would cost more than forwarding it.
+        // Search the line for the key `"body":`, which is much cheaper than parsing the line.
         // The fields before the body cannot cause a false match, because no sender or recipient has that text
         // in its name.
         let start = memchr::memmem::find(&self.line, BODY).map_or(0, |start| start + BODY.len());

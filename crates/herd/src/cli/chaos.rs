@@ -70,7 +70,7 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
     let mut lines = vec![
         format!("{} nodes, seed {}: {}", options.servers, options.seed, faults(&report.faults)),
         format!(
-            "{} messages accepted in {:.0} s, {} of them replies; {} without a response, {} not sent",
+            "{} messages accepted in {:.0} s, {} of them replies to other messages; {} more with an unknown outcome, {} not sent",
             findings.accepted,
             report.elapsed.as_secs_f64(),
             findings.answers,
@@ -79,7 +79,10 @@ fn lines(report: &Report, options: &Options) -> Vec<String> {
         ),
         format!("{} deliveries to users, with latency {}", findings.shown, spread(findings.delays)),
         format!("accepted messages lost because every node that had them was wiped: {}", findings.wiped),
-        format!("replies shown before a parent that was unreachable for 30 s: {}", findings.forced),
+        format!(
+            "replies shown before the message that they answer, which could not be fetched for 30 s: {}",
+            findings.forced
+        ),
     ];
     lines.extend(first_violations(&findings.violations));
     lines.push(match report.agreed {

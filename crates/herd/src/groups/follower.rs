@@ -239,9 +239,9 @@ impl Follower {
     }
 
     /// Handles a clock correction by re-signing the user's wrongly dated messages with the corrected time.
-    /// Impossibly early messages are always re-signed. Messages and settings dated in the future are
-    /// re-signed only if `is_sure` is set, meaning that the correction is trusted. The caller must persist
-    /// the returned messages and then call [`Follower::publish`] for each.
+    /// Messages with an impossibly old timestamp are always re-signed. Messages and settings dated in the
+    /// future are re-signed only if `is_sure` is set, meaning that the correction is trusted. The caller must
+    /// persist the returned messages and then call [`Follower::publish`] for each.
     pub fn clock_corrected(&mut self, at: Moment, me: &Me, is_sure: bool) -> Vec<Message> {
         let latest_ms = if is_sure { at.unix_ms + AHEAD_MS_MAX } else { u64::MAX };
         let settings = if is_sure { self.policy.set_again(&me.identity, at.unix_ms) } else { Vec::new() };
@@ -263,8 +263,8 @@ impl Follower {
 
     fn sign(&mut self, at: Moment, me: &Me, body: Bytes) -> Message {
         let (mut after, mut time_ms) = self.history.heads(at.unix_ms);
-        // The heads omit this node's previous message while it is still being persisted, so add it as a
-        // predecessor explicitly.
+        // The heads are the messages that have no successor in the history yet. They omit this node's
+        // previous message while it is still being persisted, so add it as a predecessor explicitly.
         if let Some(last) = self.last_own.filter(|last| self.history.get(last.id).is_none()) {
             after.truncate(AFTER_MAX - 1);
             after.push(last);

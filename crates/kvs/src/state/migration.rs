@@ -1,9 +1,9 @@
 //! Migrates keys to another shard, together with the client sessions.
 //!
 //! **Invariant.** For each session, a shard stores a sequence number by which it detects duplicate writes.
-//! None of the session's writes to the shard's keys has a higher number, not even a write made before the key
-//! migrated to this shard. Evicting a session loses its number. So if either the sending or the receiving
-//! shard has evicted a session, the receiver must treat the session as evicted after the migration.
+//! This number is at least that of every write by the session to the shard's keys, including writes made
+//! before those keys migrated here. Evicting a session loses its number. So if either the sending or the
+//! receiving shard has evicted a session, the receiver must treat the session as evicted after the migration.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,7 +17,8 @@ use super::{Answer, SessionState, State};
 struct Exported {
     entries: Vec<(String, String)>,
     clients: BTreeMap<u64, Client>,
-    /// Sessions up to this index count as evicted, unless they are in `clients`.
+    /// A session is identified by the log index at which it was opened. Sessions up to this index count as
+    /// evicted, unless they are in `clients`.
     evicted: u64,
 }
 
@@ -46,7 +47,8 @@ impl State {
         let mut newest = self.by_use.iter().rev().map(|(_, index)| *index);
         let clients = newest.by_ref().take(CLIENTS_EXPORTED_MAX).map(client).collect();
         // The first shard has no `evicted_max`, so use its last applied index instead. All sessions are
-        // opened at that shard, so any session up to that index that is missing there was evicted.
+        // opened at the first shard, so if it lacks a session with an applied index, it has evicted the
+        // session.
         let evicted = newest.fold(self.evicted_max.unwrap_or(self.applied.0), u64::max);
         Exported { entries: keys.iter().filter_map(entry).collect(), clients, evicted }.encoded()
     }

@@ -1,4 +1,4 @@
-//! Executes the outputs of the log and the service. An output of one either becomes an input for the other,
+//! Executes the outputs of the log and the service. Each output becomes an input for the other of the two,
 //! or goes to the host (the server that runs both).
 
 use bytes::Bytes;
@@ -73,7 +73,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             LogOutput::WantsRows => self.rows_wanted = true,
             LogOutput::Leads(leads) => {
                 let (agent, term) = (&self.members.own().name, self.log.status().term);
-                let change = if leads { "became leader" } else { "leads no more" };
+                let change = if leads { "became leader" } else { "stepped down" };
                 info!("log: {change} agent={agent} term={term}");
                 self.leads = leads;
                 self.end_standby(now, out);

@@ -3,7 +3,7 @@
 //!
 //! **Invariants.** A master that disconnects, stalls or sends garbage does not affect other masters. Its
 //! unread replies are bounded, because its commands are not read while too many replies are queued. Every
-//! line gets a reply, even one that is too long, except for the `broadcast` command. That command does not
+//! command except `broadcast` gets a reply, even if its line is too long. A `broadcast` does not
 //! even get an error, because the lab's test driver would mistake it for the reply to its next command.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -12,7 +12,7 @@ use super::super::model::{Check, Member, MemberState, Service};
 use super::log::{Activity, Log, shorten};
 use super::ms;
 
-/// A member with its services and checks. Services and checks may arrive before the member's own record.
+/// A member with its services and checks. Services and checks may arrive before the member itself is known.
 #[derive(Debug)]
 pub(super) struct MemberRecord {
     member: Option<Member>,
@@ -61,7 +61,7 @@ pub(super) enum NoChange {
     Full,
 }
 
-/// A member's history keeps up to this many user events, and as many other changes.
+/// A member's history keeps at most this many user events, and separately at most this many other changes.
 const HISTORY_MAX: usize = 20;
 /// A member may have up to this many services, and as many checks.
 const ITEMS_MAX: usize = 1000;

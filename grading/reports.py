@@ -328,6 +328,7 @@ def json_report(summary: Summary) -> str:
             "tests": [
                 {
                     "name": printable(result.case.name),
+                    "visibility": result.case.visibility,
                     "verdict": result.verdict,
                     "remark": result.remark.strip(" ;"),
                     "score": number(result.score),

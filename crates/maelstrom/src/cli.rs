@@ -40,8 +40,8 @@ pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
     }
     let mut worst = Validity::Valid;
-    for _ in 0..args.test_count {
-        worst = test(args, &stop)?;
+    for seed in args.seeds() {
+        worst = test(args, seed, &stop)?;
         if worst != Validity::Valid {
             break;
         }
@@ -53,9 +53,9 @@ pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
     }))
 }
 
-fn test(args: &TestArgs, stop: &AtomicBool) -> anyhow::Result<Validity> {
+fn test(args: &TestArgs, seed: u64, stop: &AtomicBool) -> anyhow::Result<Validity> {
     let program = process::find(&args.bin)?;
-    let settings = args.settings()?;
+    let settings = args.settings(seed)?;
     let load = args.load(&settings);
     let mut run = Run::new(settings, load);
     let mut store = Store::create(args)?;

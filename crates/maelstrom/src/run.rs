@@ -193,6 +193,10 @@ impl Run {
         self.phase
     }
 
+    pub fn seed(&self) -> u64 {
+        self.settings.seed
+    }
+
     pub fn load(&self) -> &dyn Load {
         &*self.load
     }

@@ -189,20 +189,32 @@ pub struct Recorder<W: Workload> {
     tallies: BTreeMap<String, Tally>,
     /// The request types of the pending operations.
     open: BTreeMap<usize, String>,
+    /// The earliest timestamp that the next request or reply may get.
+    next_ns: u64,
 }
 
 impl<W: Workload> Recorder<W> {
     pub fn new(workload: W) -> Self {
-        Self { workload, history: Vec::new(), tallies: BTreeMap::new(), open: BTreeMap::new() }
+        Self { workload, history: Vec::new(), tallies: BTreeMap::new(), open: BTreeMap::new(), next_ns: 0 }
+    }
+
+    /// Returns a timestamp that is later than all earlier ones. Checkers treat operations that meet at one
+    /// timestamp as concurrent, so a request that follows a reply within one tick of the clock could
+    /// otherwise be answered with stale data.
+    fn timestamp(&mut self, now: Time) -> u64 {
+        let at_ns = now.as_nanos().max(self.next_ns);
+        self.next_ns = at_ns + 1;
+        at_ns
     }
 
     fn record(&mut self, now: Time, client: Client, call: W::Call) -> Request {
         let body = self.workload.body(&call);
+        let begun_ns = self.timestamp(now);
         self.history.push(Operation {
             client: client.name,
             node: client.node,
             call,
-            begun_ns: now.as_nanos(),
+            begun_ns,
             ended_ns: None,
             outcome: Outcome::Unsure("no answer until the end of the run".to_owned()),
         });
@@ -266,8 +278,9 @@ impl<W: Workload> Load for Recorder<W> {
         // A read that timed out has no effect, but its client must be replaced too, because the reply may
         // still arrive.
         let is_unsure = matches!(outcome, Outcome::Unsure(_)) || matches!(reply, Reply::Timeout);
+        let ended_ns = self.timestamp(now);
         let ended = &mut self.history[operation];
-        ended.ended_ns = Some(now.as_nanos());
+        ended.ended_ns = Some(ended_ns);
         ended.outcome = outcome;
         let next = next.map(|call| self.record(now, client, call));
         Ok(End { is_ok, is_unsure, next })

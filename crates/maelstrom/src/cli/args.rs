@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::hash::{BuildHasher, RandomState};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -62,9 +63,10 @@ pub struct TestArgs {
     /// join, others leave permanently)
     #[arg(long, value_name = "FAULTS", value_delimiter = ',')]
     pub(super) nemesis: Vec<FaultName>,
-    /// The mean time between the start and the end of a fault, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10.0)]
-    pub(super) nemesis_interval: f64,
+    /// The mean time between the start and the end of a fault, in seconds [default: 10, or a fifth of the
+    /// time limit if that is less]
+    #[arg(long, value_name = "SECONDS")]
+    pub(super) nemesis_interval: Option<f64>,
     /// The recovery time between the end of the faults and the final reads, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     pub(super) recovery: u64,
@@ -95,12 +97,13 @@ pub struct TestArgs {
     /// Print messages as they are received
     #[arg(long)]
     pub(super) log_net_recv: bool,
-    /// Run the test this many times, stopping at the first result that is not valid
+    /// Run the test this many times with consecutive seeds, stopping at the first result that is not valid
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) test_count: u32,
-    /// The seed for client requests and faults; the timing of the nodes remains nondeterministic
-    #[arg(long, default_value_t = 1)]
-    pub(super) seed: u64,
+    /// The seed for client requests and faults; the timing of the nodes remains nondeterministic [default:
+    /// random]
+    #[arg(long)]
+    pub(super) seed: Option<u64>,
     /// The folder for results
     #[arg(long, value_name = "DIR", default_value = "store")]
     pub(super) store: PathBuf,
@@ -144,13 +147,14 @@ pub(super) enum TopologyName {
 }
 
 impl TestArgs {
-    pub(super) fn settings(&self) -> anyhow::Result<Settings> {
+    /// The seed of each run. Without `--seed`, every call starts at another random seed.
+    pub(super) fn seeds(&self) -> impl Iterator<Item = u64> + use<> {
+        let first = self.seed.unwrap_or_else(|| RandomState::new().hash_one(()) % RANDOM_SEEDS);
+        (0..u64::from(self.test_count)).map(move |run| first.wrapping_add(run))
+    }
+
+    pub(super) fn settings(&self, seed: u64) -> anyhow::Result<Settings> {
         ensure!(self.rate >= 0.0 && self.rate <= 1e6, "--rate {}: expected 0 to 1000000", self.rate);
-        ensure!(
-            self.nemesis_interval > 0.0 && self.nemesis_interval <= 1e6,
-            "--nemesis-interval {}: expected more than 0",
-            self.nemesis_interval
-        );
         self.min_availability()?;
         let nodes = self.nodes()?;
         let latency = Latency { mean: Duration::from_millis(self.latency), distribution: self.latency_dist };
@@ -162,10 +166,20 @@ impl TestArgs {
             quiet: Duration::from_secs(self.recovery),
             conditions: Conditions { latency, loss: self.loss, duplicate: self.duplicate },
             faults: self.faults(),
-            nemesis_interval: Duration::from_secs_f64(self.nemesis_interval),
+            nemesis_interval: self.nemesis_interval()?,
             traces_messages: !self.no_trace || self.log_net_send || self.log_net_recv,
-            seed: self.seed,
+            seed,
         })
+    }
+
+    /// The nemesis waits for up to two intervals before each step, so with the default interval the first
+    /// fault ends within four fifths of the time limit.
+    fn nemesis_interval(&self) -> anyhow::Result<Duration> {
+        let Some(seconds) = self.nemesis_interval else {
+            return Ok(Duration::from_secs(self.time_limit.clamp(1, 50)) / 5);
+        };
+        ensure!(seconds > 0.0 && seconds <= 1e6, "--nemesis-interval {seconds}: expected more than 0");
+        Ok(Duration::from_secs_f64(seconds))
     }
 
     fn nodes(&self) -> anyhow::Result<Vec<u32>> {
@@ -282,3 +296,6 @@ impl TestArgs {
         self.workload.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
     }
 }
+
+/// Random seeds stay below this number, so that they are easy to copy.
+const RANDOM_SEEDS: u64 = 1_000_000_000;

@@ -15,6 +15,7 @@ use crate::workload::{Tally, Timed};
 pub(super) struct Report {
     pub(super) title: String,
     pub(super) validity: Validity,
+    seed: u64,
     findings: Vec<Finding>,
     /// Statistics from the checker.
     figures: Map<String, Value>,
@@ -31,6 +32,7 @@ impl Report {
         let mut report = Self {
             title: format!("{} with {}", args.workload_name(), plural(present.len(), "node")),
             validity,
+            seed: run.seed(),
             // If the run was aborted, findings about missing final reads add no information, so drop the
             // findings unless the history is invalid.
             findings: if run.trouble().is_some() && validity != Validity::Invalid {
@@ -112,6 +114,7 @@ impl Report {
     pub(super) fn json(&self) -> Value {
         json!({
             "valid": self.validity,
+            "seed": self.seed,
             "findings": self.findings,
             "remarks": self.remarks,
             "workload": self.figures,
@@ -131,7 +134,7 @@ impl Report {
             Validity::Invalid => "INVALID",
             Validity::Unknown => "unknown",
         };
-        let mut lines = vec![format!("{verdict}: {}", self.title)];
+        let mut lines = vec![format!("{verdict}: {} (--seed {})", self.title, self.seed)];
         for finding in self.findings.iter().take(FINDINGS_SHOWN) {
             lines.push(format!("\n- {}", finding.what.replace('\n', "\n  ")));
             let shown = finding.operations.iter().take(OPERATIONS_SHOWN);

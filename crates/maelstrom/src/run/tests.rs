@@ -9,7 +9,7 @@ use super::*;
 use crate::history::Validity;
 use crate::message::body;
 use crate::network::{Distribution, Latency};
-use crate::workload::{Counter, Echo, Recorder, Sets, Topology};
+use crate::workload::{Counter, Echo, LinKv, Recorder, Sets, Topology};
 
 /// A node's message handler. It returns the recipients and bodies of the messages to send.
 type Behaviour = fn(&mut Memory, &Value) -> Vec<(String, Value)>;
@@ -326,4 +326,32 @@ fn a_run_that_ends_before_its_first_fault_says_so() {
     let world =
         World::new(Settings { faults, nemesis_interval, ..settings(2) }, broadcast(), gossiping).finish();
     assert!(world.run.remarks().iter().any(|remark| remark.contains("before its first fault")));
+}
+
+/// A register whose reads miss the latest write, if that write was the previous request.
+fn lagging(memory: &mut Memory, message: &Value) -> Vec<(String, Value)> {
+    let body = &message["body"];
+    memory.values.resize(2, Value::Null);
+    let seen = memory.values[0].clone();
+    memory.values[0] = memory.values[1].clone();
+    match body["type"].as_str() {
+        Some("write") => memory.values[1] = body["value"].clone(),
+        Some("cas") => memory.values[1] = body["to"].clone(),
+        _ => {}
+    }
+    vec![reply(message, json!({"value": seen}))]
+}
+
+#[test]
+fn requests_and_replies_at_one_instant_are_recorded_in_order() {
+    let settings = Settings { concurrency: 2, time_limit: Duration::from_secs(5), ..settings(1) };
+    let world =
+        World::new(settings, Box::new(Recorder::new(LinKv::new(1, Duration::ZERO))), lagging).finish();
+    let mut lines = Vec::new();
+    world.run.load().write(&mut lines).expect("a vector takes everything");
+    let operations = serde_json::Deserializer::from_slice(&lines).into_iter::<Value>().flatten();
+    let times: Vec<_> =
+        operations.flat_map(|one| [one["begun_ns"].as_u64(), one["ended_ns"].as_u64()]).collect();
+    assert!(times.len() > 20 && times.is_sorted_by(|one, next| one < next), "{times:?}");
+    assert_eq!(world.validity(), Validity::Invalid);
 }

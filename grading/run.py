@@ -23,8 +23,9 @@ from history import History, Violation
 from order import Limits
 from sandbox import Finished
 from shared import lab_file, labs, network, printable, report, survey
-from submission import Submission, remove_tree
+from submission import Submission
 from traces import Traces
+from work_folder import remove_tree
 
 CORRECT, WRONG, NOT_RUN = "correct", "wrong", "not run"
 PORTS_SECONDS = 5.0

@@ -7,15 +7,12 @@ them it is copied to a folder whose neighbours are links to the real neighbours,
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import selectors
-import shutil
 import signal
 import stat
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
@@ -34,9 +31,8 @@ from sandbox import Finished, Sandboxes
 from shared import own_program, printable, trace_files
 from verdict import limit_text
 from view import OUTPUT_FOLDER, RUN_FOLDER, TooLarge, copy_tree
+from work_folder import WorkFolder, remove_tree
 
-WORK_PREFIX = "ovid-grader-"
-LOCK = "lock"  # held as long as its grader lives, whatever process namespace that is in
 NEIGHBOURS_MAX = 500
 # Says where the errors of servers go, for programs that start them in place of the master.
 OUTPUT_VARIABLE = "OVID_OUTPUT_DIR"
@@ -108,14 +104,10 @@ class Submission:
 
     def __post_init__(self) -> None:
         self.folder = os.path.realpath(self.folder)
-        _sweep()
-        self.work = os.path.realpath(tempfile.mkdtemp(prefix=WORK_PREFIX))
+        self.work_folder = WorkFolder()
+        self.work = self.work_folder.path
         # Others may pass through, to what is theirs, but not look around.
         os.chmod(self.work, 0o711)
-        # The file gets its name only once it is locked. Otherwise another grader could sweep this folder.
-        self.lock, unnamed = tempfile.mkstemp(dir=self.work)
-        fcntl.flock(self.lock, fcntl.LOCK_EX)
-        os.rename(unnamed, os.path.join(self.work, LOCK))
         self.built = os.path.join(self.work, "built")
         self.ovid = ovid_program.OvidProgram()
         environment = {name: value for name, value in self._environment("", "", "").items() if value}
@@ -139,8 +131,7 @@ class Submission:
 
     def close(self) -> None:
         """Remove everything that was laid out."""
-        remove_tree(self.work)
-        os.close(self.lock)
+        self.work_folder.close()
 
     def build(
         self,
@@ -464,39 +455,6 @@ def _threads_of_identity(uid: int | None) -> int:
 
     own = os.getuid()
     return sum(process.threads for process in census.processes() if process.uid == own) + 50
-
-
-def _sweep() -> None:
-    """Remove what graders left that were killed before they could."""
-    folder = tempfile.gettempdir()
-    for name in os.listdir(folder):
-        path = os.path.join(folder, name)
-        # Another grader may remove its folder at any moment.
-        with contextlib.suppress(OSError):
-            if (
-                name.startswith(WORK_PREFIX)
-                and not os.path.islink(path)
-                and os.stat(path).st_uid == os.geteuid()
-            ):
-                lock = os.open(os.path.join(path, LOCK), os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
-                try:
-                    fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    remove_tree(path)
-                finally:
-                    os.close(lock)
-
-
-def remove_tree(path: str) -> None:
-    """Remove a tree that a submission had its hands on: of any depth, with any permissions."""
-    if not os.path.lexists(path):
-        return
-    with contextlib.suppress(RecursionError):
-        shutil.rmtree(path, ignore_errors=True)
-    if os.path.lexists(path):
-        # Too deep for Python's recursion, or folders that deny themselves to their owner.
-        for command in (["chmod", "-R", "u+rwx", path], ["rm", "-rf", path]):
-            with contextlib.suppress(OSError):
-                subprocess.run(command, stderr=subprocess.DEVNULL, check=False)
 
 
 def find_submission(folder: str) -> str:

@@ -15,10 +15,11 @@ sys.path.insert(0, str(GRADING))
 
 import isolation
 import submission
+import work_folder
 from order import Limits
 from sandbox import Sandboxes
 
-SWEEP = "import sys; sys.path.insert(0, sys.argv[1]); import submission; submission._sweep()"
+SWEEP = "import sys; sys.path.insert(0, sys.argv[1]); import work_folder; work_folder.sweep()"
 ASK = "import sys; sys.path.insert(0, sys.argv[1]); import isolation; print(isolation.base('processes').uid)"
 
 
@@ -56,12 +57,12 @@ class Folders(unittest.TestCase):
             )
         self.sweep(temporary.name)
         self.assertTrue(os.path.isdir(one.work))
-        os.close(one.lock)  # as the kernel does it for a grader that is killed
+        os.close(one.work_folder.lock)  # as the kernel does it for a grader that is killed
         self.sweep(temporary.name)
         self.assertFalse(os.path.exists(one.work))
 
     def test_a_folder_may_vanish_while_it_is_swept(self):
-        with mock.patch("os.listdir", return_value=[f"{submission.WORK_PREFIX}vanished"]):
+        with mock.patch("os.listdir", return_value=[f"{work_folder.WORK_PREFIX}vanished"]):
             one = submission.Submission(".", isolation.Isolation("none"), Sandboxes(), Limits(), [])
         self.addCleanup(one.close)
         self.assertTrue(os.path.isdir(one.work))
@@ -69,7 +70,7 @@ class Folders(unittest.TestCase):
     def test_a_new_folder_survives_a_sweep_just_before_it_is_locked(self):
         temporary = tempfile.TemporaryDirectory()
         self.addCleanup(temporary.cleanup)
-        flock = submission.fcntl.flock
+        flock = work_folder.fcntl.flock
 
         def sweep_first(*arguments):
             self.sweep(temporary.name)

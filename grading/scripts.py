@@ -9,10 +9,17 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import stat
+from collections.abc import Iterator
 
 BUILD, PROCESS, STOPALL = "build", "process", "stopall"
 SCRIPTS = (BUILD, PROCESS, STOPALL)
 BYTES_MAX = 1 << 20
+FIRST_LINE_BYTES_MAX = 1024
+NAMES_SHOWN = 5
+ELF_MARK = b"\x7fELF"
+# Not Rust's #![attribute].
+INTERPRETER_LINE = re.compile(rb"#!(?!\[)")
 SHELLS = ("sh", "ash", "bash", "dash", "ksh", "zsh")
 UTF8_MARK = b"\xef\xbb\xbf"
 UTF16_MARKS = (b"\xff\xfe", b"\xfe\xff")
@@ -46,7 +53,7 @@ def is_within(path: str, folder: str) -> bool:
 
 def problem(path: str, tree: str, folder: str, search_path: str) -> str | None:
     """Why a script of `tree`, which appears as `folder`, cannot start with this PATH, if that is certain."""
-    data = _read(path)
+    data = head(path)
     if data.startswith(UTF16_MARKS):
         return "it was saved as UTF-16; save it as UTF-8"
     if data.startswith(UTF8_MARK):
@@ -81,7 +88,7 @@ def problem(path: str, tree: str, folder: str, search_path: str) -> str | None:
 
 def remark(path: str) -> str | None:
     """What may be why a script does something else than its author meant: nobody can see it in an editor."""
-    data = _read(path)
+    data = head(path)
     first = data.split(b"\n", 1)[0]
     words = first[2:].split() if first.startswith(b"#!") else []
     if b"\0" in data or (words and os.path.basename(words[-1]).decode("utf-8", "replace") not in SHELLS):
@@ -97,12 +104,12 @@ def remark(path: str) -> str | None:
 
 def calls_ovid(path: str) -> bool:
     """Whether a script seems to start ovid's own server."""
-    return re.search(rb"OVID_BIN|\bovid +server\b", _read(path)) is not None
+    return re.search(rb"OVID_BIN|\bovid +server\b", head(path)) is not None
 
 
 def leaves_its_folder(path: str) -> bool:
     """Whether a script seems to use the submission's neighbours."""
-    data = _read(path)
+    data = head(path)
     return b"../" in data and b"\0" not in data
 
 
@@ -112,6 +119,64 @@ def unseen_program(output: str) -> str | None:
     return shutil.which(missing[1]) if missing else None
 
 
-def _read(path: str) -> bytes:
+def repair(folder: str, programs: list[str]) -> list[str]:
+    """Convert the scripts in a private copy that were saved on Windows, and return a note if there were any."""
+    repaired = []
+    for name, path, start in _scripts(folder, programs):
+        is_marked = start.startswith((UTF8_MARK, *UTF16_MARKS))
+        facts = os.stat(path)
+        if facts.st_size > BYTES_MAX or not (is_marked or start.partition(b"\n")[0].endswith(b"\r")):
+            continue
+        data = _in_utf8(head(path))
+        if b"\0" in data:
+            continue  # a program, or a script with a binary payload
+        with open(path, "wb") as file:
+            file.write(re.sub(rb"\r+\n", b"\n", data).removesuffix(b"\r"))
+        os.utime(path, ns=(facts.st_atime_ns, facts.st_mtime_ns))
+        repaired.append(name)
+    if not repaired:
+        return []
+    return [
+        f"converted from Windows line endings or encoding for this run: {listed(repaired)} (save as UTF-8 with LF)"
+    ]
+
+
+def restore_modes(folder: str, programs: list[str]) -> list[str]:
+    """Make the scripts in a private copy executable, and return a note if one that the grader starts was not."""
+    changed = []
+    for name, path, _ in _scripts(folder, programs):
+        if not os.stat(path).st_mode & stat.S_IXUSR:
+            os.chmod(path, 0o755)
+            changed.append(name)
+    started = [name for name in changed if name in (*SCRIPTS, *programs)]
+    return [f"made executable for this run: {listed(started)}"] if started else []
+
+
+def listed(names: list[str]) -> str:
+    """The first few names, for a message."""
+    rest = len(names) - NAMES_SHOWN
+    return ", ".join(names[:NAMES_SHOWN]) + (f" and {rest} more" if rest > 0 else "")
+
+
+def head(path: str, size: int = BYTES_MAX) -> bytes:
+    """The beginning of a file."""
     with open(path, "rb") as file:
-        return file.read(BYTES_MAX)
+        return file.read(size)
+
+
+def _scripts(folder: str, programs: list[str]) -> Iterator[tuple[str, str, bytes]]:
+    """The name, path and first bytes of each file that is meant to be run. Links are never followed."""
+    for parent, folders, files in os.walk(folder):
+        folders[:] = sorted(name for name in folders if name != ".git")
+        for path in (os.path.join(parent, name) for name in sorted(files)):
+            if stat.S_ISREG(os.lstat(path).st_mode):
+                name, start = os.path.relpath(path, folder), head(path, FIRST_LINE_BYTES_MAX)
+                is_named = name in (*SCRIPTS, *programs) or name.endswith(".sh")
+                if is_named or INTERPRETER_LINE.match(_in_utf8(start)) or start.startswith(ELF_MARK):
+                    yield name, path, start
+
+
+def _in_utf8(data: bytes) -> bytes:
+    if data.startswith(UTF16_MARKS):
+        return data.decode("utf-16", "replace").encode()
+    return data.removeprefix(UTF8_MARK)

@@ -1,0 +1,169 @@
+"""Reads the export of a class: a zip file, a tar file or a folder with every student's uploads.
+
+Every entry ends up in a student's attempt or in `unassigned`. Each student's entries are unpacked within that
+student's own limits, so one bad upload cannot stop the class.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+import archives
+import class_roster
+import export_formats
+import scripts
+from archives import Member, Unusable
+from cases import UsageError
+from export_formats import Listing
+from students import GITHUB, PLAIN, Attempt, Student
+from unpacking import DEPTH_MAX, MIB, Budget, Unpacker
+
+__all__ = ["Attempt", "Export", "Student", "read", "system_of"]
+
+EXPORT_BYTES_MAX = 16_384 * MIB
+EXPORT_FILES_MAX = 1_000_000
+# A folder with one of these files is a submission.
+SUBMISSION_FILES = {*scripts.SCRIPTS, "node", "server", "client"}
+
+
+@dataclass(frozen=True)
+class Export:
+    """A class."""
+
+    system: str
+    students: list[Student]  # sorted by key
+    unassigned: list[tuple[str, str]]  # the files that belong to no student, each with the cause
+
+
+def read(path: str, work: str, roster: str | None = None) -> Export:
+    """Read an export, or raise UsageError. `path` is only read; archives are unpacked into the empty folder `work`."""
+    rows = class_roster.read(roster) if roster is not None else None
+    if not os.path.exists(path):
+        raise UsageError(f"{path}: no such file or folder")
+    try:
+        listing = _list_folder(os.path.abspath(path)) if os.path.isdir(path) else _unpack(path, work)
+        if any(os.path.isfile(listing.paths.get(name, "")) for name in SUBMISSION_FILES):
+            raise UsageError(f"{path} is one submission, not a class; grade it with --submission")
+        system = export_formats.recognize(list(listing.paths))
+        if system == PLAIN and listing.repositories:
+            system = GITHUB
+        students = export_formats.READERS[system](listing)
+    except (Unusable, OSError) as error:
+        raise UsageError(f"{path}: {error}") from error
+    if not students:
+        raise UsageError(
+            f"{path}: no submissions found. Pass the download of Canvas, Moodle, Gradescope, Blackboard or "
+            "GitHub Classroom, or a folder with one folder or archive per student"
+        )
+    if rows is not None:
+        students = class_roster.apply(rows, students, system)
+    for key, count in Counter(student.key for student in students).items():
+        if count > 1:
+            raise UsageError(f"{path}: {count} students are named {key}; does it mix several assignments?")
+    return Export(system, sorted(students, key=lambda student: student.key), sorted(listing.unassigned))
+
+
+def system_of(path: str) -> str:
+    """The system whose naming scheme a folder or archive follows, judging by names alone."""
+    try:
+        names = _list_folder(path).paths if os.path.isdir(path) else _outline(path)[1]
+    except (Unusable, OSError):
+        return PLAIN
+    return export_formats.recognize(list(names))
+
+
+def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:
+    """Whether the only entry of a folder holds the export, and is not the folder of the only student."""
+    is_student = export_formats.recognize(list(names)) != PLAIN or inner_files & SUBMISSION_FILES
+    return len(names) == 1 and not is_student
+
+
+def _list_folder(folder: str) -> Listing:
+    paths: dict[str, str] = {}
+    for _ in range(DEPTH_MAX):
+        paths = _entries(folder)
+        inner = next(iter(paths.values()), "")
+        if len(paths) != 1 or not os.path.isdir(inner):
+            break
+        files = {name for name, path in _entries(inner).items() if os.path.isfile(path)}
+        if not _is_wrapper(set(paths), files):
+            break
+        folder = inner
+    repositories = {name for name, path in paths.items() if os.path.lexists(os.path.join(path, ".git"))}
+    return Listing(paths, repositories=repositories, title=os.path.basename(folder))
+
+
+def _entries(folder: str) -> dict[str, str]:
+    entries = {}
+    for name in sorted(os.listdir(folder)):
+        composed = archives.composed(name)
+        while composed in entries:
+            composed += " (1)"  # The same name with composed and with decomposed accents.
+        if not archives.is_junk([name]):
+            entries[composed] = os.path.join(folder, name)
+    return entries
+
+
+def _members(path: str) -> Iterator[Member]:
+    budget = Budget(EXPORT_BYTES_MAX, EXPORT_FILES_MAX)
+    for member in budget.members(path):
+        budget.spend(files=1)
+        yield member
+
+
+def _outline(path: str) -> tuple[tuple[str, ...], set[str]]:
+    """The folders that wrap the entries of an archive, and the names of those entries."""
+    members = [
+        (member.parts[:DEPTH_MAX], member.kind == archives.FOLDER)
+        for member in _members(path)
+        if not archives.is_junk(member.parts) and ".." not in member.parts[:1]
+    ]
+    wrapper: tuple[str, ...] = ()
+    while True:
+        depth = len(wrapper)
+        names = {parts[depth] for parts, _ in members if len(parts) > depth}
+        files = {parts[-1] for parts, is_folder in members if len(parts) == depth + 2 and not is_folder}
+        if not any(len(parts) > depth + 1 for parts, _ in members) or not _is_wrapper(names, files):
+            return wrapper, names
+        wrapper += tuple(names)
+
+
+def _unpack(path: str, work: str) -> Listing:
+    wrapper, names = _outline(path)
+    system = export_formats.recognize(list(names))
+    listing = Listing({}, title=wrapper[-1] if wrapper else archives.SUFFIX.sub("", os.path.basename(path)))
+    unpackers: dict[str, Unpacker] = {}
+    total = Budget(EXPORT_BYTES_MAX, EXPORT_FILES_MAX)
+    for member in _members(path):
+        parts = member.parts[len(wrapper) :]
+        if ".." in member.parts[:1]:
+            listing.unassigned.append(("/".join(member.parts), "it points outside the export"))
+        if member.parts[: len(wrapper)] != wrapper or not parts or parts[0] not in names:
+            continue
+        name, owner = parts[0], export_formats.owner(system, parts[0])
+        if parts[1:2] == (".git",):
+            listing.repositories.add(name)
+        if owner not in unpackers:
+            folder = os.path.join(os.path.abspath(work), str(len(unpackers)))
+            os.mkdir(folder)
+            unpackers[owner] = Unpacker(folder, Budget.of_one_upload())
+        unpacker = unpackers[owner]
+        listing.paths[name] = os.path.join(unpacker.folder, name)
+        if name in listing.problems or archives.is_junk(parts):
+            continue
+        before = unpacker.budget.bytes_used
+        try:
+            link = "/".join(archives.split(member.link)[len(wrapper) :])
+            unpacker.add(
+                replace(member, parts=parts, link=link if member.kind == archives.HARD_LINK else member.link)
+            )
+        except Unusable as error:
+            listing.problems[name] = f"{name}: {error}"
+        total.spend(unpacker.budget.bytes_used - before)
+    for unpacker in unpackers.values():
+        unpacker.create_links(unpacker.folder)
+        listing.unassigned += [(entry, "it was left out for safety") for entry in unpacker.left_out]
+    return listing

@@ -1,0 +1,290 @@
+"""How each learning management system names the entries of its export, and whose they are.
+
+The sources are Canvas's lib/content_zipper.rb and Moodle's mod/assign/classes/downloader.php. Blackboard and
+Gradescope publish no source; docs/lab/exports.md describes the layouts that are assumed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections import Counter, defaultdict
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime
+
+import archives
+import gradescope_metadata
+import scripts
+import students
+from cases import UsageError
+from shared import plain
+from students import BLACKBOARD, CANVAS, GITHUB, GRADESCOPE, MOODLE, PLAIN, Attempt, Student
+from uploads import without_number
+
+GRADESCOPE_METADATA = "submission_metadata.yml"
+# The first group that matches is never the student's choice, so a file name cannot pose as another student's.
+PATTERNS = {
+    CANVAS: re.compile(
+        r"(?:(?P<name>[^\s.-]*?)_)??(?P<late>LATE_|late_)?(?P<id>\d+|anon_[A-Za-z0-9]{5})"
+        r"_(?:(?P<upload>\d+)_(?P<file>.+)|(?P<text>text|link)\.html)",
+        re.DOTALL,
+    ),
+    MOODLE: re.compile(
+        r"(?P<name>[^_]*)(?:_(?P<id>\d+))?_assignsubmission_(?P<plugin>[a-z0-9]+)(?:_(?P<file>.*))?",
+        re.DOTALL,
+    ),
+    BLACKBOARD: re.compile(
+        r"(?P<id>.+?)_(?:attempt|poging|intento|tentative|tentativa|Versuch)_(?P<time>\d{4}(?:-\d\d){5})"
+        r"(?:_(?P<file>.+)|\.txt)",
+        re.DOTALL,
+    ),
+    GRADESCOPE: re.compile(r"(?P<id>submission_\d+)"),
+}
+NUMBERED_ATTEMPT = re.compile(r"attempt[-_ ]?(\d+)", re.IGNORECASE)
+# A browser saves a second download of ada.zip as "ada (1).zip".
+DOWNLOADED_AGAIN = re.compile(r" ?\(\d\)$")
+
+
+@dataclass
+class Listing:
+    """The top level of an export."""
+
+    paths: dict[str, str]  # by name
+    problems: dict[str, str] = field(default_factory=dict)  # by name: why an entry could not be unpacked
+    repositories: set[str] = field(default_factory=set)  # the names of Git clones
+    unassigned: list[tuple[str, str]] = field(default_factory=list)
+    title: str = ""  # the name of the folder that holds the entries
+
+    def problem(self, names: list[str]) -> str | None:
+        return next((self.problems[name] for name in names if name in self.problems), None)
+
+    def by_owner(self, system: str) -> dict[str, list[re.Match[str]]]:
+        """The entries that fit the system's pattern. The others become unassigned."""
+        owners = defaultdict(list)
+        for name in sorted(self.paths):
+            if match := _match(system, name):
+                owners[owner(system, name)].append(match)
+            elif name != GRADESCOPE_METADATA:
+                self.unassigned.append((name, f"its name does not follow {system}'s naming scheme"))
+        return owners
+
+
+def recognize(names: list[str]) -> str:
+    """The system whose naming scheme the entries of an export follow."""
+    if GRADESCOPE_METADATA in names:
+        return GRADESCOPE
+    # Canvas comes last, since its pattern is the loosest.
+    order = (MOODLE, BLACKBOARD, CANVAS)
+    counts = Counter(next((system for system in order if _match(system, name)), PLAIN) for name in names)
+    best = max(order, key=lambda system: counts[system])
+    return best if counts[best] and (best != CANVAS or counts[best] >= counts[PLAIN]) else PLAIN
+
+
+def owner(system: str, name: str) -> str:
+    """A text that is the same for all entries of one student."""
+    match = _match(system, name)
+    if match is None:
+        return DOWNLOADED_AGAIN.sub("", archives.SUFFIX.sub("", name)).strip() or name
+    return f"{match['name']}_{match['id']}" if system == MOODLE else match["id"]
+
+
+def _match(system: str, name: str) -> re.Match[str] | None:
+    return PATTERNS[system].fullmatch(name) if system in PATTERNS else None
+
+
+def _canvas(listing: Listing) -> list[Student]:
+    found = []
+    for number, matches in listing.by_owner(CANVAS).items():
+        matches.sort(key=lambda match: int(match["upload"] or 0))
+        name = matches[-1]["name"] or number
+        attempts = [_canvas_attempt(listing, each) for each in _canvas_attempts(matches)]
+        if number.isdigit():
+            key, ids = students.key_with_id(name, number), {"ID": number}
+        else:
+            key, ids = students.key_of(number), {}
+        found.append(Student(key, name, ids, attempts, CANVAS))
+    return found
+
+
+def _canvas_attempts(matches: list[re.Match[str]]) -> list[list[re.Match[str]]]:
+    """An export has only the last attempt, but teachers unpack several into one folder. Upload ids only grow."""
+    attempts: list[list[re.Match[str]]] = []
+    for match in matches:
+        last = attempts[-1] if attempts and attempts[-1][0]["late"] == match["late"] else None
+        name = match["file"] or ""
+        kept = [each for each in last or [] if each["file"] not in (name, without_number(name))]
+        is_whole = archives.SUFFIX.search(name) or without_number(name) in (name, *scripts.SCRIPTS)
+        if last is None:
+            attempts.append([match])
+        elif len(kept) < len(last) and is_whole:
+            attempts.append([*kept, match])
+        else:
+            last.append(match)
+    return attempts
+
+
+def _canvas_attempt(listing: Listing, matches: list[re.Match[str]]) -> Attempt:
+    names = {listing.paths[match.string]: match["file"] or f"{match['text']}.html" for match in matches}
+    return Attempt(
+        scripts.listed(list(names.values())),
+        list(names),
+        is_marked_late=bool(matches[0]["late"]),
+        names=names,
+        is_numbered=True,
+        problem=listing.problem([match.string for match in matches]),
+    )
+
+
+def _moodle(listing: Listing) -> list[Student]:
+    found = []
+    for matches in listing.by_owner(MOODLE).values():
+        names = {}
+        for match in matches:
+            path = listing.paths[match.string]
+            if match["file"] or not _is_plain_folder(path):
+                names[path] = match["file"] or match["plugin"]
+            else:
+                names.update({os.path.join(path, name): name for name in _children(path)})
+        label = scripts.listed(list(names.values()))
+        problem = listing.problem([match.string for match in matches])
+        name, number = matches[0]["name"], matches[0]["id"]
+        key = students.key_with_id(name, number) if number else students.key_of(name)
+        ids = {"Identifier": f"Participant {number}"} if number else {}
+        found.append(
+            Student(key, name, ids, [Attempt(label, list(names), names=names, problem=problem)], MOODLE)
+        )
+    return found
+
+
+def _blackboard(listing: Listing) -> list[Student]:
+    owners = listing.by_owner(BLACKBOARD)
+    # Entries begin with title_username, and both parts may have underscores.
+    shared = os.path.commonprefix(list(owners))  # noqa: RUF071 (these are not paths)
+    found = []
+    for prefix, matches in owners.items():
+        receipts = [_receipt(listing.paths[match.string]) for match in matches if not match["file"]]
+        name, username = next(filter(None, reversed(receipts)), ("", ""))
+        if not prefix.endswith(f"_{username}"):
+            username = prefix[shared.rfind("_") + 1 :]
+        attempts = [
+            _blackboard_attempt(listing, [match for match in matches if match["time"] == time])
+            for time in sorted({match["time"] for match in matches})
+        ]
+        found.append(
+            Student(students.key_of(username), name or username, {"Username": username}, attempts, BLACKBOARD)
+        )
+    return found
+
+
+def _blackboard_attempt(listing: Listing, matches: list[re.Match[str]]) -> Attempt:
+    names = {listing.paths[match.string]: match["file"] for match in matches if match["file"]}
+    problem = listing.problem([match.string for match in matches])
+    try:
+        submitted_at = datetime.strptime(matches[0]["time"], "%Y-%m-%d-%H-%M-%S")
+    except ValueError:
+        submitted_at, problem = None, f"{matches[0]['time']} is not a valid time"
+    if not names:
+        problem = "the attempt has no files"
+    return Attempt(f"attempt {matches[0]['time']}", list(names), submitted_at, names=names, problem=problem)
+
+
+def _receipt(path: str) -> tuple[str, str] | None:
+    """The name and username in the first line of Blackboard's text file: `Name: Ada Example (aexample)`."""
+    line = plain(scripts.head(path)).partition("\n")[0] if os.path.isfile(path) else ""
+    match = re.fullmatch(r"[^:]+: *(.*?) ?\(([^()]+)\)", line.strip()[:500])
+    return (archives.composed(match[1]), match[2]) if match else None
+
+
+def _gradescope(listing: Listing) -> list[Student]:
+    if GRADESCOPE_METADATA in listing.problems:
+        raise UsageError(f"{GRADESCOPE_METADATA}: {listing.problems[GRADESCOPE_METADATA]}")
+    metadata = gradescope_metadata.read(listing.paths[GRADESCOPE_METADATA])
+    for name in sorted(listing.paths.keys() - metadata.keys() - {GRADESCOPE_METADATA}):
+        listing.unassigned.append((name, f"{GRADESCOPE_METADATA} does not list it"))
+    found: dict[str, Student] = {}
+    for name, submission in metadata.items():
+        if not submission.submitters:
+            listing.unassigned.append((name, f"{GRADESCOPE_METADATA} names no student for it"))
+        paths = [listing.paths[name]] if name in listing.paths else []
+        problem = listing.problem([name]) if paths else f"{name} is missing from the export"
+        group = [each.get("name", "") for each in submission.submitters]
+        notes = [f"group submission of {', '.join(group)}"] if len(group) > 1 else []
+        for each in submission.submitters:
+            ids = {"SIS User ID": each.get("sid", ""), "Email address": each.get("email", "")}
+            identity = ids["Email address"].lower() or ids["SIS User ID"] or each.get("name") or name
+            shown = each.get("name") or identity
+            student = found.setdefault(identity, Student(students.key_of(identity, shown), shown, ids))
+            student.attempts.append(Attempt(name, paths, submission.created_at, notes=notes, problem=problem))
+    for student in found.values():
+        _order_by_time(student.attempts)
+    return list(found.values())
+
+
+def _order_by_time(attempts: list[Attempt]) -> None:
+    times = {attempt.submitted_at.timestamp() for attempt in attempts if attempt.submitted_at}
+    if len(times) == len(attempts):
+        attempts.sort(key=lambda attempt: attempt.submitted_at.timestamp() if attempt.submitted_at else 0)
+    elif len(attempts) > 1:
+        label = scripts.listed([attempt.label for attempt in attempts])
+        attempts[:] = [
+            Attempt(label, [], problem=f"the export does not say which attempt is the last: {label}")
+        ]
+
+
+def _plain(listing: Listing, prefix: str = "") -> list[Student]:
+    owners = defaultdict(list)
+    for name, path in sorted(listing.paths.items()):
+        if name.startswith(".") or not name.startswith(prefix):
+            listing.unassigned.append((name, "it is not named like a student's submission"))
+        elif os.path.isdir(path) or archives.SUFFIX.search(name) or name in listing.problems:
+            owners[owner(PLAIN, name)[len(prefix) :]].append(name)
+        else:
+            listing.unassigned.append((name, "it is neither a folder nor an archive"))
+    return [
+        Student(students.key_of(name), name, {"SIS Login ID": name}, _plain_attempts(listing, entries))
+        for name, entries in owners.items()
+    ]
+
+
+def _plain_attempts(listing: Listing, names: list[str]) -> list[Attempt]:
+    """One attempt, unless a student's folder holds nothing but attempt-1, attempt-2, ..."""
+    paths, problem = [listing.paths[name] for name in names], listing.problem(names)
+    if len(paths) == 1 and problem is None and _is_plain_folder(paths[0]):
+        children = _children(paths[0])
+        matches = {child: NUMBERED_ATTEMPT.fullmatch(archives.SUFFIX.sub("", child)) for child in children}
+        numbered = {int(match[1]): child for child, match in matches.items() if match}
+        if children and len(numbered) == len(children):
+            return [Attempt(child, [os.path.join(paths[0], child)]) for _, child in sorted(numbered.items())]
+    return [Attempt(scripts.listed(names), paths, problem=problem)]
+
+
+def _github(listing: Listing) -> list[Student]:
+    """Repositories are named assignment-login, and `gh classroom clone` puts them in assignment-submissions."""
+    names = sorted(listing.repositories)
+    prefix = listing.title.removesuffix("submissions")
+    if not prefix.endswith("-") or not any(name.startswith(prefix) for name in names):
+        prefix = ""
+    return _plain(listing, prefix)
+
+
+def _is_plain_folder(path: str) -> bool:
+    """Whether the entries of a folder can stand as uploaded files, which are followed if they are links."""
+    try:
+        return not any(os.path.islink(os.path.join(path, name)) for name in os.listdir(path))
+    except OSError:
+        return False
+
+
+def _children(path: str) -> list[str]:
+    return sorted(name for name in os.listdir(path) if not archives.is_junk([name]))
+
+
+READERS: dict[str, Callable[[Listing], list[Student]]] = {
+    CANVAS: _canvas,
+    MOODLE: _moodle,
+    BLACKBOARD: _blackboard,
+    GRADESCOPE: _gradescope,
+    GITHUB: _github,
+    PLAIN: _plain,
+}

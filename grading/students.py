@@ -1,0 +1,78 @@
+"""Students and their attempts, as the readers of exports and rosters describe them."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import unicodedata
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+CANVAS, MOODLE, BLACKBOARD, GRADESCOPE = "Canvas", "Moodle", "Blackboard", "Gradescope"
+GITHUB, PLAIN = "GitHub Classroom", "plain"
+SLUG_CHARACTERS_MAX = 40
+# Device names of Windows, and the name that a web server gives a folder's own page.
+RESERVED = re.compile(r"con|prn|aux|nul|(com|lpt)\d|index")
+
+
+@dataclass(frozen=True)
+class Attempt:
+    """What a student handed in at one time."""
+
+    label: str
+    paths: list[str]  # the uploaded files, or one folder
+    submitted_at: datetime | None = None  # naive if the export gives no time zone
+    is_marked_late: bool = False
+    notes: list[str] = field(default_factory=list)
+    names: dict[str, str] = field(default_factory=dict)  # path -> file name without the system's prefix
+    is_numbered: bool = False  # whether the system appends -1, -2, ... to a name that was uploaded before
+    problem: str | None = None  # why it cannot be graded, if reading the export already showed that
+
+
+@dataclass(frozen=True)
+class Student:
+    """One row of the gradebook."""
+
+    key: str  # unique, stable, and safe as a file name
+    name: str
+    ids: dict[str, str] = field(default_factory=dict)  # by the gradebook's column header
+    attempts: list[Attempt] = field(default_factory=list)  # oldest first
+    gradebook: str = PLAIN  # the system that will import the grade
+    columns: dict[str, str] = field(default_factory=dict)  # the roster's grade columns -> their maximum
+
+    def to_json(self) -> dict[str, Any]:
+        """Everything but the attempts."""
+        return {name: getattr(self, name) for name in ("key", "name", "ids", "gradebook", "columns")}
+
+    @classmethod
+    def from_json(cls, value: dict[str, Any]) -> Student:
+        return cls(
+            value["key"], value["name"], dict(value["ids"]), [], value["gradebook"], dict(value["columns"])
+        )
+
+
+def key_with_id(name: str, number: str) -> str:
+    """The key of a student whom the system identifies by a number."""
+    return f"{slug(name)}-{number}"
+
+
+def key_of(identity: str, name: str | None = None) -> str:
+    """The key of a student who is identified by a text. A hash keeps apart the texts that have the same slug."""
+    readable = slug(name or identity)
+    if readable == identity and not RESERVED.fullmatch(readable):
+        return readable
+    digest = hashlib.sha256(unicodedata.normalize("NFC", identity).encode("utf-8", "surrogateescape"))
+    return f"{readable}-{digest.hexdigest()[:6]}"
+
+
+def slug(text: str) -> str:
+    """Lowercase letters, digits and hyphens."""
+    return "-".join(words(text))[:SLUG_CHARACTERS_MAX].strip("-") or "student"
+
+
+def words(text: str) -> list[str]:
+    """The words of a name, without case and accents."""
+    decomposed = unicodedata.normalize("NFKD", text).casefold()
+    bare = "".join(each for each in decomposed if not unicodedata.category(each).startswith("M"))
+    return re.findall(r"[^\W_]+", unicodedata.normalize("NFC", bare))

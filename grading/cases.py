@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fnmatch
+import json
 import math
 import os
 import re
@@ -33,6 +34,11 @@ class Case:
     expected: str
     points: float = 1.0
     visibility: str = "visible"
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether students must not learn this test's name, script or expected output."""
+        return self.visibility != "visible"
 
 
 def find_cases(
@@ -166,6 +172,16 @@ def _matches(name: str, pattern: str) -> bool:
     if any(character in pattern for character in "*?["):
         return fnmatch.fnmatchcase(name, pattern) or fnmatch.fnmatchcase(os.path.basename(name), pattern)
     return pattern in name
+
+
+def points_file(cases: list[Case]) -> bytes | None:
+    """A points.json that names these tests and no others; None if all have the default values."""
+    entries = {
+        "points": {case.name: case.points for case in cases if case.points != 1},
+        "visibility": {case.name: case.visibility for case in cases if case.is_hidden},
+    }
+    used = {name: table for name, table in entries.items() if table}
+    return (json.dumps(used, indent=4) + "\n").encode() if used else None
 
 
 def _apply_points(cases: list[Case], folder: str, lab_points: tuple[str, dict] | None) -> None:

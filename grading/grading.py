@@ -32,6 +32,7 @@ sys.path.append(os.path.join(os.path.dirname(HERE), "master"))
 import autograder
 import failures
 import groups
+import hidden_tests
 import isolation
 import lab_check
 import lab_folder
@@ -71,6 +72,7 @@ class Grading:
         self.cases: list[Case] = []
         self.results: dict[str, Result] = {}
         self.printed = 0
+        self.aliases: dict[str, str] = {}  # for hidden tests, if students may see this run's output
         self.files = report_files.ReportFiles([])
         self.explains_early = True  # whether a report may say what was expected while tests still run
 
@@ -85,9 +87,12 @@ class Grading:
         if options.check:
             return self._check(every_case)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
+        if options.show_hidden:
+            self.cases = [dataclasses.replace(case, visibility="visible") for case in self.cases]
         if options.no_relay and (left_out := self._fault_tests()):
+            names = self._public_names(left_out)
             self.cases = [case for case in self.cases if case.name not in left_out]
-            self.progress.note(f"--no-relay leaves out the tests that inject faults: {', '.join(left_out)}")
+            self.progress.note(f"--no-relay leaves out the tests that inject faults: {names}")
         if not self.cases:
             raise UsageError(
                 f"{tests}: no tests found (a test is a pair of files, name.input and name.output)"
@@ -97,24 +102,10 @@ class Grading:
                 self.progress.say(f"{case.name}  {reports.number(case.points)}")
             return ALL_CORRECT
         if options.autograder_zip:
-            left_out = {
-                "submission",
-                "tests",
-                "report",
-                "autograder_zip",
-                "isolation",
-                "list",
-                "repeat",
-                "jobs",
-                "trace",
-                "lab",
-            }
-            if options.run_limit is None:
-                options.run_limit = autograder.RUN_SECONDS
-            options.seeds = command_line.seeds_of(options) or options.seeds
-            words = command_line.same_options(self.parser, options, left_out)
-            autograder.write(options.autograder_zip, tests, words, lab.folder)
+            notes = autograder.create(self.parser, options, lab, self.cases)
             self.progress.say(f"wrote {options.autograder_zip}: {len(self.cases)} tests")
+            for note in notes:
+                self.progress.note(note)
             if fault_tests := self._fault_tests():
                 self.progress.note(
                     f"{len(fault_tests)} tests inject faults. In a container without namespaces they cannot run and "
@@ -122,6 +113,9 @@ class Grading:
                 )
             return ALL_CORRECT
         self.files = report_files.parse(options.report)
+        if self.files.are_for_students() and any(case.is_hidden for case in self.cases):
+            self.files.check_output_is_redacted()
+            self.aliases = hidden_tests.aliases(self.cases)
         for option, paths in (("--hide", options.hide), ("--show", options.show)):
             for path in paths:
                 if not os.path.exists(path):
@@ -140,6 +134,12 @@ class Grading:
             options.jobs = lab_check.JOBS
         words = command_line.words_for_check(self.parser, options)
         return lab_check.check(self.lab, cases, words, options.matrix, options.jobs, self.progress)
+
+    def _public_names(self, names: list[str]) -> str:
+        """A list of tests for a text that students may see."""
+        hidden = [case.name for case in self.cases if case.is_hidden and case.name in names]
+        count = [f"{len(hidden)} hidden test{'s' * (len(hidden) > 1)}"] if hidden else []
+        return ", ".join([*(name for name in names if name not in hidden), *count])
 
     def _fault_tests(self) -> list[str]:
         """The names of the selected tests that need the relay."""
@@ -176,7 +176,9 @@ class Grading:
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             signal.signal(number, self._interrupt)
         record = groups.record("grader", os.getpid(), " ".join(sys.argv))
-        summary = reports.Summary([], 0.0, self.started_at, problem=options.autolab_problem)
+        summary = reports.Summary(
+            [], 0.0, self.started_at, problem=options.autolab_problem or self.lab.name()
+        )
         limits = command_line.limits_of(options)
         submission = None
         status = SOME_WRONG
@@ -221,6 +223,7 @@ class Grading:
             groups.forget(record)
         summary.results = [self.results.get(case.name, Result(case, NOT_RUN)) for case in self.cases]
         summary.seconds = time.time() - self.started_at
+        summary.mark_if_incomplete(summary.message)
         self._print_rest(summary)
         last, failed = self.files.finish(summary)
         if last:
@@ -309,6 +312,8 @@ class Grading:
         finally:
             for result in runner.results(self.cases):
                 self.results[result.case.name] = result
+        if runner.over is not None and runner.over[0] == NOT_RUN:
+            summary.message = runner.over[1]
         done = list(self.results.values())
         return ALL_CORRECT if all(result.verdict == CORRECT for result in done) else SOME_WRONG
 
@@ -363,10 +368,9 @@ class Grading:
             so_far = results()
             if not self.explains_early:
                 so_far = [dataclasses.replace(result, explanation="", came="") for result in so_far]
-            message = f"grading was stopped while {doing}"
-            return dataclasses.replace(
-                summary, results=so_far, seconds=self.progress.seconds(), message=message
-            )
+            early = dataclasses.replace(summary, results=so_far, seconds=self.progress.seconds())
+            early.mark_if_incomplete(f"grading was stopped while {doing}")
+            return early
 
         self.files.keep((done, doing), summarize)
 
@@ -376,17 +380,24 @@ class Grading:
         if result is not None and self.options.repeat == 1:
             self.results[result.case.name] = result
             self._print_ready()
-        names = ", ".join(sorted(runner.running))
+        names = self._public_names(sorted(runner.running))
         self.progress.show(f"{done} of {total}  {names}")
         self._keep_reports(summary, done, f"running {names}", lambda: runner.results(self.cases))
 
     def _print_ready(self) -> None:
         """The lines that are due, in the order of names, whatever finished first."""
-        while self.printed < len(self.cases) and self.cases[self.printed].name in self.results:
-            self._print_result(self.results[self.cases[self.printed].name])
+        for case in self._unprinted():
+            if case.name not in self.results:
+                return
+            self._print_result(self.results[case.name])
             self.printed += 1
 
+    def _unprinted(self) -> list[Case]:
+        """Hidden tests run last, so they are printed last."""
+        return sorted(self.cases, key=lambda case: case.is_hidden)[self.printed :]
+
     def _print_result(self, result: Result) -> None:
+        result = hidden_tests.redact(result, self.aliases)
         self.progress.say(result.line(), result.verdict)
         if result.explanation:
             for line in result.explanation.split("\n"):
@@ -399,7 +410,7 @@ class Grading:
         if self.options.repeat > 1:
             self._print_table(summary)
         else:
-            for case in self.cases[self.printed :]:
+            for case in self._unprinted():
                 self._print_result(self.results.get(case.name, Result(case, NOT_RUN)))
         if summary.message:
             self.progress.say(summary.message)
@@ -409,12 +420,13 @@ class Grading:
         self.progress.say(f"{', '.join(parts)}; {score} of {points} points ({summary.seconds:.1f} s)")
 
     def _print_table(self, summary: reports.Summary) -> None:
-        width = max(len(case.name) for case in self.cases)
+        rows = hidden_tests.redact_all(summary.results) if self.aliases else summary.results
+        width = max(len(row.case.name) for row in rows)
         say = self.progress.say
         say(
             f"{'test'.ljust(width)}  {'runs':>5}  {'wrong':>5}  {'rate':>6}  {'median s':>8}  {'slowest s':>9}"
         )
-        for result in summary.results:
+        for result in rows:
             rate = f"{100 * result.wrong_runs / result.runs:.0f} %" if result.runs else "-"
             say(
                 f"{result.case.name.ljust(width)}  {result.runs:>5}  {result.wrong_runs:>5}  {rate:>6}  "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
@@ -38,8 +39,18 @@ class GradedLab:
         """The tests of the lab, or those in another folder, and `seeds` generated ones."""
         generated = self.model.cases(seeds) if self.model else []
         found = find_cases(os.path.abspath(tests or self.tests), None if tests else self.points(), generated)
+        if tests and self.file and self.file.visibility:
+            # A hidden test stays hidden if --tests selects its folder.
+            own = find_cases(self.tests, self.points(), generated)
+            hidden = {_identity(case): case.visibility for case in own if case.is_hidden}
+            for case in found:
+                case.visibility = hidden.get(_identity(case), case.visibility)
         self.check(found)
         return found
+
+    def name(self) -> str:
+        """What users call the lab."""
+        return self.file.name if self.file else os.path.basename(self.home())
 
     def home(self) -> str:
         """The folder with the lab's model, its reference solution and its wrong submissions."""
@@ -86,6 +97,13 @@ class GradedLab:
                 raise UsageError(printable(f"{case.path}.output:{mistake}")) from mistake
 
 
+def public_description(lab: lab_file.LabFile) -> str:
+    """lab.json without the tables that name tests. A submission may be able to read the master's arguments."""
+    entries = {**json.loads(lab.text), "name": lab.name}
+    public = {key: value for key, value in entries.items() if key not in ("points", "visibility")}
+    return json.dumps(public, indent=4) + "\n"
+
+
 def find(name: str) -> GradedLab:
     """The lab of this name or in this folder, or a UsageError."""
     try:
@@ -97,7 +115,7 @@ def find(name: str) -> GradedLab:
         raise UsageError(str(mistake)) from mistake
     folder = str(found)
     return GradedLab(
-        lab.text,
+        public_description(lab),
         folder,
         os.path.join(folder, "tests"),
         os.path.join(folder, "solution"),
@@ -107,3 +125,8 @@ def find(name: str) -> GradedLab:
         lab,
         model=lab_model.load(folder),
     )
+
+
+def _identity(case: Case) -> str:
+    """Unlike a test's name, this does not depend on the folder in which the search for tests began."""
+    return os.path.realpath(case.path) if case.path else case.name

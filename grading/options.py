@@ -9,6 +9,7 @@ import shlex
 import sys
 from pathlib import Path
 
+import container
 import lab_model
 from cases import Case, UsageError
 from failures import SHRINK_SECONDS
@@ -52,6 +53,11 @@ def at_least_one(text: str) -> int:
     if value < 1:
         raise argparse.ArgumentTypeError("must be 1 or more")
     return value
+
+
+def job_count(text: str) -> int:
+    """A number of parallel tests, or `auto`."""
+    return container.jobs(container.cpus(), container.memory_max()) if text == "auto" else at_least_one(text)
 
 
 def zero_or_more(text: str) -> int:
@@ -115,10 +121,10 @@ def make_parser() -> argparse.ArgumentParser:
     how = parser.add_argument_group("how tests run")
     how.add_argument(
         "--jobs",
-        type=at_least_one,
+        type=job_count,
         default=1,
         metavar="N",
-        help="run N tests in parallel (default: 1; with --check, 4)",
+        help="run N tests in parallel; auto chooses N from the CPUs and memory (default: 1; with --check, 4)",
     )
     how.add_argument(
         "--repeat",
@@ -153,6 +159,9 @@ def make_parser() -> argparse.ArgumentParser:
     )
     how.add_argument(
         "--hide-expected", action="store_true", help="omit expected answers from the output and from reports"
+    )
+    how.add_argument(
+        "--show-hidden", action="store_true", help="treat hidden tests as visible in all reports and traces"
     )
     how.add_argument(
         "--hide",
@@ -236,9 +245,8 @@ def make_parser() -> argparse.ArgumentParser:
     )
     results.add_argument(
         "--autolab-problem",
-        default="chatroom",
         metavar="NAME",
-        help="the problem name in an autolab report (default: chatroom)",
+        help="the problem name in an autolab report (default: the lab's name)",
     )
     results.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
     return parser

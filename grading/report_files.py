@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from cases import UsageError
-from reports import KINDS, Summary
+from reports import FOR_TEACHERS, KINDS, Summary
 from shared import printable
 
 STANDARD_OUTPUT = "-"
@@ -30,6 +30,19 @@ class ReportFiles:
     def folders(self) -> list[str]:
         """Where there will be files."""
         return [os.path.dirname(path) for _, path in self.wanted if path != STANDARD_OUTPUT]
+
+    def are_for_students(self) -> bool:
+        """Whether students may see this run's output, as they do in Autolab and in the log of a CI job."""
+        return any(kind not in FOR_TEACHERS for kind, _ in self.wanted)
+
+    def check_output_is_redacted(self) -> None:
+        """A UsageError if a complete report would go to a standard output that students may see."""
+        for kind, path in self.wanted:
+            if path == STANDARD_OUTPUT and kind in FOR_TEACHERS and self.are_for_students():
+                raise UsageError(
+                    f"--report {kind}=-: this report names the hidden tests, and students may see the standard "
+                    "output of this run; write the report to a file"
+                )
 
     def keep(self, state: object, summarize: Callable[[], Summary]) -> None:
         """Write what is known so far, if `state` differs from the last time and it is not too early.

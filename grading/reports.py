@@ -17,10 +17,12 @@ import math
 import os
 import re
 import urllib.parse
-from dataclasses import dataclass
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from xml.sax.saxutils import escape, quoteattr
 
+import hidden_tests
 from run import CORRECT, NOT_RUN, WRONG, Result
 from shared import printable
 
@@ -31,6 +33,8 @@ LINES = "\n\t"
 # Kinds whose system takes another exit status than 0 for a failure of the grader, and not for a low score. Autolab runs
 # it by make, which would print "Error 1" after the line with the scores.
 NEED_STATUS_ZERO = {"autolab", "classroom50"}
+# Kinds that only the teacher reads. Students may read all others, and the log of the run that wrote them.
+FOR_TEACHERS = {"csv", "json"}
 # A spreadsheet takes a cell that begins with one of these for a formula; the wide ones in Japan, for example.
 FORMULA_STARTS = tuple("=+-@＝＋－＠")  # noqa: RUF001
 WHOLE_POINTS_FACTOR_MAX = 1_000_000
@@ -66,6 +70,23 @@ class Summary:
     def points(self) -> float:
         """Points that could be earned."""
         return sum(result.case.points for result in self.results)
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether some tests have no verdict although the submission was built."""
+        return not self.build_failed and self.count(NOT_RUN) > 0
+
+    def mark_if_incomplete(self, cause: str = "") -> None:
+        """Makes the message say that the score is not a final grade. `cause` must not name a hidden test."""
+        if not self.is_incomplete:
+            self.message = self.message or cause
+            return
+        missing = number(sum(result.case.points for result in self.results if result.verdict == NOT_RUN))
+        self.message = (
+            f"INCOMPLETE: {cause or 'some tests could not run'}. Tests without a verdict: {self.count(NOT_RUN)} of "
+            f"{len(self.results)}, worth {missing} of {number(self.points)} points. The score is a lower bound, "
+            "not a final grade. If you are a student, tell your teacher."
+        )
 
     def count(self, word: str) -> int:
         """How many tests have this verdict."""
@@ -345,13 +366,18 @@ def json_report(summary: Summary) -> str:
     )
 
 
+def _redacted(render: Callable[[Summary], str]) -> Callable[[Summary], str]:
+    return lambda summary: render(replace(summary, results=hidden_tests.redact_all(summary.results)))
+
+
 KINDS = {
+    # Gradescope applies each test's visibility itself, and shows all tests to the teacher.
     "gradescope": gradescope,
-    "classroom50": classroom50,
-    "prairielearn": prairielearn,
+    "classroom50": _redacted(classroom50),
+    "prairielearn": _redacted(prairielearn),
     "autolab": autolab,
-    "junit": junit,
-    "tap": tap,
+    "junit": _redacted(junit),
+    "tap": _redacted(tap),
     "csv": csv_table,
     "json": json_report,
 }

@@ -234,10 +234,10 @@ class Runner:
         # Only a trial that was carried out to its end has asked everything.
         if trial.heard is False and trial.curable and self.over is None:
             asked = "one server, then with three" if script != self.trial_script else "the shortest test"
+            details = "" if case.is_hidden else f" For details, see {case.name}"
             text = (
                 f"not run: no server of this submission answers. {self.silence.silent_runs} test runs got no answer, "
-                f"nor did a trial at the lab's pace with {asked}. "
-                f"For details, see {case.name}"
+                f"nor did a trial at the lab's pace with {asked}.{details}"
             )
             self.over = (WRONG, text)
 
@@ -273,11 +273,16 @@ class Runner:
             if first.curable and not is_last_word:
                 self._second_chance(result, first)
             if result.verdict == WRONG:
-                if self.settings.traces and first.traces:
+                if case.is_hidden:
+                    if self.settings.traces or not case.path:
+                        result.explanation += (
+                            "\nno trace or script of a hidden test is saved without --show-hidden"
+                        )
+                elif self.settings.traces and first.traces:
                     result.explanation += "\n" + self.settings.traces.show(
                         case.name, first.traces, first.line
                     )
-                if self.settings.failures and not case.path and first.heard:
+                if self.settings.failures and not case.path and first.heard and not case.is_hidden:
                     kept = self.settings.failures.keep(
                         case, first.violation, partial(self._rerun, first.seconds)
                     )
@@ -318,7 +323,14 @@ class Runner:
         second = self.attempt(result.case, LAB_PACE)
         self._drop_traces(second)
         if second.interrupted or not second.did_run:
-            result.remark = "; no time left to rerun at the lab's pace" if self.over else ""
+            # The rerun decides, so without it the test has no verdict.
+            is_late = self.over is not None and self.over[0] == NOT_RUN
+            reason = second.lines[0] if second.lines and not second.interrupted else "the run was interrupted"
+            result.verdict, result.runs, result.wrong_runs = NOT_RUN, 0, 0
+            result.explanation = (
+                f"the rerun at the lab's pace did not finish: {self.over[1] if is_late else reason}\n"
+                f"the first run, at the ready pace, failed:\n{result.explanation}"
+            )
             return
         self._listen(result.case, second)
         if second.correct:
@@ -341,15 +353,18 @@ class Runner:
         """
         ends_at = time.monotonic() + (self.settings.run_seconds_max or float("inf"))
         self.finished: dict[int, list[Result]] = {number: [] for number in range(len(cases))}
-        asking = [case.script for case in cases if case.path and silence.wants_answer(case.expected)]
-        self.trial_script = min(asking, key=len, default=None)
+        asking = [case for case in cases if case.path and silence.wants_answer(case.expected)]
+        public = [case for case in asking if not case.is_hidden]
+        self.trial_script = min((case.script for case in public or asking), key=len, default=None)
         total = self.left = len(cases) * self.settings.repeat
         pool = concurrent.futures.ThreadPoolExecutor(self.settings.jobs)
         futures = {}
         try:
-            for _ in range(self.settings.repeat):
-                for number, case in enumerate(cases):
-                    futures[pool.submit(self.grade, case)] = number
+            # Hidden tests run last. Without namespaces, a submission could save a hidden script in /tmp and print
+            # it during a visible test.
+            runs = list(enumerate(cases)) * self.settings.repeat
+            for number, case in sorted(runs, key=lambda run: run[1].is_hidden):
+                futures[pool.submit(self.grade, case)] = number
             waiting = set(futures)
             while waiting:
                 self.left = len(waiting)

@@ -18,6 +18,7 @@ import linux
 import network
 import own_program
 import report
+import script
 import survey
 import trace_files
 from calling import called_as, quiet_on_closed_pipe
@@ -43,6 +44,7 @@ __all__ = [
     "printable",
     "quiet_on_closed_pipe",
     "report",
+    "script",
     "survey",
     "trace_files",
 ]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import json
+import math
 import os
 import resource
 import socket
@@ -62,6 +63,7 @@ class Relay:
         self._dialers: dict[tuple[Link, int], Dialer] = {}
         self._overload = 0  # the number of streams at which the relay last had to refuse one
         self._has_request = False
+        self._poll_at = math.inf
         self._cut_pairs: list[tuple[int, int]] = []
         self._foreign_ports: dict[int, int] = {}
 
@@ -70,7 +72,6 @@ class Relay:
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
         self._loop.watch(self._control, self._on_control)
-        self._poll()
         while True:
             self._loop.run_once()
             if self._has_request and not self._serve():
@@ -129,6 +130,7 @@ class Relay:
         self._peers[server].started_at = time.monotonic()
         for peer in self._peers.values():
             self._scan(peer)
+        self._schedule_poll(time.monotonic() + STARTUP_SCAN_SECONDS)
 
     def _died(self, server: int) -> None:
         peer = self._peers[server]
@@ -163,13 +165,25 @@ class Relay:
 
     # Mirrors
 
-    def _poll(self) -> None:
-        now = time.monotonic()
-        running = [(peer, peer.started_at) for peer in self._peers.values() if peer.started_at is not None]
-        for peer, started_at in running:
-            if now - started_at < STARTUP_SECONDS or now - peer.scanned_at >= SCAN_SECONDS:
+    def _schedule_poll(self, due: float) -> None:
+        if due < self._poll_at:
+            self._poll_at = due
+            self._loop.call_at(due, lambda: self._poll(due))
+
+    def _poll(self, due: float) -> None:
+        """Scans the running servers whose turn it is, and sleeps until the next one's."""
+        if due != self._poll_at:
+            return  # An earlier poll has replaced this one.
+        now, self._poll_at = time.monotonic(), math.inf
+        next_at = math.inf
+        for peer in self._peers.values():
+            if peer.started_at is None:
+                continue
+            is_starting = now - peer.started_at < STARTUP_SECONDS
+            if is_starting or now - peer.scanned_at >= SCAN_SECONDS:
                 self._scan(peer)
-        self._loop.call_at(now + STARTUP_SCAN_SECONDS, self._poll)
+            next_at = min(next_at, now if is_starting else peer.scanned_at + SCAN_SECONDS)
+        self._schedule_poll(max(next_at, now + STARTUP_SCAN_SECONDS))
 
     def _scan_once(self, server: int) -> None:
         if self._peers[server].scanned_in_turn != self._loop.turn:

@@ -1,4 +1,4 @@
-"""The supervisor of one sandbox: `jail.py OUTCOME_DESCRIPTOR`, started by sandbox.py, never by hand.
+"""The supervisor of one sandbox: forked from `jail.py`, which forkserver.py starts. Never run it by hand.
 
 It reads one order on standard input, starts what is ordered with the strongest separation that the order names, and
 watches the limits from outside. The rest of standard input are orders to stop: `o` because of too much output, `i`
@@ -8,6 +8,7 @@ because the grader is interrupted; its end means that the grader is gone. The ou
 from __future__ import annotations
 
 import contextlib
+import importlib
 import json
 import os
 import select
@@ -16,11 +17,13 @@ import sys
 import time
 
 HERE = os.path.dirname(os.path.realpath(__file__))
+MASTER = os.path.join(os.path.dirname(HERE), "master")
 # `linux` and `trace_files` are the master's.
-sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "master")]
+sys.path[:0] = [HERE, MASTER]
 
 import census
 import cgroups
+import forkserver
 import linux
 import trace_files
 from inside import exit_status, read_logs, run_as_init, start_payload
@@ -406,30 +409,55 @@ class WithProcesses(Supervisor):
         return None
 
 
-def main() -> None:
+def supervise(record: int, report: int) -> None:
+    """Carry out the order on standard input. The master writes to `record`, and the outcome goes to `report`."""
     if sys.platform == "linux":
         linux.control(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
     with contextlib.suppress(OSError):
         # As root: what watches is not starved by what it watches. The payload goes back to 0.
         os.setpriority(os.PRIO_PROCESS, 0, -10)
-    report = int(sys.argv[1])
-    os.set_inheritable(report, False)
-    line = b""
-    while not line.endswith(b"\n"):
-        # One byte at a time past the buffer's end would eat what follows the order.
-        data = os.read(0, 65536)
-        if not data:
-            sys.exit(2)
-        line += data
+    data = b""
+    while b"\n" not in data:
+        more = os.read(0, 65536)
+        if not more:
+            return
+        data += more
+    line, _, early_words = data.partition(b"\n")
     order = Order.from_line(line)
+    os.environ["TMPDIR"] = order.private or "/tmp"
+    if order.command:
+        os.close(record)
+    else:
+        order.record_descriptor = record
+    if os.path.dirname(order.master) != MASTER:
+        forget_master()
     supervisor = InNamespaces(order) if order.mode == "namespaces" else WithProcesses(order)
     try:
-        supervisor.run()
+        if early_words:  # Nothing has run that could have printed too much, so this is an interruption.
+            supervisor.outcome.interrupted = True
+        else:
+            supervisor.run()
     except Exception as error:  # whatever it is, the grader must hear of it
         supervisor.outcome.error = f"{type(error).__name__}: {error}"
     with os.fdopen(report, "wb") as file:
         file.write(supervisor.outcome.to_line())
 
 
+def preload_master() -> None:
+    """Import what every run of the master needs, once for all sandboxes."""
+    sys.path.insert(0, MASTER)
+    for name in ("master", "pkgutil", "locale", *(["relay"] if sys.platform == "linux" else [])):
+        importlib.import_module(name)
+    del sys.path[0]
+
+
+def forget_master() -> None:
+    """A copy of the master imports its own modules, since they find files relative to their paths."""
+    for name, module in list(sys.modules.items()):
+        if os.path.dirname(getattr(module, "__file__", None) or "") == MASTER:
+            del sys.modules[name]
+
+
 if __name__ == "__main__":
-    main()
+    preload_master()
+    forkserver.serve(supervise)

@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import selectors
-import signal
-import subprocess
 import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from forkserver import Child, ForkServer
 from lines import Lines
 from order import Order, Outcome
 
-JAIL = os.path.join(os.path.dirname(os.path.realpath(__file__)), "jail.py")
 # How much longer than its limit a sandbox may take to be set up and to end before its supervisor is ended as well.
 GRACE_SECONDS = 30.0
 DRAIN_SECONDS = 1.0
@@ -50,74 +47,37 @@ class Sandboxes:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._running: set[subprocess.Popen] = set()
+        self._running: set[Child] = set()
+        self._servers: dict[str, ForkServer] = {}
         self.stopping = threading.Event()
 
     def run(self, order: Order, on_line: Callable[[str], None] | None = None) -> Finished:
         """Carry out one order; each line that is printed in the sandbox goes to `on_line` as it comes."""
         started_at = time.monotonic()
-        record, record_writer = os.pipe()
-        outcome, outcome_writer = os.pipe()
-        order.record_descriptor = -1 if order.command else record_writer
-        try:
-            process = subprocess.Popen(
-                [order.python, "-I", "-S", "-X", "utf8", JAIL, str(outcome_writer)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                pass_fds=(record_writer, outcome_writer),
-                start_new_session=True,
-                cwd="/",
-                env={"PATH": os.environ.get("PATH", os.defpath), "TMPDIR": order.private or "/tmp"},
-                bufsize=0,
-            )
-        finally:
-            os.close(record_writer)
-            os.close(outcome_writer)
         with self._lock:
-            self._running.add(process)
+            server = self._servers.setdefault(order.python, ForkServer(order.python))
+        child = server.fork()
         try:
+            child.write(order.to_line())
+            with self._lock:
+                self._running.add(child)
             if self.stopping.is_set():
-                self._say(process, b"i")
+                child.write(b"i")
             lines = {name: Lines(on_line) for name in ("stdout", "stderr")} if on_line else {}
-            return self._attend(process, order, {"record": record, "outcome": outcome}, started_at, lines)
+            return self._attend(child, order, started_at, lines)
         finally:
             with self._lock:
-                self._running.discard(process)
-            self._end(process)
-            os.close(record)
-            os.close(outcome)
+                self._running.discard(child)
+            child.close()
 
     def stop(self) -> None:
         """End all that run; each still reports what it has."""
         self.stopping.set()
         with self._lock:
-            for process in self._running:
-                self._say(process, b"i")
+            for child in self._running:
+                child.write(b"i")
 
-    @staticmethod
-    def _say(process: subprocess.Popen, word: bytes) -> None:
-        with contextlib.suppress(OSError, ValueError):
-            process.stdin.write(word)
-
-    @staticmethod
-    def _end(process: subprocess.Popen) -> None:
-        """The supervisor and, through it, everything in its sandbox."""
-        with contextlib.suppress(OSError):
-            os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-        for pipe in (process.stdin, process.stdout, process.stderr):
-            with contextlib.suppress(OSError):
-                pipe.close()
-
-    def _attend(
-        self,
-        process: subprocess.Popen,
-        order: Order,
-        descriptors: dict[str, int],
-        started_at: float,
-        lines: dict[str, Lines],
-    ) -> Finished:
+    def _attend(self, child: Child, order: Order, started_at: float, lines: dict[str, Lines]) -> Finished:
         output_max = order.limits.output_bytes
         streams = {
             "stdout": _Stream(output_max),
@@ -125,12 +85,9 @@ class Sandboxes:
             "record": _Stream(4 * output_max),
             "outcome": _Stream(1 << 24),
         }
-        descriptors = {**descriptors, "stdout": process.stdout.fileno(), "stderr": process.stderr.fileno()}
         selector = selectors.DefaultSelector()
-        for name, descriptor in descriptors.items():
-            selector.register(descriptor, selectors.EVENT_READ, name)
-        with contextlib.suppress(OSError):
-            process.stdin.write(order.to_line())
+        for name in streams:
+            selector.register(child.pipes[name], selectors.EVENT_READ, name)
         ends_at = started_at + order.limits.seconds + GRACE_SECONDS
         told = False
         while selector.get_map():
@@ -151,7 +108,7 @@ class Sandboxes:
                 stream.take(data)
                 if stream.total > output_max and key.data in ("stdout", "stderr") and not told:
                     told = True
-                    self._say(process, b"o")
+                    child.write(b"o")
         selector.close()
         return Finished(
             self._outcome(bytes(streams["outcome"].data)),

@@ -1,0 +1,81 @@
+"""Sandboxes are forked from one process per grader, and share nothing through it."""
+
+import concurrent.futures
+import gc
+import os
+import signal
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "grading"))
+
+import census
+from order import Limits, Order
+from sandbox import Sandboxes
+
+
+def children():
+    return {each.pid for each in census.processes() if each.parent == os.getpid() and each.name != "ps"}
+
+
+class ForkServerTest(unittest.TestCase):
+    def setUp(self):
+        temporary = tempfile.TemporaryDirectory()
+        self.addCleanup(temporary.cleanup)
+        self.folder = Path(temporary.name).resolve()
+        (self.folder / "output").mkdir()
+        self.others = children()
+        self.sandboxes = Sandboxes()
+
+    def order(self, **fields):
+        folder = str(self.folder)
+        return Order("none", folder, folder, Limits(), {"PATH": os.defpath}, private=folder, **fields)
+
+    def shell(self, command, **fields):
+        return self.sandboxes.run(self.order(command=["/bin/sh", "-c", command], **fields))
+
+    def test_concurrent_sandboxes_get_their_own_input_output_and_status(self):
+        def run(number):
+            return self.shell(f"cat; echo e{number} >&2; exit {number}", script=f"i{number}" * 50_000)
+
+        with concurrent.futures.ThreadPoolExecutor(16) as pool:
+            for number, finished in enumerate(pool.map(run, range(16))):
+                self.assertEqual(finished.outcome.status, number)
+                self.assertEqual(finished.stdout, b"i%d" % number * 50_000)
+                self.assertEqual(finished.stderr, b"e%d\n" % number)
+        self.assertEqual(len(children() - self.others), 1)
+
+    def test_a_program_inherits_no_pipe_of_the_server(self):
+        probe = "import os; print([each for each in range(3, 64) if os.path.exists(f'/dev/fd/{each}')])"
+        finished = self.sandboxes.run(self.order(command=[sys.executable, "-c", probe]))
+        self.assertEqual(finished.stdout, b"[]\n")
+
+    def test_a_killed_server_is_replaced(self):
+        self.shell("true")
+        (server,) = children() - self.others
+        os.kill(server, signal.SIGKILL)
+        self.assertEqual(self.shell("exit 3").outcome.status, 3)
+
+    def test_the_server_exits_with_its_sandboxes_object(self):
+        self.shell("true")
+        self.assertTrue(children() - self.others)
+        del self.sandboxes
+        gc.collect()
+        self.assertFalse(children() - self.others)
+
+    def test_a_sandbox_that_starts_after_the_stop_is_interrupted(self):
+        self.sandboxes.stop()
+        outcome = self.shell("sleep 600").outcome
+        self.assertEqual((outcome.interrupted, outcome.error), (True, None))
+
+    def test_a_copy_of_the_master_imports_its_own_modules(self):
+        (self.folder / "master.py").write_text("import grid")
+        (self.folder / "grid.py").write_text("print('the copy')")
+        finished = self.sandboxes.run(self.order(master=str(self.folder / "master.py")))
+        self.assertEqual(finished.stdout, b"the copy\n")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -41,6 +41,7 @@ import options as command_line
 import report_files
 import reports
 from cases import Case, UsageError, select
+from class_run import ClassRun
 from options import PROGRAM
 from progress import Progress
 from run import CORRECT, NOT_RUN, WRONG, Result, Runner, Settings
@@ -120,6 +121,8 @@ class Grading:
             for path in paths:
                 if not os.path.exists(path):
                     raise UsageError(f"{option} {path}: no such file or folder")
+        if options.export is not None:
+            return ClassRun(self.parser, options, lab, self.cases, self.progress).main(self._fault_tests())
         folder = find_submission(options.submission or lab.solution)
         return self.grade(folder, self.hidden(tests, folder))
 

@@ -9,6 +9,7 @@ import shlex
 import sys
 from pathlib import Path
 
+import class_options
 import container
 import lab_model
 from cases import Case, UsageError
@@ -249,6 +250,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="the problem name in an autolab report (default: the lab's name)",
     )
     results.add_argument("--autograder-zip", metavar="OUT.zip", help="write a Gradescope autograder and exit")
+    class_options.add_to(parser)
     return parser
 
 
@@ -257,9 +259,10 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     options = parser.parse_args(words)
     if options.folder is not None:
         options.submission = _submission_argument(options)
+    class_options.check(parser, options, words)
     options.is_handout = False
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
-    if PROGRAM == SCRIPT or options.check:
+    if PROGRAM == SCRIPT or options.check or options.export is not None:
         return options
     if options.tests is None and options.lab == "chatroom" and os.path.isdir("tests"):
         options.tests = "tests"

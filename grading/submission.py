@@ -358,6 +358,9 @@ class Submission:
         home = os.path.expanduser("~")
         secrets = [os.path.join(home, name) for name in SECRETS]
         hidden = [*self.hidden, *self.view.hidden, self.work, *secrets]
+        # Other graders keep their students' files beside this one's, and TMPDIR may be anywhere.
+        temporary = os.path.dirname(self.work)
+        hidden += [] if self.view.hides(temporary) else [temporary]
         return [path for path in hidden if path not in self.shown]
 
     def _lay_out(self, order: Order, tree: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import sys
 import tempfile
@@ -30,6 +31,18 @@ class Hidden(InSandbox):
         (submission / "tests").mkdir()
         write_tests(submission / "tests", ["get"])
         done = grade("--submission", submission, "--tests", submission / "tests")
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
+
+    @unittest.skipUnless(os.access("/var/cache", os.W_OK), "needs a writable folder that sandboxes can see")
+    def test_other_graders_folders_in_a_temporary_folder_outside_tmp(self) -> None:
+        temporary = Path(tempfile.mkdtemp(prefix="grading-test-", dir="/var/cache"))
+        self.addCleanup(shutil.rmtree, temporary, ignore_errors=True)
+        temporary.chmod(0o755)
+        other = write_submission(temporary / "ovid-grader-other" / "built", SERVE)
+        submission = write_submission(self.folder / "mine", SERVE, build=f"[ ! -e {other}/server.py ]")
+        write_tests(self.tests, ["get"])
+        environment = {**os.environ, "TMPDIR": str(temporary)}
+        done = grade("--submission", submission, "--tests", self.tests, env=environment)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 
 

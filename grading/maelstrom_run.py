@@ -67,31 +67,39 @@ class MaelstromRunner(Runner):
             text = f"cannot run: the ovid program was not found. Install it, or set its path in {own_program.VARIABLE}"
             return Attempt(False, 0.0, [text], text, did_run=False)
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None
-        finished = self._finished(case, traces_to)
+        with self.lock:
+            self.counts[case.name] += 1
+            number = self.counts[case.name]
+        arguments = with_seed(case.script, number)
+        # The n-th run of a test is that of all others with its arguments, unless each has a trace of its own.
+        finished = self._finished((case.name if traces_to else case.script, number), arguments, traces_to)
         attempt = judge(finished, getattr(case, "below", {}), self.settings.limits)
         attempt.traces = traces_to
         if not attempt.correct:
             attempt.lines += [*verdict.logs(finished.outcome), *self.submission.remarks]
-            attempt.lines.append(
-                f"to run it without the grader: ovid maelstrom test --bin node {case.script}"
-            )
+            attempt.lines.append(f"to run it without the grader: ovid maelstrom test --bin node {arguments}")
         attempt.lines += finished.outcome.notes
         return attempt
 
-    def _finished(self, case: Case, traces_to: str | None) -> Finished:
-        """The n-th run of a test is that of all others with its arguments, unless each has a trace of its own."""
+    def _finished(self, key: tuple[str, int], arguments: str, traces_to: str | None) -> Finished:
+        """The result of the run `key`, which the first caller starts."""
         with self.lock:
-            self.counts[case.name] += 1
-            key = case.name if traces_to else case.script, self.counts[case.name]
             is_first = key not in self.runs
             future = self.runs.setdefault(key, Future())
         if is_first:
-            command = ["/bin/sh", "-c", SCRIPT, "sh", *shlex.split(case.script)]
+            command = ["/bin/sh", "-c", SCRIPT, "sh", *shlex.split(arguments)]
             try:
                 future.set_result(self.submission.run_program(self.settings.limits, command, traces_to))
             except Exception as error:
                 future.set_exception(error)
         return future.result()
+
+
+def with_seed(arguments: str, number: int) -> str:
+    """Gives the n-th run of a test the seed n, so that all submissions face the same faults."""
+    if any(word.partition("=")[0] == "--seed" for word in shlex.split(arguments)):
+        return arguments
+    return f"--seed {number} {arguments}"
 
 
 def judge(finished: Finished, below: dict[str, float | None], limits: Limits) -> Attempt:

@@ -20,7 +20,7 @@ import lab_check
 import maelstrom_lab
 from cases import UsageError
 from grading_support import CHECKOUT, PATIENCE_SECONDS, InSandbox, WithFolder, grade, wait_for
-from maelstrom_run import judge
+from maelstrom_run import judge, with_seed
 from order import Limits, Outcome
 from run import Attempt
 from sandbox import Finished
@@ -113,6 +113,11 @@ class Verdicts(unittest.TestCase):
         attempt = judge(Finished(Outcome(2), b"", b"error: what?\n", b"", 1.0), {}, Limits())
         self.assertEqual((attempt.did_run, attempt.lines[-1]), (False, "error: what?"))
 
+    def test_each_repeat_has_its_own_seed_unless_the_challenge_sets_one(self) -> None:
+        self.assertEqual(with_seed("-w echo", 2), "--seed 2 -w echo")
+        for arguments in ("-w echo --seed 7", "--seed=7 -w echo"):
+            self.assertEqual(with_seed(arguments, 2), arguments)
+
     def test_a_limit(self) -> None:
         attempt = judge(Finished(Outcome(None, "time"), b"", b"", b"", 1.0), {}, Limits())
         self.assertTrue(attempt.did_run)
@@ -140,6 +145,7 @@ printf 'valid: %s\\nResults: %s\\n' "$(cat /proc/sys/kernel/random/uuid)" "$6"
         self.assertIn("3 of 4 correct, 1 wrong; 3 of 4 points", done.stdout)
         self.assertIn("maximum latency: 610.5 ms (required: less than 600 ms)", done.stdout)
         self.assertIn("standard error of n1:\n      | oops", done.stdout)
+        self.assertIn("ovid maelstrom test --bin node --seed 1 -w broadcast", done.stdout)
         valid, messages, _, partition = (test["output"] for test in json.loads(report.read_text())["tests"])
         self.assertEqual(valid, messages)
         self.assertNotEqual(valid, partition)

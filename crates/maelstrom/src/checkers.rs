@@ -24,12 +24,14 @@ use serde_json::{Map, Value};
 pub use self::counter::counter;
 pub use self::echo::echo;
 pub use self::kafka::kafka;
-pub use self::registers::registers;
+pub use self::registers::{registers, registers_within};
 pub use self::set::set;
-pub use self::transactions::transactions;
+pub use self::transactions::{transactions, transactions_within};
 pub use self::unique_ids::unique_ids;
 use super::history::{Finding, Operation, Outcome, Validity, Verdict};
 
+/// The default limit on the steps of a search for a valid order.
+pub const SEARCH_LIMIT: u64 = 200_000;
 /// At most this many violations of each kind get a finding. The rest are only counted.
 const DESCRIBED_MAX: u64 = 5;
 /// The number of values printed at each end of a long list.
@@ -105,8 +107,14 @@ impl<C, R> Operation<C, R> {
     }
 }
 
+/// The steps that a search among `events` events may take. A long history gets more than `limit`, because even
+/// a search without a wrong turn takes a few steps per event.
+fn search_budget(limit: u64, events: usize) -> u64 {
+    limit.saturating_add(20 * events as u64)
+}
+
 /// Formats a time since the start of the run, such as `4.2 s`.
-fn seconds(ns: u64) -> String {
+pub(crate) fn seconds(ns: u64) -> String {
     let ms = ns / 1_000_000;
     let text = format!("{}.{:03}", ms / 1000, ms % 1000);
     let short = text.trim_end_matches('0');

@@ -13,6 +13,11 @@ pub enum Code {
 }
 
 impl Code {
+    /// Whether an error is a regular result of a request: the key is unset, or has another value.
+    pub(crate) fn is_refusal(code: u64) -> bool {
+        [Self::KeyDoesNotExist, Self::PreconditionFailed].map(Self::number).contains(&code)
+    }
+
     pub fn number(self) -> u64 {
         match self {
             Self::NoSuchNode => 1,

@@ -1,7 +1,9 @@
 //! The history of client requests and replies, and the verdict of a checker.
 //!
 //! A workload records the history, which is all that a checker sees of a run. Operations are ordered by start
-//! time, and a finding refers to an operation by its index. Each checker is one function in `checkers`:
+//! time, and a finding refers to an operation by its index. Operations that meet at one timestamp
+//! count as concurrent, so a recorded history gives every request and reply its own. Each checker is one
+//! function in `checkers`:
 //!
 //! ```text
 //! echo(&[Operation<Value, Value>])
@@ -34,6 +36,15 @@ pub struct Operation<C, R> {
     /// The end time, or `None` if the request was still pending when the run ended.
     pub ended_ns: Option<u64>,
     pub outcome: Outcome<R>,
+}
+
+impl<C, R> Operation<C, R> {
+    /// The start and end times, the client and the node, such as `0.412007 to 0.412318 s  c3 at n1`.
+    pub(crate) fn heading(&self) -> String {
+        let seconds = |ns: u64| format!("{}.{:06}", ns / 1_000_000_000, ns / 1000 % 1_000_000);
+        let ended = self.ended_ns.map_or("the end".to_owned(), |ns| format!("{} s", seconds(ns)));
+        format!("{} to {ended}  c{} at n{}", seconds(self.begun_ns), self.client, self.node)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -104,7 +115,7 @@ pub enum KafkaCall {
     /// Appends a message. Each message is sent only once per key.
     Send { key: String, message: Value },
     /// Reads messages starting at `offsets`. `last` marks a final poll. The final polls start at offset 0 and
-    /// continue until the client has seen every acknowledged message or ten seconds have passed.
+    /// continue until the client has seen every acknowledged message or made no progress for ten seconds.
     Poll { offsets: BTreeMap<String, u64>, last: bool },
     /// Records that the client has read all messages up to and including `offsets`.
     Commit { offsets: BTreeMap<String, u64> },

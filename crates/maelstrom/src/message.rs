@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
-use serde::Deserialize;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
@@ -107,11 +108,12 @@ impl Message {
         Self { id, from, to, kind, line }
     }
 
-    /// Parses the complete body.
+    /// Parses the complete body. The result is empty if a field that [`read_head`] skips cannot be
+    /// represented, such as the number `1e999`.
     pub fn body(&self) -> Body {
-        let envelope: Envelope<'_, Body> =
-            serde_json::from_slice(&self.line).expect("the line was parsed when the message was created");
-        envelope.body
+        serde_json::from_slice(&self.line)
+            .map(|envelope: Envelope<'_, Body>| envelope.body)
+            .unwrap_or_default()
     }
 
     /// The raw text of the body, truncated for display in a trace.
@@ -133,14 +135,14 @@ impl Message {
 pub struct Head {
     pub from: String,
     pub to: String,
-    /// The body's `type`.
+    /// The body's `type`, or an empty string if it has none.
     pub kind: String,
     pub msg_id: Option<u64>,
 }
 
 /// Parses the header fields of a line from a node. The error explains why the line is invalid.
 pub fn read_head(line: &[u8]) -> Result<Head, String> {
-    let envelope: Envelope<'_, BodyHead<'_>> = serde_json::from_slice(line).map_err(|error| {
+    let envelope: Envelope<'_, BodyHead> = serde_json::from_slice(line).map_err(|error| {
         let text = error.to_string();
         // Strip the error position, which is of little use within a single line.
         text.split(" at line 1").next().unwrap_or_default().to_owned()
@@ -148,8 +150,8 @@ pub fn read_head(line: &[u8]) -> Result<Head, String> {
     Ok(Head {
         from: envelope.src.into_owned(),
         to: envelope.dest.into_owned(),
-        kind: envelope.body.kind.into_owned(),
-        msg_id: envelope.body.msg_id.as_ref().and_then(Value::as_u64),
+        kind: envelope.body.kind,
+        msg_id: envelope.body.msg_id,
     })
 }
 
@@ -162,12 +164,51 @@ struct Envelope<'a, B> {
     body: B,
 }
 
+/// As in Maelstrom, the body of a message between nodes needs no `type`, and the last of several fields with
+/// one name counts. A derived `Deserialize` would reject both.
+#[derive(Default)]
+struct BodyHead {
+    kind: String,
+    msg_id: Option<u64>,
+}
+
 #[derive(Deserialize)]
-struct BodyHead<'a> {
-    #[serde(borrow, rename = "type")]
-    kind: Cow<'a, str>,
-    #[serde(default)]
-    msg_id: Option<Value>,
+#[serde(field_identifier, rename_all = "snake_case")]
+enum BodyField {
+    Type,
+    MsgId,
+    #[serde(other)]
+    Other,
+}
+
+impl<'de> Deserialize<'de> for BodyHead {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for BodyHead {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut fields: A) -> Result<Self, A::Error> {
+        while let Some(field) = fields.next_key()? {
+            match field {
+                BodyField::Type => {
+                    self.kind = match fields.next_value()? {
+                        Value::String(kind) => kind,
+                        other => other.to_string(),
+                    };
+                }
+                BodyField::MsgId => self.msg_id = fields.next_value::<Value>()?.as_u64(),
+                BodyField::Other => drop(fields.next_value::<IgnoredAny>()?),
+            }
+        }
+        Ok(self)
+    }
 }
 
 /// Converts a JSON object literal into a body.
@@ -211,8 +252,23 @@ mod tests {
         let parse_error = |line: &str| read_head(line.as_bytes()).expect_err("no message");
         assert_eq!(parse_error("hello"), "expected value");
         assert_eq!(parse_error(r#"{"src":"n1","body":{"type":"x"}}"#), "missing field `dest`");
-        assert_eq!(parse_error(r#"{"src":"n1","dest":"n2","body":{}}"#), "missing field `type`");
+        assert!(parse_error(r#"{"src":"n1","dest":"c2","body":["x"]}"#).ends_with("expected an object"));
         assert!(parse_error(r#"{"src":"n1","dest":2,"body":{"type":"x"}}"#).contains("invalid type"));
+    }
+
+    #[test]
+    fn any_object_is_a_body() {
+        for (body, kind) in [("{}", ""), (r#"{"type":3}"#, "3"), (r#"{"type":"a","type":"b"}"#, "b")] {
+            let line = format!(r#"{{"id":1,"src":"n1","dest":"n2","body":{body}}}"#);
+            assert_eq!(read_head(line.as_bytes()).expect(body).kind, kind);
+        }
+    }
+
+    #[test]
+    fn a_number_out_of_range_does_not_panic() {
+        let line = br#"{"src":"n1","dest":"c1","body":{"type":"x","value":1e999}}"#.to_vec();
+        let kind = read_head(&line).expect("the value is skipped").kind;
+        assert!(Message { id: 0, from: Party::Node(1), to: Party::Client(1), kind, line }.body().is_empty());
     }
 
     #[test]

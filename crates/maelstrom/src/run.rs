@@ -8,6 +8,7 @@ mod clients;
 mod delivery;
 mod faults;
 mod nodes;
+mod outages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,6 +19,7 @@ use ovid_trace::{Event, What};
 
 use self::clients::Clients;
 use self::nodes::Nodes;
+use self::outages::Outages;
 use super::message::{Body, Message, Party};
 use super::nemesis::{Fault, Nemesis};
 use super::network::{Conditions, Counts, Network};
@@ -101,6 +103,7 @@ pub struct Run {
     load: Box<dyn Load>,
     nodes: Nodes,
     clients: Clients,
+    outages: Outages,
     nemesis: Nemesis,
     phase: Phase,
     messages: u64,
@@ -134,6 +137,7 @@ impl Run {
             load,
             nodes: Nodes::default(),
             clients,
+            outages: Outages::default(),
             nemesis,
             phase: Phase::Starting,
             messages: 0,
@@ -216,6 +220,11 @@ impl Run {
 
     pub fn remarks(&self) -> &BTreeSet<String> {
         &self.remarks
+    }
+
+    /// The first operation that timed out, as an index into the history.
+    pub fn first_unanswered(&self) -> Option<usize> {
+        self.outages.first_unanswered
     }
 
     /// Aborts the run because of an error that is not visible in the history.
@@ -302,6 +311,10 @@ impl Run {
             _ => return,
         };
         self.phase = next;
+        if next == Phase::Over {
+            self.remarks
+                .extend(self.nodes.present().into_iter().filter_map(|node| self.outages.remark(node)));
+        }
         // The new phase may already be complete, for example if its duration is zero.
         self.enter_next_phase(now);
     }
@@ -328,7 +341,7 @@ impl Run {
     }
 }
 
-/// How long clients keep retrying the final reads.
+/// How long clients keep retrying the final reads while these make no progress.
 const FINAL_READS_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]

@@ -80,18 +80,16 @@ enum Action {
 
 impl Request {
     fn read(request: &Body) -> Result<Self, Body> {
-        let field = |name: &str| {
-            let missing = || error(Code::Malformed, &format!("the field {name} is missing"));
-            request.get(name).cloned().ok_or_else(missing)
-        };
+        // As in Maelstrom, a missing field is null. Many JSON encoders omit fields that are null.
+        let field = |name: &str| request.get(name).cloned().unwrap_or_default();
         let kind = request.get("type").and_then(Value::as_str).unwrap_or_default();
         let action = match kind {
             "read" => Action::Read,
-            "write" => Action::Write(field("value")?),
+            "write" => Action::Write(field("value")),
             "cas" => Action::Cas {
-                from: field("from")?,
-                to: field("to")?,
-                create: request.get("create_if_not_exists").and_then(Value::as_bool).unwrap_or(false),
+                from: field("from"),
+                to: field("to"),
+                create: !matches!(field("create_if_not_exists"), Value::Null | Value::Bool(false)),
             },
             _ => {
                 return Err(error(
@@ -100,7 +98,7 @@ impl Request {
                 ));
             }
         };
-        Ok(Self { key: field("key")?.to_string(), action })
+        Ok(Self { key: field("key").to_string(), action })
     }
 
     /// Applies the request to the key's `current` value. Returns the reply and the new value, if any.
@@ -151,10 +149,23 @@ mod tests {
             let create = json!({"type": "cas", "key": "a", "from": 0, "to": 1, "create_if_not_exists": true});
             assert_eq!(code(service, create.clone()), Value::Null);
             assert_eq!(code(service, create), 22);
-            assert_eq!(code(service, json!({"type": "write", "key": "a"})), 12);
             assert_eq!(code(service, json!({"type": "delete", "key": "a"})), 10);
         }
         assert_eq!(code(Service::LinTso, json!({"type": "read", "key": "a"})), 10);
+    }
+
+    #[test]
+    fn a_missing_field_is_null() {
+        for service in [Service::LinKv, Service::SeqKv] {
+            let mut services = services();
+            let mut reply = |request| ask(&mut services, service, 1, request);
+            let create = json!({"type": "cas", "key": "a", "to": 1, "create_if_not_exists": true});
+            assert_eq!(reply(create.clone())["type"], "cas_ok");
+            assert_eq!(reply(create.clone())["code"], 22);
+            assert_eq!(reply(json!({"type": "write", "key": "a"}))["type"], "write_ok");
+            assert_eq!(reply(json!({"type": "read", "key": "a"})), json!({"type": "read_ok", "value": null}));
+            assert_eq!(reply(create)["type"], "cas_ok");
+        }
     }
 
     #[test]

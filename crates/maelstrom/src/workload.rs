@@ -9,6 +9,7 @@ mod kafka;
 mod lin_kv;
 mod simple;
 mod transactions;
+mod visibility;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -77,6 +78,12 @@ pub trait Workload {
         None
     }
 
+    /// A number that grows whenever a final request brings a client closer to finishing. The final requests
+    /// go on for as long as it grows, so it must have an upper bound.
+    fn progress(&self) -> u64 {
+        0
+    }
+
     /// The request's body without `msg_id`.
     fn body(&self, call: &Self::Call) -> Body;
 
@@ -134,6 +141,10 @@ pub trait Load {
     fn introduction(&self, present: &[u32]) -> Option<Body>;
     fn patience(&self) -> Duration;
     fn has_last_calls(&self) -> bool;
+    /// See [`Workload::progress`].
+    fn progress(&self) -> u64 {
+        0
+    }
     /// Starts the next request of an idle client.
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request>;
     /// Completes a request, and may return a follow-up request. Fails with an explanation if the reply is
@@ -252,6 +263,10 @@ impl<W: Workload> Load for Recorder<W> {
         self.workload.has_last_calls()
     }
 
+    fn progress(&self) -> u64 {
+        self.workload.progress()
+    }
+
     fn begin(&mut self, now: Time, client: Client, phase: Asking, rng: &mut Rng) -> Option<Request> {
         let call = match phase {
             Asking::Usual => self.workload.call(client, rng),
@@ -269,8 +284,7 @@ impl<W: Workload> Load for Recorder<W> {
         let outcome = self.outcome(&call, reply)?;
         let next = self.workload.follow(client, &call, &outcome);
         let is_ok = matches!(outcome, Outcome::Ok(_));
-        let refusals = [Code::KeyDoesNotExist, Code::PreconditionFailed].map(Code::number);
-        let is_refusal = matches!(reply, Reply::Error { code, .. } if refusals.contains(code));
+        let is_refusal = matches!(reply, Reply::Error { code, .. } if Code::is_refusal(*code));
         if let Some(tally) = self.open.remove(&operation).and_then(|kind| self.tallies.get_mut(&kind)) {
             tally.ok += u64::from(is_ok);
             tally.refused += u64::from(is_refusal && !is_ok);
@@ -313,17 +327,23 @@ impl<W: Workload> Load for Recorder<W> {
     }
 
     fn describe(&self, operation: usize) -> String {
-        let Some(operation) = self.history.get(operation) else { return String::new() };
-        let text = |value: serde_json::Result<String>| shorten(&value.unwrap_or_default());
-        let call = text(serde_json::to_string(&operation.call));
-        let outcome = match &operation.outcome {
-            Outcome::Ok(answer) => text(serde_json::to_string(answer)),
-            Outcome::Failed(why) => format!("failed: {why}"),
-            Outcome::Unsure(why) => format!("unsure: {why}"),
-        };
-        let at = Duration::from_nanos(operation.begun_ns).as_secs_f64();
-        format!("{at:8.3} s  c{} at n{}: {call} → {outcome}", operation.client, operation.node)
+        self.history
+            .get(operation)
+            .map(|one| format!("op {operation:<5} {}", describe(one)))
+            .unwrap_or_default()
     }
+}
+
+/// Describes an operation in one line: its times, its client and node, the request and the reply.
+pub(crate) fn describe<C: Serialize, R: Serialize>(operation: &Operation<C, R>) -> String {
+    let text = |value: serde_json::Result<String>| shorten(&value.unwrap_or_default());
+    let call = text(serde_json::to_string(&operation.call));
+    let outcome = match &operation.outcome {
+        Outcome::Ok(answer) => text(serde_json::to_string(answer)),
+        Outcome::Failed(why) => format!("failed: {why}"),
+        Outcome::Unsure(why) => format!("unsure: {why}"),
+    };
+    format!("{}: {call} → {outcome}", operation.heading())
 }
 
 /// Shortens a long text by omitting its middle.
@@ -353,4 +373,9 @@ fn field<'a, T>(
         .get(name)
         .ok_or_else(|| format!("the field {name:?} is missing; it must be {wanted}"))?;
     read(value).ok_or_else(|| format!("the field {name:?} must be {wanted}"))
+}
+
+/// Reads an array. As in Maelstrom, `null` is an empty one, because Go encodes an empty slice that way.
+fn array(value: &Value) -> Option<&[Value]> {
+    if value.is_null() { Some(&[]) } else { value.as_array().map(Vec::as_slice) }
 }

@@ -155,6 +155,16 @@ impl<M: Model> History<M> {
         }
     }
 
+    /// A linearization of the history up to, but excluding, the response to `call`. After
+    /// [`Verdict::NotLinearizable`], this is a valid order for the longest prefix that has one. Returns `None`
+    /// if the search finds no such order within `work_max` attempts.
+    pub fn order_before(&self, call: CallId, work_max: u64) -> Option<Vec<CallId>> {
+        let len =
+            self.events.iter().position(|event| matches!(event, Event::Answered(other) if *other == call))?;
+        let mut search = Search::new(self, len);
+        search.run(work_max)?.then_some(search.order)
+    }
+
     /// Whether the first `len` events are linearizable, or `None` if the search exceeded its work limit.
     fn is_linearizable(&self, len: usize, work_max: u64) -> Option<bool> {
         Search::new(self, len).run(work_max)
@@ -176,6 +186,8 @@ struct Search<'a, M: Model> {
     missing: usize,
     /// For each call, whether it is linearized.
     linearized: Vec<bool>,
+    /// The linearized calls, in order.
+    order: Vec<CallId>,
     /// The pending calls that are linearized, in ascending order.
     linearized_pending: Vec<CallId>,
     /// The index of the first entry in `events` whose call is not linearized yet.
@@ -230,6 +242,7 @@ impl<'a, M: Model> Search<'a, M> {
             pending,
             missing: completed.iter().filter(|completed| **completed).count(),
             linearized: vec![false; history.calls.len()],
+            order: Vec::new(),
             linearized_pending: Vec::new(),
             completed,
             first: 0,
@@ -239,7 +252,7 @@ impl<'a, M: Model> Search<'a, M> {
         }
     }
 
-    fn run(mut self, work_max: u64) -> Option<bool> {
+    fn run(&mut self, work_max: u64) -> Option<bool> {
         let mut work = 0;
         let mut stack = vec![self.choice_point(None)];
         while self.missing > 0 {
@@ -376,6 +389,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// Marks a call as linearized.
     fn mark(&mut self, call: CallId) {
         self.linearized[call.0] = true;
+        self.order.push(call);
         if self.completed[call.0] {
             self.missing -= 1;
             while self.events.get(self.first).is_some_and(|event| self.linearized[event.call().0]) {
@@ -389,6 +403,7 @@ impl<'a, M: Model> Search<'a, M> {
     /// Marks a call as not linearized, and restores the previous value of `first`.
     fn unmark(&mut self, call: CallId, first: usize) {
         self.linearized[call.0] = false;
+        self.order.pop();
         self.first = first;
         if self.completed[call.0] {
             self.missing += 1;

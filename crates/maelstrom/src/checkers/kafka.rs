@@ -33,7 +33,7 @@ pub fn kafka(history: &[KafkaOperation]) -> Verdict {
             (KafkaCall::Send { key, message }, Some(KafkaAnswer::Sent { offset })) => {
                 logs.entry(key).or_default().learn(&mut report, history, (key, *offset, message), index);
             }
-            (KafkaCall::Poll { last, .. }, Some(KafkaAnswer::Polled { messages })) => {
+            (KafkaCall::Poll { offsets, last }, Some(KafkaAnswer::Polled { messages })) => {
                 for (key, messages) in messages {
                     let log = logs.entry(key).or_default();
                     for (offset, message) in messages {
@@ -41,8 +41,8 @@ pub fn kafka(history: &[KafkaOperation]) -> Verdict {
                     }
                 }
                 if *last {
-                    for log in logs.values_mut() {
-                        log.was_read_at_the_end = true;
+                    for key in offsets.keys() {
+                        logs.entry(key).or_default().was_read_at_the_end = true;
                     }
                 }
             }
@@ -169,7 +169,8 @@ impl Log {
                 _ if self.was_read_at_the_end => report.violation("unseen", || {
                     finding(format!("{sent}. No poll returned it, not even at the end."), [known.by])
                 }),
-                _ => report.inconclusive(format!("{sent}. No final poll succeeded."), vec![known.by]),
+                _ => report
+                    .inconclusive(format!("{sent}. No final poll of that key succeeded."), vec![known.by]),
             }
         }
     }

@@ -7,12 +7,11 @@ use std::collections::BTreeMap;
 
 use ovid_sim::linear::{self, History, Model};
 
-use super::{Report, seconds};
+use super::{Report, SEARCH_LIMIT, search_budget, seconds};
 use crate::history::{Finding, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};
 
-/// The search budget, in attempts to linearize a call: a fixed amount per key plus an amount per call.
-const WORK_MAX: u64 = 200_000;
-const WORK_MAX_PER_CALL: u64 = 20;
+/// A finding shows this many operations at the end of the longest valid order.
+const SHOWN_MAX: usize = 6;
 
 type RegisterOperation = Operation<RegisterCall, RegisterAnswer>;
 
@@ -20,6 +19,11 @@ type RegisterOperation = Operation<RegisterCall, RegisterAnswer>;
 /// its reply. An indeterminate operation (one whose outcome the client never learned) may take effect at any
 /// time after its request, or never.
 pub fn registers(history: &[RegisterOperation]) -> Verdict {
+    registers_within(history, SEARCH_LIMIT)
+}
+
+/// Like [`registers`], with a limit on the steps of the search for each key.
+pub fn registers_within(history: &[RegisterOperation], search_limit: u64) -> Verdict {
     let mut report = Report::default();
     let mut keys: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
     for (index, operation) in history.iter().enumerate() {
@@ -28,7 +32,7 @@ pub fn registers(history: &[RegisterOperation]) -> Verdict {
         keys.entry(key).or_default().push(index);
     }
     for (key, indexes) in &keys {
-        check_key(&mut report, history, *key, indexes);
+        check_key(&mut report, history, *key, indexes, search_limit);
     }
     if !history.iter().any(|operation| operation.answer().is_some()) {
         report.inconclusive("No request was answered.", Vec::new());
@@ -37,7 +41,13 @@ pub fn registers(history: &[RegisterOperation]) -> Verdict {
     report.verdict()
 }
 
-fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, indexes: &[usize]) {
+fn check_key(
+    report: &mut Report,
+    history: &[RegisterOperation],
+    key: u64,
+    indexes: &[usize],
+    search_limit: u64,
+) {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for index in indexes {
         let operation = &history[*index];
@@ -69,21 +79,66 @@ fn check_key(report: &mut Report, history: &[RegisterOperation], key: u64, index
             calls.answer(call, answer.clone());
         }
     }
-    let work_max = WORK_MAX + WORK_MAX_PER_CALL * u64::try_from(calls.len()).unwrap_or(u64::MAX / 64);
-    match calls.check(work_max) {
+    let budget = search_budget(search_limit, calls.len());
+    let index_of =
+        |call| asked.binary_search_by_key(&call, |(call, _)| *call).map_or(0, |found| asked[found].1);
+    match calls.check(budget) {
         linear::Verdict::Linearizable => {}
-        linear::Verdict::NotLinearizable(call) => {
-            let index =
-                asked.binary_search_by_key(&call, |(call, _)| *call).map_or(0, |found| asked[found].1);
-            report.violation("not linearizable", || describe_nonlinearizable(history, key, indexes, index));
-        }
+        linear::Verdict::NotLinearizable(call) => report.violation("not linearizable", || {
+            let mut finding = describe_nonlinearizable(history, key, indexes, index_of(call));
+            if let Some(order) = calls.order_before(call, budget) {
+                let order: Vec<_> = order.into_iter().map(|call| &history[index_of(call)]).collect();
+                finding.what += &describe_order(&order);
+            }
+            finding
+        }),
         linear::Verdict::Undecided => {
-            report.inconclusive(
-                format!("Key {key} has too many overlapping requests to try all their orders."),
-                Vec::new(),
-            );
+            let unanswered: Vec<usize> = open.into_keys().collect();
+            let what = describe_undecided(history, key, &unanswered, search_limit);
+            report.inconclusive(what, unanswered);
         }
     }
+}
+
+/// Describes the end of the longest valid order, as further lines of a finding.
+fn describe_order(order: &[&RegisterOperation]) -> String {
+    let Some(value) = order.iter().rev().find_map(|operation| effect(operation).1) else {
+        return "\nIn the longest valid order before this reply, the key is never written.".to_owned();
+    };
+    let mut lines = vec![format!("\nThe longest valid order before this reply leaves {value} in the key:")];
+    let skipped = order.len().saturating_sub(SHOWN_MAX);
+    if skipped > 0 {
+        lines.push(format!("  ({skipped} earlier)"));
+    }
+    for operation in &order[skipped..] {
+        let action = match effect(operation) {
+            (ReadResult::Value(from), Some(to)) => format!("cas {from} to {to}"),
+            (ReadResult::Value(found), None) => format!("read {found}"),
+            (_, Some(value)) => format!("write {value}"),
+            (_, None) => "read nothing".to_owned(),
+        };
+        let unsure = if operation.answer().is_some() { "" } else { " (outcome unknown)" };
+        lines.push(format!("  {}: {action}{unsure}", operation.heading()));
+    }
+    lines.push("The first operation below cannot be placed:".to_owned());
+    lines.join("\n")
+}
+
+fn describe_undecided(history: &[RegisterOperation], key: u64, unanswered: &[usize], limit: u64) -> String {
+    let cause = unanswered.first().map_or_else(String::new, |first| {
+        let Operation { client, node, begun_ns, .. } = &history[*first];
+        format!(
+            " A request without a definite answer overlaps all later ones. The key has {}, and client {client} \
+             sent the first to n{node} at {}.",
+            unanswered.len(),
+            seconds(*begun_ns),
+        )
+    });
+    format!(
+        "Key {key} has too many overlapping requests to try all their orders.{cause} To search longer, use \
+         --search-limit {}.",
+        limit.max(SEARCH_LIMIT / 10).saturating_mul(10)
+    )
 }
 
 fn fits(call: &RegisterCall, answer: &RegisterAnswer) -> bool {

@@ -4,7 +4,8 @@
 //! Each value is written at most once per key, so the value that a read returns identifies its writer.
 //! [`lists`] and [`registers`] infer the version order of each key, which yields the dependency [`graph`] of
 //! the transactions. An isolation level forbids certain [`cycles`] in that graph, as well as anomalies that
-//! are visible in a single read ([`reads`]).
+//! are visible in a single read ([`reads`]). Reads of registers reveal only part of the version order, so an
+//! acyclic graph proves nothing for them, and [`serial`] searches for a valid order.
 //!
 //! A transaction is indeterminate if the client never learned its outcome. It counts as committed if another
 //! transaction read one of its writes, except under `read-uncommitted`, where it may still have been rolled
@@ -20,6 +21,7 @@ mod graph;
 mod lists;
 mod reads;
 mod registers;
+mod serial;
 mod steps;
 
 use std::collections::BTreeMap;
@@ -28,23 +30,37 @@ use self::anomaly::Anomaly;
 use self::graph::Builder;
 use self::reads::Writers;
 use self::steps::{ReadResult, Status, Transaction};
-use super::Report;
+use super::{Report, SEARCH_LIMIT};
 use crate::history::{Finding, Model, Operation, Step, TransactionKind, Verdict};
 
 type TransactionOperation = Operation<Vec<Step>, Vec<Step>>;
 
 /// Checks that the transactions satisfy the consistency model `model`.
 pub fn transactions(history: &[TransactionOperation], model: Model, kind: TransactionKind) -> Verdict {
+    transactions_within(history, model, kind, SEARCH_LIMIT)
+}
+
+/// Like [`transactions`], with a limit on the steps of the search for a serial order.
+pub fn transactions_within(
+    history: &[TransactionOperation],
+    model: Model,
+    kind: TransactionKind,
+    search_limit: u64,
+) -> Verdict {
     match kind {
-        TransactionKind::Register => run::<Option<u64>>(history, model, registers::check),
-        TransactionKind::ListAppend => run::<Vec<u64>>(history, model, lists::check),
+        TransactionKind::Register => run(history, model, registers::check, |report, transactions| {
+            serial::check(report, transactions, model, search_limit);
+        }),
+        TransactionKind::ListAppend => run(history, model, lists::check, |_, _| {}),
     }
 }
 
+/// `search` runs only if the history has no anomaly.
 fn run<F: ReadResult>(
     history: &[TransactionOperation],
     model: Model,
     find_order: fn(&mut Check<F>, &Writers),
+    search: impl FnOnce(&mut Report, &[Transaction<F>]),
 ) -> Verdict {
     let mut report = Report::default();
     let mut transactions = steps::parse(&mut report, history);
@@ -61,6 +77,9 @@ fn run<F: ReadResult>(
     }
     let Check { mut report, order, allowed, .. } = check;
     cycles::check(&mut report, &order.build(), &transactions, model);
+    if report.violations.is_empty() {
+        search(&mut report, &transactions);
+    }
     let answered = transactions.iter().filter(|transaction| transaction.status == Status::Committed).count();
     if answered == 0 {
         report.inconclusive("No transaction was answered.", Vec::new());

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::rng::Probability;
 
+use crate::checkers::SEARCH_LIMIT;
 use crate::history::{Model, TransactionKind};
 use crate::message::Party;
 use crate::nemesis::Fault;
@@ -88,6 +89,10 @@ pub struct TestArgs {
     /// The number of writes to a key before a new key replaces it, for transactions and kafka
     #[arg(long, value_name = "COUNT", default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) max_writes_per_key: u64,
+    /// The number of steps after which the search for a valid order gives up, for lin-kv (per key) and
+    /// txn-rw-register
+    #[arg(long, value_name = "STEPS", default_value_t = SEARCH_LIMIT)]
+    pub(super) search_limit: u64,
     /// Print the standard error of the nodes
     #[arg(long)]
     pub(super) log_stderr: bool,
@@ -255,7 +260,8 @@ impl TestArgs {
             }
             WorkloadName::LinKv => {
                 let nodes = u32::try_from(settings.nodes.len()).expect("the node count fits in a u32");
-                Box::new(Recorder::new(LinKv::new(nodes, settings.conditions.latency.mean)))
+                let workload = LinKv::new(nodes, settings.conditions.latency.mean);
+                Box::new(Recorder::new(workload.with_search_limit(self.search_limit)))
             }
         }
     }
@@ -266,7 +272,7 @@ impl TestArgs {
             steps_max: self.max_txn_length,
             writes_per_key: self.max_writes_per_key,
         };
-        Transactions::new(kind, self.consistency_models, limits)
+        Transactions::new(kind, self.consistency_models, limits).with_search_limit(self.search_limit)
     }
 
     fn topology(&self) -> Topology {

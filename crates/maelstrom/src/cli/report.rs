@@ -54,6 +54,9 @@ impl Report {
         report.measure(run, work);
         report.check_successes(run);
         report.check_availability(run, args);
+        if let Some(first) = run.first_unanswered().filter(|_| report.validity == Validity::Unknown) {
+            report.remarks.push(format!("The first unanswered request is {}", run.load().describe(first)));
+        }
         report
     }
 
@@ -70,8 +73,16 @@ impl Report {
             return;
         }
         for (kind, tally) in run.load().tallies() {
-            if tally.ok + tally.refused == 0 {
-                self.add(format!("None of the {} {kind} requests succeeded.", tally.asked));
+            if tally.ok > 0 {
+                continue;
+            }
+            let what = format!("None of the {} {kind} requests succeeded.", tally.asked);
+            if kind != "cas" || tally.refused == 0 || tally.refused >= CAS_REFUSALS_MAX {
+                self.add(what);
+            } else if self.validity != Validity::Invalid {
+                self.validity = Validity::Unknown;
+                let what = format!("{what} With so few, that can be chance: raise --rate or --time-limit.");
+                self.findings.push(Finding { what, operations: Vec::new() });
             }
         }
     }
@@ -216,5 +227,7 @@ fn rounded(number: f64) -> String {
     if number >= 10.0 || number == 0.0 { format!("{number:.0}") } else { format!("{number:.2}") }
 }
 
+/// A correct node accepts about one `cas` in five, so it refuses this many in a row once in 600,000 runs.
+const CAS_REFUSALS_MAX: u64 = 60;
 const FINDINGS_SHOWN: usize = 8;
 const OPERATIONS_SHOWN: usize = 6;

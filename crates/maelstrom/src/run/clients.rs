@@ -7,7 +7,8 @@ use ovid_agent::time::Time;
 use serde_json::Value;
 
 use super::nodes::Nodes;
-use super::{Run, Settings};
+use super::{FINAL_READS_TIMEOUT, Phase, Run, Settings};
+use crate::codes::Code;
 use crate::message::Party;
 use crate::workload::{Answered, Asking, Client, Reply, Request};
 
@@ -26,6 +27,8 @@ pub(super) struct Clients {
 struct Slot {
     client: Client,
     state: State,
+    /// The workload's progress when the client began its latest operation.
+    progress: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +69,7 @@ impl Clients {
     fn add(&mut self, node: u32) {
         let place = u32::try_from(self.slots.len()).expect("the number of clients is a u32");
         let client = Client { name: self.next_name(), place, node };
-        self.slots.push(Slot { client, state: State::Free { from: Time::ZERO } });
+        self.slots.push(Slot { client, state: State::Free { from: Time::ZERO }, progress: 0 });
     }
 
     pub(super) fn next_msg_id(&mut self) -> u64 {
@@ -140,7 +143,7 @@ impl Run {
     }
 
     pub(super) fn send_final_requests(&mut self, now: Time) {
-        let super::Phase::Last { until } = self.phase else { return };
+        let Phase::Last { until } = self.phase else { return };
         for place in 0..self.clients.slots.len() {
             match self.clients.slots[place].state {
                 State::Free { .. } if until <= now => self.clients.slots[place].state = State::Finished,
@@ -153,6 +156,7 @@ impl Run {
 
     fn begin(&mut self, now: Time, place: usize, asking: Asking) {
         let client = self.clients.slots[place].client;
+        self.clients.slots[place].progress = self.load.progress();
         match self.load.begin(now, client, asking, &mut self.rng) {
             Some(request) => self.ask(now, place, request),
             None if asking == Asking::Last => self.clients.slots[place].state = State::Finished,
@@ -202,10 +206,14 @@ impl Run {
         }
         let reply_kind = body.get("type").and_then(Value::as_str).unwrap_or_default();
         let reply = if reply_kind == "error" {
-            let Some(code) = body.get("code").and_then(Value::as_u64) else {
-                return self
-                    .fail(format!("{from} sent an error whose code is not a number: {}", shown(line)));
-            };
+            // As in Maelstrom, an error without a known code is indefinite. Maelstrom's Go library omits the
+            // code if it is 0.
+            let code = body.get("code").map_or(Some(0), Value::as_u64).unwrap_or_else(|| {
+                let remark =
+                    format!("{from} sent errors whose code is not a number. They count as crash (13).");
+                self.remarks.insert(remark);
+                Code::Crash.number()
+            });
             let text = body.get("text").and_then(Value::as_str).unwrap_or_default().to_owned();
             Reply::Error { code, text }
         } else if reply_kind.strip_suffix("_ok") == Some(&kind) {
@@ -221,8 +229,9 @@ impl Run {
 
     fn end(&mut self, now: Time, place: usize, reply: &Reply<'_>) {
         let slot = &mut self.clients.slots[place];
-        let State::Waiting { operation, .. } = slot.state else { return };
+        let State::Waiting { operation, until, .. } = slot.state else { return };
         let client = slot.client;
+        self.outages.note(now, client.node, (operation, until - self.load.patience()), reply);
         let end = match self.load.end(now, client, operation, reply) {
             Ok(end) => end,
             Err(error) => {
@@ -232,7 +241,14 @@ impl Run {
                     .fail(format!("n{} sent an invalid reply: {error}. The reply was: {line}", client.node));
             }
         };
-        let pause = if end.is_ok { FINAL_REQUEST_INTERVAL } else { RETRY_BACKOFF };
+        let mut pause = if end.is_ok { FINAL_REQUEST_INTERVAL } else { RETRY_BACKOFF };
+        if let Phase::Last { until } = &mut self.phase
+            && end.is_ok
+            && self.load.progress() > self.clients.slots[place].progress
+        {
+            *until = now + FINAL_READS_TIMEOUT;
+            pause = Duration::ZERO;
+        }
         self.clients.slots[place].state = State::Free { from: now + pause };
         if end.is_unsure {
             self.replace(place);
@@ -269,6 +285,6 @@ pub(super) fn shown(line: &[u8]) -> String {
 
 const CHARS_MAX: usize = 400;
 const LATE_MAX: Duration = Duration::from_millis(10);
-/// The delay between a client's final requests. The configured request rate does not apply to them.
+/// The delay between a client's final requests while they make no progress. The configured request rate does not apply to them.
 const FINAL_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);

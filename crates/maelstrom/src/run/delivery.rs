@@ -98,11 +98,9 @@ impl Run {
             Party::Service(service) => {
                 let request = message.body();
                 let mut answer = self.services.handle(service, message.from, &request);
-                // A request without a `msg_id` gets no reply.
-                if let Some(msg_id) = request.get("msg_id").filter(|msg_id| !Value::is_null(msg_id)) {
-                    answer.insert("in_reply_to".to_owned(), msg_id.clone());
-                    self.send(now, message.to, message.from, answer);
-                }
+                // As in Maelstrom, a request without a `msg_id` gets a reply too.
+                answer.insert("in_reply_to".to_owned(), request.get("msg_id").cloned().unwrap_or_default());
+                self.send(now, message.to, message.from, answer);
             }
             Party::Client(client) => {
                 let reply = message.body();

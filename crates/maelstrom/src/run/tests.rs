@@ -1,5 +1,7 @@
 //! Tests of complete runs, with in-memory nodes and simulated time.
 
+mod verdicts;
+
 use std::collections::BTreeMap;
 
 use ovid_agent::rng::Probability;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
 
-use super::{Answered, Client, Workload, field};
+use super::{Answered, Client, Workload, array, field};
 use crate::checkers;
 use crate::history::{Operation, Outcome, SetCall, Verdict};
 use crate::message::{Body, Party, body};
@@ -114,7 +114,7 @@ impl Workload for Sets {
         let name = if self.dialect == Dialect::GSet { "value" } else { "messages" };
         match call {
             SetCall::Add(_) => Ok(Vec::new()),
-            SetCall::Read { .. } => field(reply, name, "an array", |values| values.as_array().cloned()),
+            SetCall::Read { .. } => field(reply, name, "an array", |values| array(values).map(<[_]>::to_vec)),
         }
     }
 

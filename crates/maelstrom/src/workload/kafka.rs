@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
 
-use super::{Answered, Client, Workload, field};
+use super::{Answered, Client, Workload, array, field};
 use crate::checkers;
 use crate::history::{KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
 use crate::message::{Body, body};
@@ -15,17 +15,25 @@ pub struct Kafka {
     /// The keys that clients currently write to (the active keys), each with the next message to send to it.
     keys: Vec<(u64, u64)>,
     next_key: u64,
-    consumers: BTreeMap<u32, Consumer>,
+    /// The position of each client, by name.
+    consumers: BTreeMap<u32, Offsets>,
+    /// The final polls of each client, by slot, so that a client's replacement does not start over.
+    final_readers: BTreeMap<u32, FinalReader>,
+    /// The number of send requests.
+    sends: u64,
     /// The highest acknowledged or polled offset of each key.
-    known: BTreeMap<String, u64>,
+    known: Offsets,
 }
 
-/// A client's position: the next offset to poll for each of its keys.
+/// One offset per key. A client's position is the next offset to poll for each of its keys.
+type Offsets = BTreeMap<String, u64>;
+
 #[derive(Default)]
-struct Consumer {
-    offsets: BTreeMap<String, u64>,
-    /// The number of final polls that the client has sent.
-    last_polls: usize,
+struct FinalReader {
+    offsets: Offsets,
+    polls: usize,
+    /// The number of polls that moved `offsets` forward.
+    advances: u64,
 }
 
 impl Kafka {
@@ -33,7 +41,8 @@ impl Kafka {
     pub fn new(keys: usize, writes_per_key: u64) -> Self {
         let keys: Vec<(u64, u64)> = (0..keys as u64).map(|key| (key, 0)).collect();
         let next_key = keys.len() as u64;
-        Self { writes_per_key, keys, next_key, consumers: BTreeMap::new(), known: BTreeMap::new() }
+        let (consumers, final_readers) = (BTreeMap::new(), BTreeMap::new());
+        Self { writes_per_key, keys, next_key, consumers, final_readers, sends: 0, known: BTreeMap::new() }
     }
 
     /// Starts assigning the client a random subset of the active keys: returns the request for their
@@ -49,6 +58,7 @@ impl Kafka {
         let place = rng.index(self.keys.len());
         let (key, message) = self.keys[place];
         self.keys[place].1 += 1;
+        self.sends += 1;
         if message + 1 >= self.writes_per_key {
             self.keys[place] = (self.next_key, 0);
             self.next_key += 1;
@@ -59,18 +69,27 @@ impl Kafka {
     /// Advances a client's position past `messages`, and returns the last offset read for each key.
     fn advance(
         &mut self,
-        client: u32,
+        client: Client,
+        is_final: bool,
         messages: &BTreeMap<String, Vec<(u64, Value)>>,
-    ) -> BTreeMap<String, u64> {
-        let consumer = self.consumers.entry(client).or_default();
-        let mut read = BTreeMap::new();
+    ) -> Offsets {
+        let position = if is_final {
+            &mut self.final_readers.entry(client.place).or_default().offsets
+        } else {
+            self.consumers.entry(client.name).or_default()
+        };
+        let (mut read, mut has_advanced) = (BTreeMap::new(), false);
         for (key, messages) in messages {
             let Some(last) = messages.iter().map(|(offset, _)| *offset).max() else { continue };
-            let next = consumer.offsets.entry(key.clone()).or_default();
+            let next = position.entry(key.clone()).or_default();
+            has_advanced |= last >= *next;
             *next = (*next).max(last.saturating_add(1));
             let known = self.known.entry(key.clone()).or_default();
             *known = (*known).max(last);
             read.insert(key.clone(), last);
+        }
+        if is_final && has_advanced {
+            self.final_readers.entry(client.place).or_default().advances += 1;
         }
         read
     }
@@ -81,7 +100,7 @@ impl Workload for Kafka {
     type Answer = KafkaAnswer;
 
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<KafkaCall> {
-        let offsets = self.consumers.get(&client.name).map(|consumer| &consumer.offsets);
+        let offsets = self.consumers.get(&client.name);
         Some(match offsets {
             None => self.assign(rng),
             Some(_) if rng.below(ASSIGN_EVERY) == 0 => self.assign(rng),
@@ -103,12 +122,12 @@ impl Workload for Kafka {
                 *known = (*known).max(*offset);
                 None
             }
-            (KafkaCall::Poll { .. }, KafkaAnswer::Polled { messages }) => {
-                let offsets = self.advance(client.name, messages);
+            (KafkaCall::Poll { last, .. }, KafkaAnswer::Polled { messages }) => {
+                let offsets = self.advance(client, *last, messages);
                 (!offsets.is_empty()).then_some(KafkaCall::Commit { offsets })
             }
             (KafkaCall::ListCommitted { keys }, KafkaAnswer::Offsets(committed)) => {
-                let former = self.consumers.remove(&client.name).unwrap_or_default().offsets;
+                let former = self.consumers.remove(&client.name).unwrap_or_default();
                 // As in Maelstrom, polling resumes at the committed offset rather than after it. Many nodes
                 // return 0 if nothing was committed, so resuming after that offset would skip the first
                 // message.
@@ -116,7 +135,7 @@ impl Workload for Kafka {
                     (key.clone(), former.get(key).or_else(|| committed.get(key)).copied().unwrap_or(0))
                 };
                 let offsets = keys.iter().map(next).collect();
-                self.consumers.insert(client.name, Consumer { offsets, last_polls: 0 });
+                self.consumers.insert(client.name, offsets);
                 None
             }
             _ => None,
@@ -128,22 +147,25 @@ impl Workload for Kafka {
     }
 
     fn last_call(&mut self, client: Client) -> Option<KafkaCall> {
-        let consumer = self.consumers.entry(client.name).or_default();
-        if consumer.last_polls == 0 {
-            consumer.offsets.clear();
-        }
-        let next = |key: &String| consumer.offsets.get(key).copied().unwrap_or(0);
+        let reader = self.final_readers.entry(client.place).or_default();
+        let next = |key: &String| reader.offsets.get(key).copied().unwrap_or(0);
         // Poll only known keys, because nodes may reject a poll of a key that was never written.
         let unread: Vec<&String> =
             self.known.iter().filter(|(key, known)| next(key) <= **known).map(|(key, _)| key).collect();
         // Some nodes take a long time for each key in a poll, so poll only a few keys at a time. Different
         // clients poll different keys.
-        let turn = client.place as usize + consumer.last_polls;
+        let turn = client.place as usize + reader.polls;
         let first = (turn * LAST_KEYS).checked_rem(unread.len())?;
         let keys = unread.iter().cycle().skip(first).take(LAST_KEYS.min(unread.len()));
         let offsets = keys.map(|key| ((*key).clone(), next(key))).collect();
-        consumer.last_polls += 1;
+        reader.polls += 1;
         Some(KafkaCall::Poll { offsets, last: true })
+    }
+
+    fn progress(&self) -> u64 {
+        // A correct node returns at least one sent message in each poll that advances. The bound stops a node
+        // that invents messages from prolonging the run forever.
+        self.final_readers.values().map(|reader| reader.advances.min(self.sends)).sum()
     }
 
     fn body(&self, call: &KafkaCall) -> Body {
@@ -186,14 +208,17 @@ fn messages(value: &Value) -> Option<BTreeMap<String, Vec<(u64, Value)>>> {
         _ => None,
     };
     let log = |(key, pairs): (&String, &Value)| {
-        let pairs: Option<Vec<_>> = pairs.as_array()?.iter().map(pair).collect();
+        let pairs: Option<Vec<_>> = array(pairs)?.iter().map(pair).collect();
         Some((key.clone(), pairs?))
     };
     value.as_object()?.iter().map(log).collect()
 }
 
-fn offsets(value: &Value) -> Option<BTreeMap<String, u64>> {
-    value.as_object()?.iter().map(|(key, offset)| Some((key.clone(), offset.as_u64()?))).collect()
+/// Parses committed offsets. Maelstrom allows any integer, and a negative one means that nothing was committed.
+fn offsets(value: &Value) -> Option<Offsets> {
+    let committed =
+        value.as_object()?.iter().filter(|(_, offset)| offset.as_i64().is_none_or(|offset| offset >= 0));
+    committed.map(|(key, offset)| Some((key.clone(), offset.as_u64()?))).collect()
 }
 
 /// On average, one in this many requests reassigns the client's keys.
@@ -220,6 +245,13 @@ mod tests {
         let messages = messages(&json!({"0": [[5, 1], [7, 2]]})).expect("pairs");
         let commit = load.follow(client, &poll, &Outcome::Ok(KafkaAnswer::Polled { messages }));
         assert_eq!(commit, Some(KafkaCall::Commit { offsets: BTreeMap::from([("0".to_owned(), 7)]) }));
+    }
+
+    #[test]
+    fn replies_that_maelstrom_accepts_are_accepted() {
+        assert_eq!(messages(&json!({"0": null})), Some(BTreeMap::from([("0".to_owned(), Vec::new())])));
+        assert_eq!(offsets(&json!({"0": -1, "1": 0})), Some(BTreeMap::from([("1".to_owned(), 0)])));
+        assert_eq!(offsets(&json!({"0": "1"})), None);
     }
 
     #[test]

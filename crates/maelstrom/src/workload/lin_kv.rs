@@ -20,13 +20,26 @@ pub struct LinKv {
     /// The key of each group, and the clients that have used that key.
     groups: BTreeMap<u32, (u64, BTreeSet<u32>)>,
     next_key: u64,
+    search_limit: u64,
 }
 
 impl LinKv {
     /// `latency` is the mean latency between nodes.
     pub fn new(node_count: u32, latency: Duration) -> Self {
         let request_timeout = (latency * 10).max(Duration::from_secs(1));
-        Self { node_count, request_timeout, groups: BTreeMap::new(), next_key: 0 }
+        Self {
+            node_count,
+            request_timeout,
+            groups: BTreeMap::new(),
+            next_key: 0,
+            search_limit: checkers::SEARCH_LIMIT,
+        }
+    }
+
+    /// Sets the limit on the steps of the checker's search.
+    #[must_use]
+    pub fn with_search_limit(self, search_limit: u64) -> Self {
+        Self { search_limit, ..self }
     }
 
     fn key(&mut self, client: Client) -> u64 {
@@ -95,7 +108,7 @@ impl Workload for LinKv {
     }
 
     fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], _present: &[u32]) -> Verdict {
-        checkers::registers(history)
+        checkers::registers_within(history, self.search_limit)
     }
 }
 

@@ -3,9 +3,10 @@
 use ovid_agent::rng::Rng;
 use serde_json::{Value, json};
 
+use super::visibility::Visibility;
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
-use crate::history::{Model, Operation, Step, TransactionKind, Verdict};
+use crate::history::{Model, Operation, Outcome, Step, TransactionKind, Verdict};
 use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +26,29 @@ pub struct Transactions {
     /// The active keys, each with the next value to write to it.
     keys: Vec<(u64, u64)>,
     next_key: u64,
+    search_limit: u64,
+    visibility: Visibility,
 }
 
 impl Transactions {
     pub fn new(kind: TransactionKind, model: Model, limits: Limits) -> Self {
         let keys: Vec<(u64, u64)> = (0..limits.keys as u64).map(|key| (key, 1)).collect();
         let next_key = keys.len() as u64;
-        Self { kind, model, limits, keys, next_key }
+        Self {
+            kind,
+            model,
+            limits,
+            keys,
+            next_key,
+            search_limit: checkers::SEARCH_LIMIT,
+            visibility: Visibility::default(),
+        }
+    }
+
+    /// Sets the limit on the steps of the checker's search.
+    #[must_use]
+    pub fn with_search_limit(self, search_limit: u64) -> Self {
+        Self { search_limit, ..self }
     }
 
     fn step(&mut self, rng: &mut Rng) -> Step {
@@ -57,9 +74,31 @@ impl Workload for Transactions {
     type Call = Vec<Step>;
     type Answer = Vec<Step>;
 
-    fn call(&mut self, _client: Client, rng: &mut Rng) -> Option<Vec<Step>> {
+    fn call(&mut self, client: Client, rng: &mut Rng) -> Option<Vec<Step>> {
         let steps = rng.between(1..=self.limits.steps_max);
-        Some((0..steps).map(|_| self.step(rng)).collect())
+        let steps: Vec<Step> = (0..steps).map(|_| self.step(rng)).collect();
+        self.visibility.note_request(client, &steps);
+        Some(steps)
+    }
+
+    fn follow(
+        &mut self,
+        client: Client,
+        _call: &Vec<Step>,
+        outcome: &Outcome<Vec<Step>>,
+    ) -> Option<Vec<Step>> {
+        if let Outcome::Ok(steps) = outcome {
+            self.visibility.note_reply(client, steps);
+        }
+        None
+    }
+
+    fn has_last_calls(&self) -> bool {
+        self.visibility.is_in_doubt()
+    }
+
+    fn last_call(&mut self, client: Client) -> Option<Vec<Step>> {
+        self.visibility.final_read(client, self.limits.steps_max)
     }
 
     fn body(&self, call: &Vec<Step>) -> Body {
@@ -84,7 +123,9 @@ impl Workload for Transactions {
     }
 
     fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], _present: &[u32]) -> Verdict {
-        checkers::transactions(history, self.model, self.kind)
+        let mut verdict = checkers::transactions_within(history, self.model, self.kind, self.search_limit);
+        self.visibility.check(history, &mut verdict);
+        verdict
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) fn check(report: &mut Report, history: &[KafkaOperation]) {
             keys.entry(key).or_default().all.push(Commit { completed_ns, begun_ns, offset: *offset, index });
         }
     }
+    check_some_commit_succeeded(report, history);
     keys.values_mut().for_each(Commits::prepare);
     for (index, operation) in history.iter().enumerate() {
         if let (KafkaCall::ListCommitted { keys: asked }, Some(KafkaAnswer::Offsets(offsets))) =
@@ -56,6 +57,19 @@ pub(super) fn check(report: &mut Report, history: &[KafkaOperation]) {
                 check_answer(report, (index, operation), key, offsets.get(key).copied(), commits);
             }
         }
+    }
+}
+
+/// A node that rejects all commits could never return a wrong committed offset.
+fn check_some_commit_succeeded(report: &mut Report, history: &[KafkaOperation]) {
+    let commits =
+        || history.iter().enumerate().filter(|(_, one)| matches!(one.call, KafkaCall::Commit { .. }));
+    if let Some((first, _)) = commits().next()
+        && commits().all(|(_, commit)| commit.answer().is_none())
+    {
+        report.violation("no commit", || {
+            finding(format!("None of the {} commit_offsets requests succeeded.", commits().count()), [first])
+        });
     }
 }
 

@@ -32,7 +32,11 @@ fn cas(from: i64, to: i64, begun: u64, ended: u64) -> RegisterOperation {
 #[track_caller]
 fn expect(history: &[RegisterOperation], what: Option<&str>) {
     let verdict = registers(history);
-    assert_eq!(verdict.findings.first().map(|finding| finding.what.as_str()), what, "{verdict:#?}");
+    assert_eq!(
+        verdict.findings.first().and_then(|finding| finding.what.lines().next()),
+        what,
+        "{verdict:#?}"
+    );
     assert_eq!(verdict.validity == Validity::Valid, what.is_none());
 }
 
@@ -103,6 +107,38 @@ fn exceeding_the_search_budget_is_unknown() {
     history.extend((0..20).map(|at| read(Some(1), 101 + at, 102 + at)));
     history.push(read(Some(0), 200, 201));
     assert_eq!(registers(&history).validity, Validity::Unknown);
+}
+
+#[test]
+fn a_finding_shows_the_longest_valid_order() {
+    // The first read forces the overlapping writes into the opposite order of their starts.
+    let history =
+        [write(1, 1, 4), write(2, 2, 3), read(Some(1), 5, 6), read(Some(2), 7, 8), read(Some(1), 9, 10)];
+    let finding = registers(&history).findings.remove(0);
+    assert_eq!(finding.operations[0], 3);
+    assert_eq!(
+        finding.what.lines().skip(1).collect::<Vec<_>>(),
+        [
+            "The longest valid order before this reply leaves 1 in the key:",
+            "  2.000000 to 3.000000 s  c0 at n1: write 2",
+            "  1.000000 to 4.000000 s  c0 at n1: write 1",
+            "  5.000000 to 6.000000 s  c0 at n1: read 1",
+            "The first operation below cannot be placed:",
+        ]
+    );
+}
+
+#[test]
+fn an_unknown_verdict_names_the_first_unanswered_request_and_a_higher_limit_decides() {
+    let mut history = vec![write(0, 1, 2)];
+    history.extend((1..8).map(|to| operation(RegisterCall::Cas { key: KEY, from: to - 1, to }, 3, None, 4)));
+    history.extend((10..16).map(|value| write(value, 5, 6)));
+    history.push(read(Some(99), 7, 8));
+    let verdict = registers_within(&history, 0);
+    assert_eq!((verdict.validity, verdict.findings[0].operations[0]), (Validity::Unknown, 1));
+    let what = &verdict.findings[0].what;
+    assert!(what.contains("sent the first to n1 at 3.0 s") && what.contains("--search-limit"), "{what}");
+    assert_eq!(registers_within(&history, SEARCH_LIMIT).validity, Validity::Invalid);
 }
 
 proptest! {

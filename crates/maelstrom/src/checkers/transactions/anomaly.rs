@@ -19,6 +19,9 @@ pub(super) enum Anomaly {
     CircularInformation,
     /// A transaction observed one write of another transaction and then missed an earlier one.
     ObservedTransactionVanishes,
+    /// A read did not return an earlier write of its own transaction.
+    MissedOwnWrite,
+    /// A read contradicts an earlier step of its transaction in another way.
     Internal,
     LostUpdate,
     SingleAntiDependency,
@@ -39,7 +42,7 @@ impl Anomaly {
             Self::FutureRead => "future-read",
             Self::CircularInformation => "G1c",
             Self::ObservedTransactionVanishes => "OTV",
-            Self::Internal => "internal",
+            Self::MissedOwnWrite | Self::Internal => "internal",
             Self::LostUpdate => "lost-update",
             Self::SingleAntiDependency => "G-single",
             Self::NonadjacentAntiDependencies => "G-nonadjacent",
@@ -65,6 +68,9 @@ impl Anomaly {
                 "OTV, observed transaction vanishes: a reader saw one write of a transaction, then missed \
                  another"
             }
+            Self::MissedOwnWrite => {
+                "an internal anomaly: at every level, a transaction must see its own writes"
+            }
             Self::Internal => "an internal anomaly: a read contradicts an earlier step of its transaction",
             Self::LostUpdate => "a lost update",
             Self::SingleAntiDependency => {
@@ -80,10 +86,15 @@ impl Anomaly {
     /// Whether `model` forbids this anomaly. The rules follow Adya's isolation levels and, for the anomaly
     /// `internal`, the axiom of Cerone, Bernardi and Gotsman (CONCUR 2015). Unlike Elle, this function also
     /// forbids `internal` under repeatable read, because the name of that level promises that a second read
-    /// of a key returns the same value.
+    /// of a key returns the same value. That a transaction sees its own writes is part of Adya's definition of
+    /// a history, so it holds at every level.
     pub(super) fn is_forbidden_by(self, model: Model) -> bool {
         match self {
-            Self::GarbageRead | Self::DuplicateElements | Self::IncompatibleOrder | Self::WriteCycle => true,
+            Self::GarbageRead
+            | Self::DuplicateElements
+            | Self::IncompatibleOrder
+            | Self::WriteCycle
+            | Self::MissedOwnWrite => true,
             Self::AbortedRead | Self::IntermediateRead | Self::FutureRead | Self::CircularInformation => {
                 model != Model::ReadUncommitted
             }

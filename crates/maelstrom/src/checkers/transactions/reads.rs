@@ -100,7 +100,7 @@ pub(super) fn check<F: ReadResult>(check: &mut Check<F>, writers: &Writers) {
                 Access::Write { value, .. } => F::after_write(before, *value),
                 Access::Read { found, .. } => {
                     check_values(check, writers, (number, step), (*key, found));
-                    check_internal(check, number, (*key, found), before.as_ref());
+                    check_internal(check, writers, (number, step), (*key, found), before.as_ref());
                     Expected { found: found.clone(), is_suffix: false }
                 }
             };
@@ -179,7 +179,8 @@ fn check_values<F: ReadResult>(
 /// Checks that a read is consistent with the earlier reads and writes of its own transaction.
 fn check_internal<F: ReadResult>(
     check: &mut Check<F>,
-    number: usize,
+    writers: &Writers,
+    (number, step): (usize, usize),
     (key, found): (u64, &F),
     before: Option<&Expected<F>>,
 ) {
@@ -188,7 +189,8 @@ fn check_internal<F: ReadResult>(
     };
     if let Some(before) = before.filter(|before| !is_right(before)) {
         let reader = &check.transactions[number];
-        check.anomaly(Anomaly::Internal, &[number], || {
+        let is_missed = misses_own_write(check, writers, (number, step), (key, found));
+        check.anomaly(if is_missed { Anomaly::MissedOwnWrite } else { Anomaly::Internal }, &[number], || {
             let end = if before.is_suffix { "a list that ends with " } else { "" };
             format!(
                 "{} found {} in key {key}, but its own earlier steps require {end}{}.",
@@ -198,6 +200,33 @@ fn check_internal<F: ReadResult>(
             )
         });
     }
+}
+
+/// Whether a read lacks the latest earlier write of its transaction to the same key.
+fn misses_own_write<F: ReadResult>(
+    check: &Check<F>,
+    writers: &Writers,
+    (number, step): (usize, usize),
+    (key, found): (u64, &F),
+) -> bool {
+    let reader = &check.transactions[number];
+    let own = reader.steps[..step].iter().rev().find_map(|access| match access {
+        Access::Write { key: other, value } if *other == key => Some(*value),
+        _ => None,
+    });
+    if own.is_none_or(|own| found.values().contains(&own)) {
+        return false;
+    }
+    // Read uncommitted allows dirty reads, so a register may show a value that arrived between the write and
+    // the read: from a concurrent transaction, or by replication from another node.
+    let may_be_newer = |writer: Writer| {
+        let by = &check.transactions[writer.transaction];
+        writer.transaction != number
+            && reader.first_read(key) != Some(found)
+            && (by.completed_ns >= reader.begun_ns || by.node != reader.node)
+    };
+    let writer = found.last().and_then(|value| writers.of(key, value));
+    !(F::IS_OVERWRITTEN && check.model == Model::ReadUncommitted && writer.is_some_and(may_be_newer))
 }
 
 /// Checks the isolation level *monotonic atomic view*: once a transaction has observed one write of another

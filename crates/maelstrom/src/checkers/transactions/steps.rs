@@ -8,6 +8,9 @@ use crate::history::{Finding, Model, Outcome, Step};
 
 /// The result of a read: an optional value for a register, or a list.
 pub(super) trait ReadResult: Clone + Ord + Sized {
+    /// Whether a write replaces the earlier ones.
+    const IS_OVERWRITTEN: bool;
+
     /// Returns `None` if the node replied with a value of the wrong type.
     fn parse(found: &Value) -> Option<Self>;
     /// The value that was written last.
@@ -33,6 +36,8 @@ pub(super) struct Expected<F> {
 }
 
 impl ReadResult for Option<u64> {
+    const IS_OVERWRITTEN: bool = true;
+
     fn parse(found: &Value) -> Option<Self> {
         if found.is_null() { Some(None) } else { found.as_u64().map(Some) }
     }
@@ -63,6 +68,8 @@ impl ReadResult for Option<u64> {
 }
 
 impl ReadResult for Vec<u64> {
+    const IS_OVERWRITTEN: bool = false;
+
     fn parse(found: &Value) -> Option<Self> {
         match found {
             Value::Null => Some(Self::new()),
@@ -132,7 +139,7 @@ pub(super) struct Transaction<F> {
     /// The reads and writes. If there was no reply, only the writes are included.
     pub(super) steps: Vec<Access<F>>,
     client: u32,
-    node: u32,
+    pub(super) node: u32,
 }
 
 impl<F> Transaction<F> {

@@ -6,6 +6,7 @@
 //! - On a register, `rx1` reads 1, and `rx_` reads no value.
 //! - A leading `!` marks a failed transaction, and a leading `?` marks one whose outcome is unknown.
 
+mod brute_force;
 mod lists;
 mod registers;
 mod stores;

@@ -45,7 +45,7 @@ pub(super) fn add_order(check: &mut Check<Option<u64>>, writers: &Writers, key: 
     let mut zones = zones(check, key, register);
     zones.sort_by_key(|zone| zone.current);
     if let Some((one, other)) = find_version_cycle(&zones) {
-        report_version_cycle(check, key, one, other);
+        report_version_cycle(check, writers, key, one, other);
         return;
     }
     // For each suffix of `zones`, keep the three values that were written earliest. Two of them may be the
@@ -142,12 +142,20 @@ fn find_version_cycle(zones: &[Zone]) -> Option<(Zone, Zone)> {
     None
 }
 
-fn report_version_cycle(check: &mut Check<Option<u64>>, key: u64, one: Zone, other: Zone) {
+fn report_version_cycle(check: &mut Check<Option<u64>>, writers: &Writers, key: u64, one: Zone, other: Zone) {
     let transactions = check.transactions;
-    // The later observation is the stale one.
-    let (stale, new) = if one.current.0 > other.current.0 { (one, other) } else { (other, one) };
+    // The value that was written first is the stale one. Reads of the other value are correct, however late.
+    let (stale, new) =
+        if one.value.is_none() || one.written.0 < other.written.0 { (one, other) } else { (other, one) };
     let (reader, shown_by) = (stale.current.1, new.written.1);
-    check.anomaly(Anomaly::CyclicVersions, &[reader, shown_by], || {
+    let writer = |zone: Zone| Some(writers.of(key, zone.value?)?.transaction);
+    let mut involved = vec![reader];
+    for number in [writer(new), Some(shown_by), writer(stale)].into_iter().flatten() {
+        if !involved.contains(&number) {
+            involved.push(number);
+        }
+    }
+    check.anomaly(Anomaly::CyclicVersions, &involved, || {
         let text = |value: Option<u64>| value.map_or("nothing".to_owned(), |value| value.to_string());
         let overlooked = if stale.value.is_some() { format!(" {MAELSTROM_ACCEPTS}") } else { String::new() };
         format!(

@@ -121,8 +121,7 @@ fn lists_that_no_order_explains() {
 
 #[test]
 fn internal_consistency() {
-    let internal =
-        |texts: &[&str]| expect(LISTS, &concurrent(LISTS, texts), &FROM_REPEATABLE_READ, "internal");
+    let internal = |texts: &[&str]| expect(LISTS, &concurrent(LISTS, texts), &MODELS, "internal");
     internal(&["ax1", "ax2", "rx1ax3rx1", "rx123"]);
     internal(&["ax1", "ax2rx", "rx12"]);
     expect(LISTS, &concurrent(LISTS, &["ax1", "ax2rx12", "rx12"]), &[], "");

@@ -20,10 +20,26 @@ fn g0_dirty_write() {
     let verdict = transactions(&mixed, ReadUncommitted, REGISTERS);
     assert!(verdict.findings[0].what.contains("Maelstrom would accept this"), "{verdict:#?}");
     expect(REGISTERS, &concurrent(REGISTERS, &["rx3wx5rx5wx6", "wx1rx1wx2wx3rx3"]), &[], "");
-    // Reading an old value after a write is not a dirty write. It violates only the isolation levels at which
-    // a transaction must see its own writes.
+    // Reading an old value after a write is not a dirty write.
     let old = sequential(REGISTERS, &["wx1", "wx2rx1wx3"]);
-    expect(REGISTERS, &old, &FROM_REPEATABLE_READ, "internal");
+    assert_eq!(anomalies(&transactions(&old, ReadUncommitted, REGISTERS)), ["internal"]);
+}
+
+#[test]
+fn a_transaction_sees_its_own_writes_at_every_level() {
+    for texts in [&["wx1rx_"][..], &["wx1wx2rx1"], &["wx1", "wx2rx1"]] {
+        expect(REGISTERS, &sequential(REGISTERS, texts), &MODELS, "internal");
+    }
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1", "rx1wx2rx1"]), &MODELS, "internal");
+    // The other transaction may have written between the two steps.
+    expect(REGISTERS, &concurrent(REGISTERS, &["wx1", "wx2rx1"]), &FROM_READ_COMMITTED, "internal");
+}
+
+#[test]
+fn a_stale_read_is_blamed_even_if_correct_reads_follow() {
+    let history = sequential(REGISTERS, &["wx1", "rx1", "wx2", "rx2", "rx1", "rx2", "rx2"]);
+    let verdict = transactions(&history, StrictSerializable, REGISTERS);
+    assert_eq!(verdict.findings[0].operations, [4, 2, 0], "{verdict:#?}");
 }
 
 #[test]
@@ -75,7 +91,7 @@ fn real_time_orders_values() {
     expect(REGISTERS, &sequential(REGISTERS, &["wx1", "wx2", "rx2"]), &[], "");
     expect(REGISTERS, &timed(REGISTERS, &[("wx1", 1, 2), ("wx2", 3, 9), ("rx1", 4, 5)]), &[], "");
     let skew = timed(REGISTERS, &[("wx1wy1", 1, 2), ("rx1ry1", 3, 4), ("rx1wy2", 5, 9), ("ry1wx2", 6, 8)]);
-    expect(REGISTERS, &skew, &[StrictSerializable], "G2-item");
+    expect(REGISTERS, &skew, &[RepeatableRead, Serializable, StrictSerializable], "G2-item");
     expect(REGISTERS, &sequential(REGISTERS, &["wx1", "rx_"]), &[StrictSerializable], "cyclic-versions");
 }
 

@@ -120,7 +120,7 @@ def _add_outcomes(record: Record, cases: list[Case], tests: list[dict[str, Any]]
         outcome = Outcome(
             hash_test(case), test["verdict"], test["seconds"], "\n".join(lines), _flakiness(test)
         )
-        if test["verdict"] == WRONG and case.visibility == "visible":
+        if test["verdict"] == WRONG and not case.is_hidden:
             outcome.trace = _packed(traces.page(case.name), room)
             room -= len(outcome.trace)
         record.outcomes[case.name] = outcome

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import argparse
-import os
 import re
 
+import container
 from cases import UsageError
 
 # The destinations of these options. The grader of a single submission does not get them.
@@ -19,8 +19,6 @@ SINGLE = {
     "check": "it grades the lab's own submissions",
     "autograder_zip": "it grades nothing",
 }
-# Tests mostly wait, so more of them than cores can run at once.
-JOBS_PER_CORE = 3
 
 
 def shard(text: str) -> tuple[int, int]:
@@ -115,7 +113,6 @@ def check(parser: argparse.ArgumentParser, options: argparse.Namespace, words: l
     if len(modes) > 1:
         raise UsageError(f"{modes[0]} and {modes[1]} cannot be used together")
     if "--jobs" not in typed:
-        cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-        options.jobs = JOBS_PER_CORE * (cores or 1)
+        options.jobs = container.jobs(container.cpus(), container.memory_max())
     if options.shrink_seconds is None:
         options.shrink_seconds = 0

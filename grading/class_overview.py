@@ -25,7 +25,11 @@ def render(grades: list[Grade], lab: str, cases: list[Case], export: Export, now
     written = time.strftime("%Y-%m-%d %H:%M %Z", time.localtime(now))
     body = [
         tag("h1", f"Lab {lab}"),
-        tag("div", f"{export.system}; {len(cases)} tests, {number(points)} points; {written}", class_="soft"),
+        tag(
+            "div",
+            f"Export: {export.system}; {len(cases)} tests, {number(points)} points; {written}",
+            class_="soft",
+        ),
         tag(
             "p",
             f"{len(grades)} students" + "".join(f", {count} {name}" for name, count in counts),
@@ -58,7 +62,10 @@ def _link(grade: Grade) -> Html:
 def _attention(grades: list[Grade], export: Export) -> Html | None:
     rows: list[list[str]] = [[name, f"belongs to no student: {cause}"] for name, cause in export.unassigned]
     for grade in sorted(grades, key=lambda grade: not grade.is_open):
-        who = join([_link(grade), tag("div", grade.entry.student.key, class_="soft")])
+        student = grade.entry.student
+        who = join(
+            [_link(grade), tag("div", student.key, class_="soft") if student.key != student.name else ""]
+        )
         if concerns := grade.concerns():
             rows.append([who, join(tag("div", text) for text in concerns)])
     return table(["Student or file", "Why"], rows) if rows else None
@@ -105,7 +112,7 @@ def _failures(grades: list[Grade], cases: list[Case]) -> Html | None:
             tag(
                 "summary",
                 case.name,
-                "" if case.visibility == "visible" else tag("span", " (hidden)", class_="soft"),
+                tag("span", " (hidden)", class_="soft") if case.is_hidden else "",
             ),
             tag("p", "Failed by ", *(part for each in students for part in (_link(each), ". "))),
             tag("p", "The explanation for ", _link(best), ":"),

@@ -29,6 +29,7 @@ from class_results import Results
 from lab_folder import CHECKOUT, GradedLab
 from progress import Progress
 from sandbox import Sandboxes
+from shared import own_program
 from work_folder import WorkFolder
 
 ALL_GRADED, SOME_OPEN = 0, 1
@@ -68,7 +69,7 @@ class ClassRun:
         self.setup_hash = _hash_setup(
             lab, command_line.same_options(parser, options, OWN_OPTIONS | NOT_IN_SETUP)
         )
-        name = os.path.basename(lab.home()) + (f"-{lab.part}" if lab.part else "")
+        name = lab.name() + (f"-{lab.part}" if lab.part else "")
         self.results = Results(os.path.abspath(options.out), name, cases)
         self.records = Records(self.results.folder, name)
 
@@ -184,6 +185,10 @@ class ClassRun:
             raise UsageError(
                 f"{len(fault_tests)} tests inject faults, but the relay is unavailable ({found.why_no_relay}); "
                 "grade on a machine with namespaces, or leave these tests out with --no-relay"
+            )
+        if own_program.find(CHECKOUT) is None:
+            self.progress.note(
+                "the feedback pages will have no traces, because the ovid program was not found"
             )
         if found.side_by_side():
             return int(options.jobs)

@@ -78,8 +78,8 @@ def _upload(grade: Grade) -> list[Html]:
 
 
 def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
-    visible = [(case, grade.outcomes[case.name]) for case in cases if case.visibility == "visible"]
-    hidden = [case for case in cases if case.visibility != "visible"]
+    visible = [(case, grade.outcomes[case.name]) for case in cases if not case.is_hidden]
+    hidden = [case for case in cases if case.is_hidden]
     failed = [pair for pair in visible if not pair[1].is_correct]
     remarked = [pair for pair in visible if pair[1].is_correct and pair[1].flaky]
     passed = [pair for pair in visible if pair[1].is_correct and not pair[1].flaky]
@@ -108,7 +108,7 @@ def _explained(case: Case, outcome: Outcome, is_open: bool) -> Html:
         tag(
             "p",
             "To run this test in your handout: ",
-            tag("code", shlex.join(["ovid", "grade", "-k", case.name])),
+            tag("code", shlex.join(["ovid", "grade", "-k", case.name, "--trace", "pages"])),
         ),
         tag("details", tag("summary", "The test's script"), tag("pre", _numbered(case.script))),
     ]

@@ -125,7 +125,8 @@ def make_parser() -> argparse.ArgumentParser:
         type=job_count,
         default=1,
         metavar="N",
-        help="run N tests in parallel; auto chooses N from the CPUs and memory (default: 1; with --check, 4)",
+        help="run N tests in parallel; auto chooses N from the CPUs and memory "
+        "(default: 1; with --check, 4; with --class, auto)",
     )
     how.add_argument(
         "--repeat",

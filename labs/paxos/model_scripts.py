@@ -1,80 +1,21 @@
-"""Random scripts for the Paxos lab: a few episodes with one kind of fault each, then reads on all servers.
-
-Every episode begins and ends with all servers running and connected. A script waits for an acknowledgement
-only where the assignment promises one, whichever server leads.
-"""
+"""Random scripts for the Paxos lab: the episodes of any replicated chat log, and one with a crash point."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
 
-WORDS = ("river", "hill", "sea", "wood", "lake", "field", "cloud", "stone")
-EPISODES = 3
-FIRST_PORT = 10000
-# Longer than the model's RECOVERY_SECONDS and LAG_SECONDS, so that the last reads must be complete.
-RECOVERY_MS, LAG_MS = 3100, 1100
+from chatlog_scripts import Script
 
 
 def generate(rng: random.Random) -> list[str]:
     """The lines of one script."""
-    script = Script(rng)
-    script.start(script.servers)
-    script.commit(rng.choice(script.servers))
+    script = PaxosScript(rng)
     episodes = [script.partition, script.partition, script.crash, script.crash_point, script.handover]
-    for episode in rng.sample([*episodes, script.pause, script.slow_links], EPISODES):
-        episode()
-    script.finish()
-    return script.lines
+    return script.compose([*episodes, script.pause, script.slow_links])
 
 
-class Script:
-    """A script under construction."""
-
-    def __init__(self, rng: random.Random) -> None:
-        self._rng = rng
-        self.servers = list(range(rng.choice((3, 3, 4, 5))))
-        self.lines: list[str] = []
-        self._majority = len(self.servers) // 2 + 1
-        self._words: list[str] = []  # by mid
-        self._open: list[int] = []  # mids that the script has not waited for
-        self._starts = 0
-
-    # Episodes
-
-    def partition(self) -> None:
-        """Both sides get messages. An even split leaves no majority."""
-        size = self._rng.randint(1, len(self.servers) // 2)
-        small = self._rng.sample(self.servers, size)
-        large = self._others(small)
-        self.commit(self._rng.choice(small))
-        self._read(small[:1])
-        self._add(f"partition {_listed(small)} {_listed(large)}", "sleep 100")
-        if self._rng.random() < 0.5:
-            self._add("reset * *")
-        stranded = [self._send(self._rng.choice(small)) for _ in range(self._rng.randint(1, 2))]
-        if self._rng.random() < 0.5:
-            self._send(self._rng.choice(large), stranded[-1])
-        mid = self._send(self._rng.choice(large))
-        if len(large) >= self._majority:
-            self._await([mid])
-        self._sleep(300, 700)
-        self._read([small[0], large[0]])
-        self._add("heal")
-        self._await(self._open)
-
-    def crash(self) -> None:
-        """Any number of servers die while messages are under way."""
-        victims = self._rng.sample(self.servers, self._rng.randint(1, len(self.servers)))
-        for server in self._rng.sample(self.servers, 2):
-            self._send(server)
-        self._sleep(0, 30)
-        self._add(*(f"{server} crash" for server in victims))
-        survivors = self._others(victims)
-        if len(survivors) >= self._majority:
-            self.commit(self._rng.choice(survivors))
-        self._read(survivors[:1])
-        self._recover(victims)
+class PaxosScript(Script):
+    """A script that may use the crash verbs of the Paxos lab."""
 
     def crash_point(self) -> None:
         """A server dies in the middle of a phase, or right after it if it does not take part."""
@@ -89,92 +30,3 @@ class Script:
         self._read(others)
         self.commit(self._rng.choice(others))
         self._recover([victim])
-
-    def handover(self) -> None:
-        """A server is cut off right after an acknowledgement, while its decision is still in flight."""
-        server = self._rng.choice(self.servers)
-        others = self._others([server])
-        self._add(f"delay {server} * 100")
-        self.commit(server)
-        self._add(f"partition {server} {_listed(others)}", f"reset {server} *")
-        self.commit(self._rng.choice(others))
-        self._read([server, others[0]])
-        self._add("heal")
-
-    def pause(self) -> None:
-        """A server wakes up with a message and an outdated view."""
-        server = self._rng.choice(self.servers)
-        self.commit(server)
-        self._add(f"pause {server}")
-        self._send(server)
-        self._send(self._rng.choice(self._others([server])))
-        self._sleep(600, 1200)
-        self._add(f"resume {server}")
-        self._await(self._open)
-
-    def slow_links(self) -> None:
-        """Several servers get messages over links that delay, split, merge and lose data."""
-        self._add(f"{self._rng.choice(('split', 'merge'))} * *")
-        for _ in range(2):
-            sender, receiver = self._rng.sample(self.servers, 2)
-            self._add(f"delay {sender} {receiver} {self._rng.randint(50, 400)}")
-        for _ in range(4):
-            self._send(self._rng.choice(self.servers))
-            self._sleep(0, 250)
-        self._add("reset * *", "heal")
-        self._await(self._open)
-
-    # Steps
-
-    def start(self, servers: Iterable[int]) -> None:
-        for server in servers:
-            self._add(f"{server} start {len(self.servers)} {FIRST_PORT + self._starts}")
-            self._starts += 1
-
-    def commit(self, server: int) -> None:
-        self._await([self._send(server)])
-
-    def finish(self) -> None:
-        self._add("heal", f"sleep {RECOVERY_MS - LAG_MS}")
-        self.commit(self._rng.choice(self.servers))
-        # Unlike `sleep`, a read waits for the acknowledgement.
-        self._read(self.servers[:1])
-        self._add(f"sleep {LAG_MS}")
-        self._read(self.servers)
-
-    def _recover(self, victims: list[int]) -> None:
-        """Restarts servers. Each message that may have died with them is sent again or abandoned."""
-        self.start(victims)
-        self._open = [mid for mid in self._open if self._rng.random() < 0.6]
-        for mid in self._open:
-            self._send(self._rng.choice(self.servers), mid)
-        self._await(self._open)
-
-    def _send(self, server: int, mid: int | None = None) -> int:
-        if mid is None:
-            mid = len(self._words)
-            is_repeated = self._words and self._rng.random() < 0.1
-            self._words.append(self._words[-1] if is_repeated else f"{self._rng.choice(WORDS)}{mid}")
-            self._open.append(mid)
-        self._add(f"{server} msg {mid} {self._words[mid]}")
-        return mid
-
-    def _await(self, mids: list[int]) -> None:
-        self._add(*(f"-1 waitForAck {mid}" for mid in mids))
-        self._open = [mid for mid in self._open if mid not in mids]
-
-    def _read(self, servers: Iterable[int]) -> None:
-        self._add(*(f"{server} get chatLog" for server in servers))
-
-    def _sleep(self, ms_min: int, ms_max: int) -> None:
-        self._add(f"sleep {self._rng.randint(ms_min, ms_max)}")
-
-    def _others(self, servers: list[int]) -> list[int]:
-        return [server for server in self.servers if server not in servers]
-
-    def _add(self, *lines: str) -> None:
-        self.lines.extend(lines)
-
-
-def _listed(servers: Iterable[int]) -> str:
-    return ",".join(map(str, sorted(servers)))

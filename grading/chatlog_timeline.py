@@ -1,4 +1,7 @@
-"""What a history says about a run: which servers were up and connected when, and what they were asked."""
+"""A run of a replicated chat log: which servers were up and connected when, and what they were asked.
+
+The models of the Paxos and Raft labs share this module, `chatlog_promises` and `chatlog_scripts`.
+"""
 
 from __future__ import annotations
 
@@ -97,6 +100,12 @@ class Timeline:
             self._add(event)
         self.n = max(self.sizes, default=0)
         self.majority = self.n // 2 + 1
+        # A word with a comma cannot be told from two entries.
+        if any("," in word for message in self.messages.values() for word in message.words):
+            self.reads.clear()
+
+    def acknowledged(self) -> list[Message]:
+        return [message for message in self.messages.values() if message.acks]
 
     def life_of(self, event: Event) -> Life:
         """The process that received or sent the line."""
@@ -124,11 +133,12 @@ class Timeline:
         # Data may outlive its sender, so a server that knew the message remains a source.
         reached = {send.server for send in sends}
         later = [each for each in self.conditions if each.cause and sends[0].at <= each.cause.at <= end]
+        # A paused server finds the message in its socket when it resumes, even if it is cut off by then.
+        delivered: set[int] = set()
         for conditions in [self.conditions_at(sends[0].at), *later]:
-            for _ in conditions.running:
-                reached |= {
-                    other for one in reached for other in conditions.neighbors(one)
-                } - conditions.paused
+            for _ in range(len(conditions.running) + 1):
+                delivered |= {other for one in reached for other in conditions.neighbors(one)}
+                reached |= delivered - conditions.paused
         return reached
 
     def _add(self, event: Event) -> None:

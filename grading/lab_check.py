@@ -73,7 +73,7 @@ def check(
         _check_faults(lab, cases)
     solutions = {
         SOLUTION: lab.solution,
-        **({REFERENCE: lab.reference()} if os.path.isdir(lab.reference()) else {}),
+        **({REFERENCE: lab.reference()} if lab.reference() != lab.solution else {}),
     }
     rows = [Row(name, folder, False, [case.name for case in cases]) for name, folder in solutions.items()]
     rows += wrong_ones(lab.home(), cases)

@@ -57,8 +57,9 @@ class GradedLab:
         return self.folder or os.path.join(CHECKOUT, "labs", labs.CHATROOM.name)
 
     def reference(self) -> str:
-        """The readable solution, whose switches make the wrong submissions."""
-        return os.path.join(self.home(), "reference")
+        """The solution whose switches make the wrong submissions: `reference`, or else the only one."""
+        reference = os.path.join(self.home(), "reference")
+        return reference if os.path.isdir(reference) else self.solution
 
     def owns(self, submission: str) -> bool:
         """Whether a submission is part of the lab."""

@@ -381,8 +381,9 @@ class Submission:
                 os.symlink(real, os.path.join(place, neighbour))
         for path in self.shown:
             # A lab's wrong submissions run its reference solution, two folders up.
-            if os.path.dirname(path) == os.path.dirname(parent) and os.path.basename(path) == "reference":
-                copy_tree(path, os.path.join(private, "reference"), self.isolation.uid, [])
+            home, folder = os.path.split(path)
+            if home == os.path.dirname(parent) and folder in ("reference", "solution"):
+                copy_tree(path, os.path.join(private, folder), self.isolation.uid, [])
         order.folder = os.path.join(place, name)
         copy_tree(tree, order.folder, self.isolation.uid, [])
         own = [os.path.join(private, folder) for folder in ("output", "home", "run", "tmp")]

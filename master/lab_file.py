@@ -88,6 +88,7 @@ class Seconds:
     answer: float = 30.0  # for an answer, before the run is given up
     # At the pace `ready` each of these waits ends so soon after what it waits for has come.
     ready: float = 0.3
+    listening: float | None = None  # in place of `ready`, after a server has started to listen
 
 
 @dataclass(frozen=True)

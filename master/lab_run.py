@@ -273,7 +273,7 @@ class LabRun:
             ends_at = time.monotonic() + LATE_SECONDS
         if self._connect(server, ends_at):
             # The first thing that a server says may be that it leads.
-            self._pause(self.seconds.ready)
+            self._pause(self.seconds.ready if self.seconds.listening is None else self.seconds.listening)
         return True
 
     def _launcher(self, program: str) -> Launcher:

@@ -64,7 +64,7 @@ class Descriptions(unittest.TestCase):
 
     def test_unknown_labs(self) -> None:
         with self.assertRaisesRegex(
-            lab_file.LabMistake, "unknown lab 'comit'.*chatroom, bayou, chain, commit, paxos"
+            lab_file.LabMistake, "unknown lab 'comit'.*chatroom, bayou, chain, commit, paxos, raft"
         ):
             labs.find("comit")
 

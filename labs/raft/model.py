@@ -1,0 +1,86 @@
+"""The promises of the Raft lab as checks of a history, and its generated tests.
+
+The checks that hold for any replicated chat log are in the grader's `chatlog_promises`. README.md states every
+deadline.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import chain
+
+from chatlog_promises import (
+    FINAL,
+    LAG_SECONDS,
+    NOTICE_SECONDS,
+    missing_entries,
+    unanswered_requests,
+    unprovoked_deaths,
+    unsafe_answers,
+)
+from chatlog_timeline import Read, Timeline
+from history import Event, History, Violation
+from model_scripts import generate
+
+__all__ = ["check", "generate"]
+
+
+def check(history: History) -> Violation | None:
+    """The first violation. Those that no timing can excuse come first."""
+    run = Timeline(history)
+    if len(run.sizes) != 1:
+        return None  # Servers that disagree about n promise nothing.
+    violations = chain(
+        unsafe_answers(run, history.traffic),
+        _overtaken_messages(run),
+        unprovoked_deaths(run),
+        missing_entries(run, _is_due),
+        unanswered_requests(run),
+    )
+    return next(violations, None)
+
+
+def _overtaken_messages(run: Timeline) -> Iterator[Violation]:
+    """Raft's log has no gaps, so an acknowledged message precedes every message that is sent afterwards."""
+    uses = Counter(word for message in run.messages.values() for word in message.words)
+    # Only a word that belongs to a single message identifies it.
+    by_word = {
+        word: message
+        for message in run.messages.values()
+        for word in message.words
+        if uses[word] == 1 and len(message.words) == 1
+    }
+    acks = sorted(
+        ((each.acks[0], word) for word, each in by_word.items() if each.acks), key=lambda pair: -pair[0].at
+    )
+    for read in run.reads:
+        shown, unchecked = set(), list(acks)
+        for later in filter(by_word.__contains__, read.entries):
+            send = by_word[later].sends[0]
+            while unchecked and unchecked[-1][0].at < send.at:
+                ack, word = unchecked.pop()
+                if word not in shown:
+                    how = "before" if word in read.entries else "without"
+                    text = (
+                        f"server {read.answer.server} shows `{later}` {how} `{word}`, "
+                        f"although `{word}` was acknowledged before `{later}` was sent"
+                    )
+                    yield Violation(FINAL, text, [ack, send, read.answer])
+            shown.add(later)
+
+
+def _is_due(run: Timeline, proof: Event, read: Read) -> bool:
+    """Whether the read must contain what `proof`, an acknowledgement or an answer, shows to be committed.
+
+    Any disturbance may bring a new leader, which learns what is committed only by committing a new entry (5.4.2).
+    """
+    conditions = run.conditions_at(read.answer.at + NOTICE_SECONDS)
+    group = conditions.neighbors(read.answer.server)
+    return any(
+        message.sends[0].at >= conditions.since
+        and message.acks[0].server in group
+        and (message.acks[0] is proof or message.sends[0].at > proof.at)
+        and message.acks[0].at + LAG_SECONDS <= read.question.at
+        for message in run.acknowledged()
+    )

@@ -7,6 +7,7 @@ student's own limits, so one bad upload cannot stop the class.
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -14,14 +15,15 @@ from dataclasses import dataclass, replace
 import archives
 import class_roster
 import export_formats
+import roster_file
 import scripts
 from archives import Member, Unusable
 from cases import UsageError
 from export_formats import Listing
-from students import GITHUB, PLAIN, Attempt, Student
+from students import GITHUB, MOODLE, Attempt, Student
 from unpacking import DEPTH_MAX, MIB, Budget, Unpacker
 
-__all__ = ["Attempt", "Export", "Student", "read", "system_of"]
+__all__ = ["Attempt", "Export", "Student", "outline", "read"]
 
 EXPORT_BYTES_MAX = 16_384 * MIB
 EXPORT_FILES_MAX = 1_000_000
@@ -40,17 +42,14 @@ class Export:
 
 def read(path: str, work: str, roster: str | None = None) -> Export:
     """Read an export, or raise UsageError. `path` is only read; archives are unpacked into the empty folder `work`."""
-    rows = class_roster.read(roster) if roster is not None else None
+    rows = roster_file.read(roster) if roster is not None else None
     if not os.path.exists(path):
         raise UsageError(f"{path}: no such file or folder")
     try:
         listing = _list_folder(os.path.abspath(path)) if os.path.isdir(path) else _unpack(path, work)
         if any(os.path.isfile(listing.paths.get(name, "")) for name in SUBMISSION_FILES):
             raise UsageError(f"{path} is one submission, not a class; grade it with --submission")
-        system = export_formats.recognize(list(listing.paths))
-        if system == PLAIN and listing.repositories:
-            system = GITHUB
-        students = export_formats.READERS[system](listing)
+        system, students = export_formats.students_in(listing)
     except (Unusable, OSError) as error:
         raise UsageError(f"{path}: {error}") from error
     if not students:
@@ -58,6 +57,8 @@ def read(path: str, work: str, roster: str | None = None) -> Export:
             f"{path}: no submissions found. Pass the download of Canvas, Moodle, Gradescope, Blackboard or "
             "GitHub Classroom, or a folder with one folder or archive per student"
         )
+    if rows is None and system == GITHUB and export_formats.CLASSROOM_50_SCORES in listing.paths:
+        rows = roster_file.read(listing.paths[export_formats.CLASSROOM_50_SCORES])
     if rows is not None:
         students = class_roster.apply(rows, students, system)
     for key, count in Counter(student.key for student in students).items():
@@ -66,18 +67,22 @@ def read(path: str, work: str, roster: str | None = None) -> Export:
     return Export(system, sorted(students, key=lambda student: student.key), sorted(listing.unassigned))
 
 
-def system_of(path: str) -> str:
-    """The system whose naming scheme a folder or archive follows, judging by names alone."""
+def outline(path: str) -> tuple[str, list[str]]:
+    """The system whose naming scheme a folder or archive follows, and the names of its entries."""
     try:
-        names = _list_folder(path).paths if os.path.isdir(path) else _outline(path)[1]
+        names = sorted(_list_folder(path).paths if os.path.isdir(path) else _top_level(path)[1])
     except (Unusable, OSError):
-        return PLAIN
-    return export_formats.recognize(list(names))
+        names = []
+    return export_formats.recognize(export_formats.schemes(names)), names
 
 
 def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:
     """Whether the only entry of a folder holds the export, and is not the folder of the only student."""
-    is_student = export_formats.recognize(list(names)) != PLAIN or inner_files & SUBMISSION_FILES
+    is_student = (
+        MOODLE in export_formats.schemes(list(names)).values()
+        or any(re.fullmatch(r"submission_\d+", name) for name in names)
+        or inner_files & SUBMISSION_FILES
+    )
     return len(names) == 1 and not is_student
 
 
@@ -114,7 +119,7 @@ def _members(path: str) -> Iterator[Member]:
         yield member
 
 
-def _outline(path: str) -> tuple[tuple[str, ...], set[str]]:
+def _top_level(path: str) -> tuple[tuple[str, ...], set[str]]:
     """The folders that wrap the entries of an archive, and the names of those entries."""
     members = [
         (member.parts[:DEPTH_MAX], member.kind == archives.FOLDER)
@@ -132,8 +137,8 @@ def _outline(path: str) -> tuple[tuple[str, ...], set[str]]:
 
 
 def _unpack(path: str, work: str) -> Listing:
-    wrapper, names = _outline(path)
-    system = export_formats.recognize(list(names))
+    wrapper, names = _top_level(path)
+    schemes = export_formats.schemes(list(names))
     listing = Listing({}, title=wrapper[-1] if wrapper else archives.SUFFIX.sub("", os.path.basename(path)))
     unpackers: dict[str, Unpacker] = {}
     total = Budget(EXPORT_BYTES_MAX, EXPORT_FILES_MAX)
@@ -143,7 +148,7 @@ def _unpack(path: str, work: str) -> Listing:
             listing.unassigned.append(("/".join(member.parts), "it points outside the export"))
         if member.parts[: len(wrapper)] != wrapper or not parts or parts[0] not in names:
             continue
-        name, owner = parts[0], export_formats.owner(system, parts[0])
+        name, owner = parts[0], export_formats.owner(schemes[parts[0]], parts[0])
         if parts[1:2] == (".git",):
             listing.repositories.add(name)
         if owner not in unpackers:

@@ -10,7 +10,7 @@ import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 import archives
@@ -23,24 +23,26 @@ from students import BLACKBOARD, CANVAS, GITHUB, GRADESCOPE, MOODLE, PLAIN, Atte
 from uploads import without_number
 
 GRADESCOPE_METADATA = "submission_metadata.yml"
-# The first group that matches is never the student's choice, so a file name cannot pose as another student's.
+CLASSROOM_50_SCORES = "scores.csv"
+# In the order in which they are tried. The lazy groups keep a file name from posing as another student's prefix.
 PATTERNS = {
-    CANVAS: re.compile(
-        r"(?:(?P<name>[^\s.-]*?)_)??(?P<late>LATE_|late_)?(?P<id>\d+|anon_[A-Za-z0-9]{5})"
-        r"_(?:(?P<upload>\d+)_(?P<file>.+)|(?P<text>text|link)\.html)",
-        re.DOTALL,
-    ),
     MOODLE: re.compile(
-        r"(?P<name>[^_]*)(?:_(?P<id>\d+))?_assignsubmission_(?P<plugin>[a-z0-9]+)(?:_(?P<file>.*))?",
-        re.DOTALL,
+        r"(?P<name>.*?)(?:_(?P<id>\d+))?_assignsubmission_(?P<plugin>[a-z0-9]+)(?:_(?P<file>.*))?", re.DOTALL
     ),
     BLACKBOARD: re.compile(
-        r"(?P<id>.+?)_(?:attempt|poging|intento|tentative|tentativa|Versuch)_(?P<time>\d{4}(?:-\d\d){5})"
-        r"(?:_(?P<file>.+)|\.txt)",
+        r"(?P<id>.+?)_attempt_(?P<time>\d{4}(?:-\d\d){5})(?:_(?P<file>.+)|\.txt)", re.DOTALL
+    ),
+    CANVAS: re.compile(
+        r"(?:(?=(?:LATE_)?anon_[A-Za-z0-9]{5}_\d)|(?P<name>.*?)_)(?P<late>LATE_|late_)?"
+        r"(?P<id>\d+|anon_[A-Za-z0-9]{5})_(?:(?P<upload>\d+)_(?P<file>.+)|(?P<text>text|link)\.html)",
         re.DOTALL,
     ),
-    GRADESCOPE: re.compile(r"(?P<id>submission_\d+)"),
 }
+# In the text file of each Blackboard attempt: "Name: Ada Example (aexample)", and two indented lines for each file.
+RECEIPT_NAME = re.compile(r"[^:]+: *(.*?) ?\(([^()]+)\)")
+RECEIPT_FILE = re.compile(r"^[ \t]+Original filename: (.+)\n[ \t]+Filename: (.+)", re.MULTILINE)
+# The folders that `gh classroom clone student-repos` and Classroom 50's `gh teacher download` create.
+CLONES_FOLDER = re.compile(r"(.+)(?:-submissions|_submissions_[\dT_]+)")
 NUMBERED_ATTEMPT = re.compile(r"attempt[-_ ]?(\d+)", re.IGNORECASE)
 # A browser saves a second download of ada.zip as "ada (1).zip".
 DOWNLOADED_AGAIN = re.compile(r" ?\(\d\)$")
@@ -60,47 +62,75 @@ class Listing:
         return next((self.problems[name] for name in names if name in self.problems), None)
 
     def by_owner(self, system: str) -> dict[str, list[re.Match[str]]]:
-        """The entries that fit the system's pattern. The others become unassigned."""
+        """The entries, which all follow the system's naming scheme, by student."""
         owners = defaultdict(list)
-        for name in sorted(self.paths):
-            if match := _match(system, name):
-                owners[owner(system, name)].append(match)
-            elif name != GRADESCOPE_METADATA:
-                self.unassigned.append((name, f"its name does not follow {system}'s naming scheme"))
+        for match in filter(None, map(PATTERNS[system].fullmatch, sorted(self.paths))):
+            owners[owner(system, match.string)].append(match)
         return owners
 
 
-def recognize(names: list[str]) -> str:
-    """The system whose naming scheme the entries of an export follow."""
+def students_in(listing: Listing) -> tuple[str, list[Student]]:
+    """The system that made an export, and its students. Entries that a teacher added by hand are graded too."""
+    by_name = schemes(list(listing.paths))
+    main = recognize(by_name)
+    if main == PLAIN and _repository_prefix(listing):
+        return GITHUB, _github(listing)
+    found = []
+    for system in dict.fromkeys(by_name.values()):
+        paths = {name: path for name, path in listing.paths.items() if by_name[name] == system}
+        for student in READERS[system](replace(listing, paths=paths)):
+            found.append(student if system == main else _as_guest(student, main))
+    return main, found
+
+
+def schemes(names: list[str]) -> dict[str, str]:
+    """For each entry of an export, the system whose naming scheme it follows."""
+    found = {
+        name: next((system for system, pattern in PATTERNS.items() if pattern.fullmatch(name)), PLAIN)
+        for name in names
+    }
+    canvas = [
+        match for name in names if found[name] == CANVAS and (match := PATTERNS[CANVAS].fullmatch(name))
+    ]
+    # Names like ada_2026_10_lab.zip fit Canvas's scheme, but give many students the same id.
+    if len({match["name"] for match in canvas}) >= 2 * len({match["id"] for match in canvas}):
+        found.update({match.string: PLAIN for match in canvas})
     if GRADESCOPE_METADATA in names:
-        return GRADESCOPE
-    # Canvas comes last, since its pattern is the loosest.
-    order = (MOODLE, BLACKBOARD, CANVAS)
-    counts = Counter(next((system for system in order if _match(system, name)), PLAIN) for name in names)
-    best = max(order, key=lambda system: counts[system])
+        found.update({name: GRADESCOPE for name in names if name.startswith("submission_")})
+    return found
+
+
+def recognize(by_name: dict[str, str]) -> str:
+    """The system that made an export, given the result of `schemes`."""
+    counts = Counter(by_name.values())
+    best = max((*PATTERNS, GRADESCOPE), key=lambda system: counts[system])
     return best if counts[best] and (best != CANVAS or counts[best] >= counts[PLAIN]) else PLAIN
 
 
 def owner(system: str, name: str) -> str:
     """A text that is the same for all entries of one student."""
-    match = _match(system, name)
+    match = PATTERNS[system].fullmatch(name) if system in PATTERNS else None
     if match is None:
         return DOWNLOADED_AGAIN.sub("", archives.SUFFIX.sub("", name)).strip() or name
-    return f"{match['name']}_{match['id']}" if system == MOODLE else match["id"]
+    return match["id"] if system == BLACKBOARD else f"{match['name']}_{match['id']}"
 
 
-def _match(system: str, name: str) -> re.Match[str] | None:
-    return PATTERNS[system].fullmatch(name) if system in PATTERNS else None
+def _as_guest(student: Student, system: str) -> Student:
+    """One system's ids would name somebody else in another system."""
+    note = "the file name follows another naming scheme than the rest, so the gradebook has no id for this student"
+    attempts = [replace(attempt, notes=[*attempt.notes, note]) for attempt in student.attempts]
+    return Student(student.key, student.name, {}, attempts, system if system in PATTERNS else PLAIN)
 
 
 def _canvas(listing: Listing) -> list[Student]:
     found = []
-    for number, matches in listing.by_owner(CANVAS).items():
+    for matches in listing.by_owner(CANVAS).values():
+        number = matches[0]["id"]
         matches.sort(key=lambda match: int(match["upload"] or 0))
         name = matches[-1]["name"] or number
         attempts = [_canvas_attempt(listing, each) for each in _canvas_attempts(matches)]
         if number.isdigit():
-            key, ids = students.key_with_id(name, number), {"ID": number}
+            key, ids = students.canvas_key(name, number), {"ID": number}
         else:
             key, ids = students.key_of(number), {}
         found.append(Student(key, name, ids, attempts, CANVAS))
@@ -159,41 +189,37 @@ def _moodle(listing: Listing) -> list[Student]:
 
 def _blackboard(listing: Listing) -> list[Student]:
     owners = listing.by_owner(BLACKBOARD)
-    # Entries begin with title_username, and both parts may have underscores.
-    shared = os.path.commonprefix(list(owners))  # noqa: RUF071 (these are not paths)
     found = []
     for prefix, matches in owners.items():
         receipts = [_receipt(listing.paths[match.string]) for match in matches if not match["file"]]
-        name, username = next(filter(None, reversed(receipts)), ("", ""))
-        if not prefix.endswith(f"_{username}"):
-            username = prefix[shared.rfind("_") + 1 :]
+        named = RECEIPT_NAME.fullmatch(receipts[-1].partition("\n")[0].strip()[:500]) if receipts else None
+        # Entries begin with title_username, and both parts may have underscores.
+        if named and prefix.endswith(f"_{named[2]}"):
+            name, username = named[1] or named[2], named[2]
+        else:
+            name = username = prefix[len(_common_prefix(list(owners), "_")) :]
+        originals = {stored: original for text in receipts for original, stored in RECEIPT_FILE.findall(text)}
         attempts = [
-            _blackboard_attempt(listing, [match for match in matches if match["time"] == time])
+            _blackboard_attempt(listing, [match for match in matches if match["time"] == time], originals)
             for time in sorted({match["time"] for match in matches})
         ]
-        found.append(
-            Student(students.key_of(username), name or username, {"Username": username}, attempts, BLACKBOARD)
-        )
+        found.append(Student(students.key_of(username), name, {"Username": username}, attempts, BLACKBOARD))
     return found
 
 
-def _blackboard_attempt(listing: Listing, matches: list[re.Match[str]]) -> Attempt:
-    names = {listing.paths[match.string]: match["file"] for match in matches if match["file"]}
-    problem = listing.problem([match.string for match in matches])
+def _blackboard_attempt(listing: Listing, matches: list[re.Match[str]], originals: dict[str, str]) -> Attempt:
+    files = [match for match in matches if match["file"]]
+    names = {listing.paths[match.string]: originals.get(match.string, match["file"]) for match in files}
+    problem = listing.problem([match.string for match in matches]) if files else "the attempt has no files"
     try:
         submitted_at = datetime.strptime(matches[0]["time"], "%Y-%m-%d-%H-%M-%S")
     except ValueError:
         submitted_at, problem = None, f"{matches[0]['time']} is not a valid time"
-    if not names:
-        problem = "the attempt has no files"
     return Attempt(f"attempt {matches[0]['time']}", list(names), submitted_at, names=names, problem=problem)
 
 
-def _receipt(path: str) -> tuple[str, str] | None:
-    """The name and username in the first line of Blackboard's text file: `Name: Ada Example (aexample)`."""
-    line = plain(scripts.head(path)).partition("\n")[0] if os.path.isfile(path) else ""
-    match = re.fullmatch(r"[^:]+: *(.*?) ?\(([^()]+)\)", line.strip()[:500])
-    return (archives.composed(match[1]), match[2]) if match else None
+def _receipt(path: str) -> str:
+    return archives.composed(plain(scripts.head(path))).replace("\r", "") if os.path.isfile(path) else ""
 
 
 def _gradescope(listing: Listing) -> list[Student]:
@@ -232,15 +258,15 @@ def _order_by_time(attempts: list[Attempt]) -> None:
         ]
 
 
-def _plain(listing: Listing, prefix: str = "") -> list[Student]:
+def _plain(listing: Listing) -> list[Student]:
     owners = defaultdict(list)
     for name, path in sorted(listing.paths.items()):
-        if name.startswith(".") or not name.startswith(prefix):
-            listing.unassigned.append((name, "it is not named like a student's submission"))
+        if name.startswith("."):
+            listing.unassigned.append((name, "it is a hidden file or folder"))
         elif os.path.isdir(path) or archives.SUFFIX.search(name) or name in listing.problems:
-            owners[owner(PLAIN, name)[len(prefix) :]].append(name)
+            owners[owner(PLAIN, name)].append(name)
         else:
-            listing.unassigned.append((name, "it is neither a folder nor an archive"))
+            listing.unassigned.append((name, "it is neither a folder nor an archive, and names no student"))
     return [
         Student(students.key_of(name), name, {"SIS Login ID": name}, _plain_attempts(listing, entries))
         for name, entries in owners.items()
@@ -260,12 +286,30 @@ def _plain_attempts(listing: Listing, names: list[str]) -> list[Attempt]:
 
 
 def _github(listing: Listing) -> list[Student]:
-    """Repositories are named assignment-login, and `gh classroom clone` puts them in assignment-submissions."""
-    names = sorted(listing.repositories)
-    prefix = listing.title.removesuffix("submissions")
-    if not prefix.endswith("-") or not any(name.startswith(prefix) for name in names):
-        prefix = ""
-    return _plain(listing, prefix)
+    prefix = _repository_prefix(listing)
+    paths = {name: path for name, path in listing.paths.items() if name != CLASSROOM_50_SCORES}
+    found = []
+    for student in _plain(replace(listing, paths=paths)):
+        login = student.name.removeprefix(prefix)
+        # The key keeps the prefix, which may have been inferred from the other students' repositories.
+        found.append(replace(student, name=login, ids={"SIS Login ID": login}))
+    return found
+
+
+def _repository_prefix(listing: Listing) -> str:
+    """What precedes the login in the names of GitHub Classroom's repositories, or "" for other folders."""
+    titled = CLONES_FOLDER.fullmatch(listing.title)
+    if titled and any(name.startswith(f"{titled[1]}-") for name in listing.paths):
+        return f"{titled[1]}-"
+    folders = [
+        name for name, path in listing.paths.items() if os.path.isdir(path) and not name.startswith(".")
+    ]
+    return _common_prefix(folders, "-") if listing.repositories.issuperset(folders) else ""
+
+
+def _common_prefix(names: list[str], separator: str) -> str:
+    shared = os.path.commonprefix(names)  # noqa: RUF071 (these are not paths)
+    return shared[: shared.rfind(separator) + 1]
 
 
 def _is_plain_folder(path: str) -> bool:
@@ -285,6 +329,5 @@ READERS: dict[str, Callable[[Listing], list[Student]]] = {
     MOODLE: _moodle,
     BLACKBOARD: _blackboard,
     GRADESCOPE: _gradescope,
-    GITHUB: _github,
     PLAIN: _plain,
 }

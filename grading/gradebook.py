@@ -79,7 +79,8 @@ def _cells(row: Row, system: str, column: str, maximum: float, scale: float) -> 
         ]
     if system == MOODLE:
         return [
-            *ids("Identifier"),
+            # No participant has the number 0, so Moodle skips that row.
+            ("Identifier", row.student.ids.get("Identifier", "Participant 0")),
             ("Full name", row.student.name),
             *ids("Email address"),
             ("Grade", score),

@@ -31,6 +31,7 @@ sys.path.append(os.path.join(os.path.dirname(HERE), "master"))
 
 import autograder
 import failures
+import given_submission
 import groups
 import hidden_tests
 import isolation
@@ -47,7 +48,7 @@ from progress import Progress
 from run import CORRECT, NOT_RUN, WRONG, Result, Runner, Settings
 from sandbox import Sandboxes
 from shared import labs, own_program, printable, quiet_on_closed_pipe, survey
-from submission import BUILD_SECONDS, CHECKOUT, BuildFailed, Submission, find_submission
+from submission import BUILD_SECONDS, CHECKOUT, BuildFailed, Submission
 from traces import Traces
 
 ALL_CORRECT, SOME_WRONG, USAGE, BUILD_FAILED = 0, 1, 2, 3
@@ -68,6 +69,7 @@ class Grading:
         self.parser = command_line.make_parser()
         self.options = command_line.parse(self.parser, words)
         self.progress = Progress()
+        self.upload_problem: str | None = None
         self.started_at = time.time()
         self.lab = lab_folder.GradedLab()
         self.cases: list[Case] = []
@@ -123,8 +125,11 @@ class Grading:
                     raise UsageError(f"{option} {path}: no such file or folder")
         if options.export is not None:
             return ClassRun(self.parser, options, lab, self.cases, self.progress).main(self._fault_tests())
-        folder = find_submission(options.submission or lab.solution)
-        return self.grade(folder, self.hidden(tests, folder))
+        with given_submission.opened(options.submission or lab.solution, lab.programs) as given:
+            self.upload_problem = given.problem
+            for note in given.notes:
+                self.progress.note(note)
+            return self.grade(given.folder, self.hidden(tests, given.folder))
 
     def _check(self, cases: list[Case]) -> int:
         """Check the lab itself."""
@@ -337,6 +342,8 @@ class Grading:
     def _build(self, submission: Submission) -> None:
         """Without --submission it is this checkout's own server: built where it stands, as its author would."""
         options = self.options
+        if self.upload_problem is not None:
+            raise BuildFailed(self.upload_problem)
         is_own = self._is_own()
         limits = command_line.limits_of(options)
         limits.seconds = options.build_limit or (None if is_own else BUILD_SECONDS)

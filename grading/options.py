@@ -9,9 +9,11 @@ import shlex
 import sys
 from pathlib import Path
 
+import archives
 import class_options
 import container
 import lab_model
+import uploads
 from cases import Case, UsageError
 from failures import SHRINK_SECONDS
 from isolation import MODES
@@ -288,6 +290,8 @@ def _submission_argument(options: argparse.Namespace) -> str:
         raise UsageError(f"{quoted}: --submission already names the submission; give only one")
     if options.check:
         raise UsageError(f"{quoted}: --check takes no submission; to check a lab, use --lab {quoted}")
+    if os.path.isfile(folder) and archives.SUFFIX.search(folder):
+        return folder
     if not os.path.isdir(folder):
         raise UsageError(f"{quoted}: no such folder; to select tests by name, use -k NAME")
 
@@ -296,7 +300,7 @@ def _submission_argument(options: argparse.Namespace) -> str:
         found = [*Path(folder).glob(pattern), *Path(folder).glob(f"*/{pattern}")]
         return any(os.path.isfile(path) for path in found)
 
-    if contains("*.input") and not any(map(contains, ("build", "process", "stopall", "node"))):
+    if contains("*.input") and not uploads.may_hold_submission(folder, ["process", "stopall", "node"]):
         raise UsageError(f"{quoted} holds tests, not a submission; to run them, use --tests {quoted}")
     return folder
 

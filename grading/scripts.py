@@ -141,15 +141,11 @@ def repair(folder: str, programs: list[str]) -> list[str]:
     ]
 
 
-def restore_modes(folder: str, programs: list[str]) -> list[str]:
-    """Make the scripts in a private copy executable, and return a note if one that the grader starts was not."""
-    changed = []
+def restore_helper_modes(folder: str, programs: list[str]) -> None:
+    """Make the scripts in a private copy executable, except those that the grader itself starts."""
     for name, path, _ in _scripts(folder, programs):
-        if not os.stat(path).st_mode & stat.S_IXUSR:
-            os.chmod(path, 0o755)
-            changed.append(name)
-    started = [name for name in changed if name in (*SCRIPTS, *programs)]
-    return [f"made executable for this run: {listed(started)}"] if started else []
+        if name not in (*SCRIPTS, *programs):
+            os.chmod(path, os.stat(path).st_mode | 0o111)
 
 
 def listed(names: list[str]) -> str:

@@ -57,6 +57,11 @@ def key_with_id(name: str, number: str) -> str:
     return f"{slug(name)}-{number}"
 
 
+def canvas_key(name: str, number: str) -> str:
+    """Canvas's file names run the words of "Example, Ada" together."""
+    return key_with_id("".join(words(name)), number)
+
+
 def key_of(identity: str, name: str | None = None) -> str:
     """The key of a student who is identified by a text. A hash keeps apart the texts that have the same slug."""
     readable = slug(name or identity)
@@ -72,7 +77,7 @@ def slug(text: str) -> str:
 
 
 def words(text: str) -> list[str]:
-    """The words of a name, without case and accents."""
-    decomposed = unicodedata.normalize("NFKD", text).casefold()
+    """The words of a name, without case, accents and apostrophes."""
+    decomposed = re.sub("['\u2019]", "", unicodedata.normalize("NFKD", text).casefold())
     bare = "".join(each for each in decomposed if not unicodedata.category(each).startswith("M"))
     return re.findall(r"[^\W_]+", unicodedata.normalize("NFC", bare))

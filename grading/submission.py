@@ -246,6 +246,7 @@ class Submission:
         try:
             left_out = [path for path in self.hidden if os.path.realpath(path) != source]
             copy_tree(source, target, self.isolation.uid, left_out, self.limits.disk_bytes)
+            self.notes += scripts.repair(target, self.programs)
         except TooLarge as error:
             raise BuildFailed(
                 f"{self.folder}: {error}; the size limit for a submission is {self.limits.disk_bytes // MIB} MiB "
@@ -267,6 +268,7 @@ class Submission:
                 raise BuildFailed(f"{path}: not executable (chmod +x {name})")
             # Archives and uploads lose the bit, and it teaches nothing about servers.
             os.chmod(path, 0o755)
+            scripts.restore_helper_modes(tree, self.programs)
             self.notes.append(
                 f"{name} was not executable; the grader set the bit for this run (fix it with chmod +x {name})"
             )
@@ -465,7 +467,7 @@ def find_submission(folder: str) -> str:
     """The folder with the three scripts: the one given, or the only one in it, as archives often have it."""
     if not os.path.isdir(folder):
         raise UsageError(
-            f"{folder}: no such folder (a submission is a folder with build, process and stopall)"
+            f"{folder}: no such folder or archive (a submission is a folder with build, process and stopall)"
         )
     if not _has_scripts(folder):
         inner = [

@@ -10,6 +10,7 @@ import hashlib
 import os
 import re
 import shutil
+import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -20,13 +21,17 @@ from shared import printable
 from students import Attempt
 from unpacking import DEPTH_MAX, Budget, Unpacker
 
-__all__ = ["Prepared", "Unusable", "prepare", "roots", "without_number"]
+__all__ = ["Ambiguous", "Prepared", "Unusable", "may_hold_submission", "prepare", "without_number"]
 
 NESTED_ARCHIVES_MAX = 4
 # Other people's code, which may have a `build` or a `node` of its own.
 NOT_SEARCHED = re.compile(r"\..*|__.*|node_modules|site-packages|venv")
-# Canvas renames a second process to process-1, server.py to server-1.py, and lab.tar.gz to lab.tar-1.gz.
-NUMBERED = re.compile(r"(.+?)-\d{1,3}((?:\.\w+)*)")
+# Canvas renames a second process to process-1 and lab.tar.gz to lab-1.tar.gz. From the eighth, it appends a UUID.
+NUMBERED = re.compile(r"(.+?)-(?:[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}|\d{1,2})((?:\.\w+)*)")
+
+
+class Ambiguous(Unusable):
+    """An upload holds several different submissions."""
 
 
 @dataclass(frozen=True)
@@ -35,6 +40,7 @@ class Prepared:
 
     folder: str
     notes: list[str]  # what was repaired or left out
+    copies: int = 1  # how often the upload held this same submission
 
 
 def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "submission") -> Prepared:
@@ -54,17 +60,18 @@ def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "sub
     except BaseException as error:
         shutil.rmtree(target, ignore_errors=True)
         if isinstance(error, Unusable):
-            raise Unusable(printable(str(error))) from None
+            raise type(error)(printable(str(error))) from None
         raise
     shutil.rmtree(staging, ignore_errors=True)
     os.chmod(folder, 0o755)
-    notes = [*upload.notes, *scripts.repair(folder, programs), *scripts.restore_modes(folder, programs)]
-    return Prepared(folder, [printable(note) for note in notes])
+    notes = [*upload.notes, *scripts.repair(folder, programs), *_restore_modes(folder, programs)]
+    return Prepared(folder, [printable(note) for note in notes], upload.copies)
 
 
-def roots(folder: str, programs: list[str]) -> list[str]:
-    """The outermost folders in `folder`, or `folder` itself, that have a `build` or one of the programs."""
-    return [path for path, is_root in _search(folder, {scripts.BUILD, *programs}, set()) if is_root]
+def may_hold_submission(folder: str, programs: list[str]) -> bool:
+    """Whether there is an archive, a `build` or one of the programs anywhere in a folder."""
+    found = _search(folder, {scripts.BUILD, *programs}, set())
+    return any(is_root or archives.SUFFIX.search(path) for path, is_root in found)
 
 
 def without_number(name: str) -> str:
@@ -81,6 +88,7 @@ class _Upload:
         self.unpacker = Unpacker(folder, Budget.of_one_upload())
         self.notes: list[str] = []
         self.uploaded_files: list[str] = []
+        self.copies = 1
 
     def copy(self, attempt: Attempt) -> None:
         for path in attempt.paths:
@@ -124,7 +132,9 @@ class _Upload:
         originals = [without_number(name) for name in names]
         for index, (name, original) in enumerate(zip(names, originals)):
             is_own = name == original or archives.SUFFIX.search(name) or originals.count(original) > 1
-            if not is_own and not self._is_mentioned(name):
+            if not is_own and (
+                original in (*scripts.SCRIPTS, *self.programs) or not self._is_mentioned(name)
+            ):
                 self.uploaded_files[index] = os.path.join(self.folder, original)
                 os.rename(os.path.join(self.folder, name), self.uploaded_files[index])
                 self.notes.append(f"renamed {name} to {original}")
@@ -154,12 +164,12 @@ class _Upload:
 
     def _unpack(self, folder: str) -> list[str]:
         """Unpack every archive that is not part of a submission, and return the submissions."""
-        for _ in range(NESTED_ARCHIVES_MAX + 1):
+        for depth in range(NESTED_ARCHIVES_MAX + 1):
             found = list(_search(folder, {scripts.BUILD, *self.programs}, set(self.unpacker.links)))
             packed = [path for path, is_root in found if not is_root and self._is_archive(path)]
             if not packed:
                 return [path for path, is_root in found if is_root]
-            for path in packed:
+            for path in packed if depth < NESTED_ARCHIVES_MAX else []:
                 self._unpack_in_place(path)
         raise Unusable(f"its archives are nested more than {NESTED_ARCHIVES_MAX} deep")
 
@@ -189,6 +199,7 @@ class _Upload:
         if len(found) > 1:
             if len({self._digest(root) for root in found}) > 1:
                 raise self._ambiguous(found)
+            self.copies = len(found)
             for copy in found[1:]:
                 shutil.rmtree(copy)
             self.notes.append(f"identical copies: {scripts.listed([self._shown(root) for root in found])}")
@@ -207,12 +218,21 @@ class _Upload:
                     digest.update(chunk)
         return digest.digest()
 
-    def _ambiguous(self, found: list[str]) -> Unusable:
+    def _ambiguous(self, found: list[str]) -> Ambiguous:
         places = scripts.listed([self._shown(root) for root in found])
-        return Unusable(f"it has {len(found)} different submissions ({places}); keep only the one to grade")
+        return Ambiguous(f"it has {len(found)} different submissions ({places}); keep only the one to grade")
 
     def _shown(self, path: str) -> str:
         return "the loose files" if path == self.folder else os.path.relpath(path, self.folder)
+
+
+def _restore_modes(folder: str, programs: list[str]) -> list[str]:
+    scripts.restore_helper_modes(folder, programs)
+    paths = {name: scripts.locate(folder, folder, name) for name in (*scripts.SCRIPTS, *programs)}
+    lost = {name: path for name, path in paths.items() if path and not os.stat(path).st_mode & stat.S_IXUSR}
+    for path in lost.values():
+        os.chmod(path, 0o755)
+    return [f"made executable for this run: {scripts.listed(list(lost))}"] if lost else []
 
 
 def _search(folder: str, names: set[str], links: set[str], depth: int = 0) -> Iterator[tuple[str, bool]]:

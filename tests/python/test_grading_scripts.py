@@ -12,8 +12,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parent))
 
 from grading_support import SERVE, InSandbox, grade, write_submission, write_tests
 
-MARK = b"\xef\xbb\xbf"
-
 
 class Scripts(InSandbox):
     def setUp(self) -> None:
@@ -91,11 +89,30 @@ class Scripts(InSandbox):
                 self.grade(3)
                 self.assertEqual(victim.stat().st_mode & 0o777, 0o644)
 
-    def test_line_ends_and_marks_are_named_in_each_script(self) -> None:
-        for name in ("build", "process", "stopall"):
-            self.refuse(name, b"#!/bin/sh\r\nexit 0\r\n", "its first line ends in a carriage return (Windows")
-            self.refuse(name, MARK + b"#!/bin/sh\nexit 0\n", "it begins with a byte order mark")
-            self.refuse(name, "\ufeff#!/bin/sh\n".encode("utf-16-le"), "it was saved as UTF-16")
+    def test_line_ends_and_marks_are_repaired_in_the_copy(self) -> None:
+        texts = {path: path.read_text() for path in self.submission.iterdir() if path.name != "server.py"}
+        for encoding, line_end in (("utf-8", "\r\n"), ("utf-8-sig", "\n"), ("utf-16", "\r\n")):
+            saved = {path: text.replace("\n", line_end).encode(encoding) for path, text in texts.items()}
+            for path, data in saved.items():
+                path.write_bytes(data)
+            with self.subTest(encoding):
+                self.assertIn("for this run: build, process, stopall (save as", self.grade(0).stderr)
+                self.assertEqual({path: path.read_bytes() for path in saved}, saved)
+
+    def test_line_ends_and_marks_are_named_in_a_script_that_build_makes(self) -> None:
+        for data, reason in (
+            (r"#!/bin/sh\r\n", "its first line ends in a carriage return (Windows"),
+            (r"\357\273\277#!/bin/sh\n", "it begins with a byte order mark"),
+            (r"\377\376#\0!\0", "it was saved as UTF-16"),
+        ):
+            write_submission(self.submission, SERVE, build=f"printf '{data}' > process")
+            self.assertIn(f"process: {reason}", self.grade(3).stdout)
+
+    def test_helper_scripts_get_their_lost_bits_back_too(self) -> None:
+        (self.submission / "process").rename(self.submission / "helper")
+        (self.submission / "process").write_text('#!/bin/sh\nexec ./helper "$@"\n')
+        (self.submission / "helper").chmod(0o644)
+        self.grade(0)
 
     def test_interpreters_that_are_not_here_are_named(self) -> None:
         self.refuse("process", b"#!/opt/no/python2 -u\n", "its #! line names /opt/no/python2, which does")

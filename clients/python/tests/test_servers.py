@@ -247,6 +247,10 @@ class Faults(Real):
             encoding="utf-8",
         )
         self.addCleanup(terminal.kill)
+        # Ends the output, so that a line that never comes fails the test instead of hanging it.
+        watchdog = threading.Timer(120, terminal.kill)
+        watchdog.start()
+        self.addCleanup(watchdog.cancel)
         assert terminal.stdin is not None
         assert terminal.stdout is not None
         said: list[str] = []

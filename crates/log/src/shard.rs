@@ -55,7 +55,7 @@ use self::transfer::Transfer;
 /// The service must:
 /// - propose every request that has a key, even a read, as a record that contains the unchanged message;
 /// - respond when that record is committed;
-/// - ignore empty records, which stand in for records that are not meant for the service.
+/// - ignore empty records, which replace records that are not meant for the service.
 ///
 /// If a request's key has moved away, the service gets [`Refusal::Busy`] for that record on every member.
 pub trait Divisible: Agent {

@@ -1,4 +1,4 @@
-//! An in-memory table of rows, which stands in for the disk in tests.
+//! An in-memory table of rows, which replaces the disk in tests.
 
 use std::collections::BTreeMap;
 

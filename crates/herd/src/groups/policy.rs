@@ -12,7 +12,7 @@
 //!
 //! **Private groups** have members. A user becomes a member by being added by a moderator or by using an open
 //! invitation. Once any moderator closes an invitation, it stays closed. Closing an invitation or dismissing
-//! a moderator also invalidates the memberships that depend on it, so whoever makes such a change adds those
+//! a moderator also invalidates the memberships that depend on it, so the author of such a change adds those
 //! members again explicitly. A user who joined concurrently with the change is missed and needs a new
 //! invitation. Removing a user closes all invitations, since that user may have copies of them.
 //!

@@ -192,7 +192,7 @@ impl Plan {
         }
         let is_short = email.as_ref().is_none_or(|email| email.len() <= EMAIL_BYTES_MAX);
         // In a single-user import, the key ignores the user's ID. Only exports made by an operator contain
-        // that ID, and the key must be the same whoever made the export.
+        // that ID, and the key must not depend on who made the export.
         let key = self.key(&json!(["user", name, id.filter(|_| self.choices.user.is_none())]));
         let hash = (!self.choices.merge.contains(&name)).then(String::new);
         let account = Account { key, name: self.new_name(&name), email, hash };

@@ -51,7 +51,7 @@ pub struct ClusterSettings {
     pub group_tag: String,
     /// The secret that clients need for discovery. If it is unset, clients cannot discover servers.
     pub secret: Option<SharedSecret>,
-    /// The secret that other clusters must present. Whoever knows it can fetch any user's messages, which is
+    /// The secret that other clusters must present. It gives access to every user's messages, which is
     /// why it can differ from the secret that clients know.
     pub between: Option<SharedSecret>,
     /// The UDP address on which the leader answers discovery requests from clients and clusters.

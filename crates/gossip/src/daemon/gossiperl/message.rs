@@ -245,8 +245,8 @@ impl Published {
         Self::new(kind, &payload, id)
     }
 
-    /// The message's first string field, or an empty value if there is none. This stands in for the message
-    /// when it is displayed, because only the applications know its schema.
+    /// The message's first string field, or an empty value if there is none. It is displayed instead of the
+    /// whole message, because only the applications know its schema.
     pub fn first_text(&self) -> Bytes {
         let payload =
             Envelope::read(&mut Reader::new(&self.envelope)).and_then(|it| from_base64(&it.payload));

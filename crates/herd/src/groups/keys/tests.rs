@@ -14,7 +14,7 @@ struct Node {
     me: Identity,
     policy: GroupPolicy,
     ring: Keyring,
-    /// A counter that stands in for random bytes.
+    /// A counter that replaces random bytes.
     drawn: u64,
 }
 

@@ -69,7 +69,8 @@ def _of_lab_script(script: bytes, lab: lab_file.LabFile, is_slow: bool) -> float
             continue
         if verb.does == lab_file.START:
             restart = seconds.restart if lab.has_ids and command.server in started else 0.0
-            total += seconds.ready + (seconds.start + restart if is_slow else REACTION_SECONDS)
+            total += seconds.ready if seconds.listening is None else seconds.listening
+            total += seconds.start + restart if is_slow else REACTION_SECONDS
             started.add(command.server)
         elif verb.does == lab_file.AWAIT:
             # Consecutive lines of this kind share one wait.

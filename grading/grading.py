@@ -8,7 +8,7 @@ tests and results, `maelstrom_lab` and `maelstrom_run` the same for nodes of Mae
 network namespaces, `verdict` comparing and explaining, `reports` the teachers' systems, `report_files` what they read,
 `autograder` a zip for one of them, `trace_files` and `traces` the pages of wrong tests, `progress` the terminal,
 `concealment` what a sandbox must not see, `lab_model` and `history` a lab's promises, `failures` and `shrink` failed
-generated tests.
+generated tests, `lab_choice` and `confined_model` handouts, `hidden_tests` what students must not read.
 """
 
 from __future__ import annotations
@@ -30,14 +30,15 @@ sys.path.insert(0, HERE)
 sys.path.append(os.path.join(os.path.dirname(HERE), "master"))
 
 import autograder
+import confined_model
 import failures
 import given_submission
 import groups
 import hidden_tests
 import isolation
 import lab_check
+import lab_choice
 import lab_folder
-import maelstrom_lab
 import options as command_line
 import report_files
 import reports
@@ -72,6 +73,7 @@ class Grading:
         self.upload_problem: str | None = None
         self.started_at = time.time()
         self.lab = lab_folder.GradedLab()
+        self.choice = lab_choice.Choice(self.lab, [], "")
         self.cases: list[Case] = []
         self.results: dict[str, Result] = {}
         self.printed = 0
@@ -82,14 +84,18 @@ class Grading:
     def main(self) -> int:
         """Everything that can be wrong with the call is found before anything runs."""
         options = self.options
-        lab = self.lab = maelstrom_lab.find(options.lab) or lab_folder.find(options.lab)
+        self.choice = lab_choice.choose(options)
+        lab = self.lab = self.choice.lab
         if lab.folder is not None:
             own_program.offer()
         tests = os.path.abspath(options.tests or lab.tests)
-        every_case = lab.cases(None if options.check else options.tests, command_line.seeds_of(options))
+        every_case = self.choice.cases
         if options.check:
             return self._check(every_case)
         self.cases = select([case for case in every_case if case.name.startswith(lab.part)], options.pattern)
+        if not options.list and options.export is None:
+            for note in (self.choice.describe(), *self.choice.notes):
+                self.progress.note(note)
         if options.show_hidden:
             self.cases = [dataclasses.replace(case, visibility="visible") for case in self.cases]
         if options.no_relay and (left_out := self._fault_tests()):
@@ -126,6 +132,7 @@ class Grading:
         if options.export is not None:
             return ClassRun(self.parser, options, lab, self.cases, self.progress).main(self._fault_tests())
         with given_submission.opened(options.submission or lab.solution, lab.programs) as given:
+            lab_choice.check_unpacked(options, self.choice, given.folder)
             self.upload_problem = given.problem
             for note in given.notes:
                 self.progress.note(note)
@@ -173,9 +180,10 @@ class Grading:
                 parent = os.path.dirname(path)
                 in_use = any(os.path.realpath(place).startswith(os.path.realpath(parent)) for place in used)
                 paths.append(path if in_use else parent)
-        own_history = os.path.join(os.path.realpath(folder), ".git")
+        own = [os.path.realpath(folder), os.path.join(os.path.realpath(folder), ".git")]
+        own += [os.path.realpath(tests)] if self.choice.has_public_tests else []
         found = {os.path.realpath(path): None for path in paths if os.path.exists(path)}
-        return [path for path in found if path != own_history and path != os.path.realpath(folder)]
+        return [path for path in found if path not in own]
 
     def grade(self, folder: str, hidden: list[str]) -> int:
         """Build and run, with the reports written on every way out."""
@@ -232,6 +240,8 @@ class Grading:
         summary.results = [self.results.get(case.name, Result(case, NOT_RUN)) for case in self.cases]
         summary.seconds = time.time() - self.started_at
         summary.mark_if_incomplete(summary.message)
+        if not summary.build_failed:
+            summary.message = "\n".join(filter(None, [summary.message, self.choice.caveat]))
         self._print_rest(summary)
         last, failed = self.files.finish(summary)
         if last:
@@ -276,7 +286,7 @@ class Grading:
             note(
                 f"--jobs {self.options.jobs}: running one test at a time, because tests share ports without namespaces"
             )
-        if separation.mode == "processes" and separation.uid is not None:
+        if separation.mode == "processes" and separation.uid is not None and not self.choice.has_public_tests:
             open_tests = isolation.readable_by_others(hidden[0])
             if open_tests:
                 note(f"submissions can read the expected outputs; to prevent that: chmod go-rwx {hidden[0]}")
@@ -311,7 +321,7 @@ class Grading:
             lambda case: command_line.repeat_command(self.parser, options, case),
             Traces(os.path.abspath(options.trace), submission.work) if options.trace else None,
             self._seconds_left(),
-            self.lab.model,
+            confined_model.load(self.lab.home(), submission) if self.choice.is_confined else self.lab.model,
             self._failures(submission),
         )
         runner = self.lab.runner(submission, settings)

@@ -83,10 +83,10 @@ class GradedLab:
         """What no submission of this lab may see, apart from its own folder."""
         return [self.folder, self.solution, os.path.join(self.folder, "wrong")] if self.folder else []
 
-    def check(self, cases: list[Case]) -> None:
+    def check(self, cases: list[Case], has_other_model: bool = False) -> None:
         """A UsageError for a line of an expected output that is no rule."""
         for case in cases:
-            if lab_model.is_promises_only(case) and self.model is None:
+            if lab_model.is_promises_only(case) and self.model is None and not has_other_model:
                 raise UsageError(
                     printable(f"{case.path}.output: `(promises only)` needs a {lab_model.FILE} in the lab")
                 )
@@ -105,7 +105,7 @@ def public_description(lab: lab_file.LabFile) -> str:
     return json.dumps(public, indent=4) + "\n"
 
 
-def find(name: str) -> GradedLab:
+def find(name: str, loads_model: bool = True) -> GradedLab:
     """The lab of this name or in this folder, or a UsageError."""
     try:
         found = labs.folder_of(name)
@@ -124,7 +124,7 @@ def find(name: str) -> GradedLab:
         lab.compare,
         lab.framing,
         lab,
-        model=lab_model.load(folder),
+        model=lab_model.load(folder) if loads_model else None,
     )
 
 

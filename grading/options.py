@@ -20,7 +20,7 @@ from isolation import MODES
 from order import MIB, Limits
 from reports import KINDS
 from run import LAB_PACE, READY_PACE
-from shared import called_as
+from shared import called_as, handout_file
 from submission import CHECKOUT
 
 SCRIPT = "grading.py"
@@ -89,7 +89,10 @@ def make_parser() -> argparse.ArgumentParser:
         "(default: the current folder; for grading.py, the lab's solution)",
     )
     what.add_argument(
-        "--lab", default="chatroom", metavar="NAME", help="a lab's name or folder (default: chatroom)"
+        "--lab",
+        default="chatroom",
+        metavar="NAME",
+        help="a lab's name or folder (default: the handout's lab, otherwise chatroom)",
     )
     what.add_argument(
         "--tests",
@@ -263,22 +266,21 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     if options.folder is not None:
         options.submission = _submission_argument(options)
     class_options.check(parser, options, words)
-    options.is_handout = False
+    options.is_handout = False  # whether lab_choice.py took the tests from the current folder
+    options.has_lab = any(word.partition("=")[0] == "--lab" for word in words)
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
     if PROGRAM == SCRIPT or options.check or options.export is not None:
         return options
-    if options.tests is None and options.lab == "chatroom" and os.path.isdir("tests"):
-        options.tests = "tests"
-        options.is_handout = True
-    if options.submission is None and not options.list and options.autograder_zip is None:
+    if options.submission is None and options.autograder_zip is None:
         # `build` may make `process`.
-        has_program = os.path.exists("process") or os.path.exists("node")
-        if not has_program and not os.path.isfile("build"):
+        signs = ("process", "node", "stopall", handout_file.FILE)
+        if any(map(os.path.exists, signs)) or os.path.isfile("build"):
+            options.submission = "."
+        elif not options.list:
             raise UsageError(
                 "there is no submission in this folder. Go to the folder that has build, process and stopall, "
                 f"or name it: {PROGRAM} --submission DIR"
             )
-        options.submission = "."
     return options
 
 
@@ -300,7 +302,12 @@ def _submission_argument(options: argparse.Namespace) -> str:
         found = [*Path(folder).glob(pattern), *Path(folder).glob(f"*/{pattern}")]
         return any(os.path.isfile(path) for path in found)
 
-    if contains("*.input") and not uploads.may_hold_submission(folder, ["process", "stopall", "node"]):
+    is_handout = contains(handout_file.FILE)
+    if (
+        contains("*.input")
+        and not is_handout
+        and not uploads.may_hold_submission(folder, ["process", "stopall", "node"])
+    ):
         raise UsageError(f"{quoted} holds tests, not a submission; to run them, use --tests {quoted}")
     return folder
 
@@ -359,10 +366,14 @@ def repeat_command(
 ) -> str:
     """The command that runs just this test; `tests` is its folder if that is another one."""
     if tests is not None:
-        options = argparse.Namespace(**{**vars(options), "tests": tests, "seeds": None})
+        lab = getattr(options, "handout_lab", options.lab)
+        options = argparse.Namespace(**{**vars(options), "lab": lab, "tests": tests, "seeds": None})
     elif case.name.startswith(lab_model.GENERATED) and options.is_handout:
         options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
-    words = [*program_words(), *same_options(parser, options, NOT_REPEATED), *_with_value("-k", case.name)]
+    # Without --lab, a handout would choose the lab and the tests.
+    is_implied = getattr(options, "has_lab", False) and options.lab == parser.get_default("lab")
+    words = [*program_words(), *(["--lab", options.lab] if is_implied else [])]
+    words += [*same_options(parser, options, NOT_REPEATED), *_with_value("-k", case.name)]
     return " ".join(_quoted(word) for word in words)
 
 

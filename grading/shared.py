@@ -12,6 +12,7 @@ _MASTER = os.path.join(os.path.dirname(os.path.dirname(os.path.realpath(__file__
 # First, and only for this import: other packages may have a module of this name too.
 sys.path.insert(0, _MASTER)
 import faults
+import handout_file
 import lab_file
 import lab_lines
 import linux
@@ -33,6 +34,7 @@ __all__ = [
     "decode",
     "described",
     "faults",
+    "handout_file",
     "lab_file",
     "lab_lines",
     "labs",

@@ -200,14 +200,16 @@ class Submission:
         order.arguments = ["-", "--directory", order.folder, "--server-output", output, *arguments]
         return self._run(order)
 
-    def run_program(self, limits: Limits, command: list[str], traces_to: str | None = None) -> Finished:
+    def run_program(
+        self, limits: Limits, command: list[str], traces_to: str | None = None, standard_input: str = ""
+    ) -> Finished:
         """A program in place of the master, in a fresh copy of what was built.
 
-        Where ovid is hidden, the program gets it on its standard input.
+        Where ovid is hidden, the program gets it on its standard input, unless `standard_input` is given.
         """
         order, output = self._order_of_test(limits, traces_to)
-        order.command = command
-        if not self.may_use_ovid:
+        order.command, order.script = command, standard_input
+        if not self.may_use_ovid and not standard_input:
             order.input_file = own_program.find() or ""
         order.environment[OUTPUT_VARIABLE] = output
         return self._run(order)

@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import groups
+import handout_file
 import network
 import own_program
 import report
@@ -60,6 +61,7 @@ SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 def main(words: list[str]) -> int:
     options = parse_options(words)
+    choose_lab(options)
     lab = find_lab(options.lab)
     interactive = options.script in (None, "-") and sys.stdin.isatty()
     whole = None if interactive else read_whole(options.script)
@@ -94,6 +96,19 @@ def main(words: list[str]) -> int:
         groups.forget(recorded)
         out.end(status)
     return status
+
+
+def choose_lab(options: argparse.Namespace) -> None:
+    """Without --lab, a handout selects its lab, and its servers run even if they are not built yet."""
+    if options.lab is not None:
+        return
+    try:
+        handout = handout_file.find(Path(options.directory or "."))
+    except LabMistake as mistake:
+        usage(str(mistake))
+    options.lab = handout.lab_argument() if handout else labs.CHATROOM.name
+    if handout is not None:
+        options.directory = str(handout.folder)
 
 
 def find_lab(name: str) -> Lab | LabFile:
@@ -231,8 +246,8 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     )
     parser.add_argument(
         "--lab",
-        default=labs.CHATROOM.name,
-        help=f"the lab whose commands the script uses: {', '.join(labs.names())}, or a folder with a lab.json",
+        help=f"the lab whose commands the script uses: {', '.join(labs.names())}, or a folder with a lab.json "
+        "(default: the handout's lab, otherwise chatroom)",
     )
     parser.add_argument(
         "--pace",

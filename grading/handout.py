@@ -1,0 +1,136 @@
+#!/usr/bin/env python3
+"""`ovid lab init`: writes a lab's handout for students, or a copy of the whole lab for a teacher.
+
+The Rust command parses the arguments and passes them on. handout_contents.py decides what a handout contains.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import os
+import shlex
+import sys
+from pathlib import Path
+
+sys.path.insert(0, os.path.dirname(os.path.realpath(__file__)))
+sys.path.append(os.path.join(os.path.dirname(sys.path[0]), "master"))
+
+import handout_contents
+import lab_choice
+from cases import UsageError
+from handout_contents import Contents
+from lab_choice import CHATROOM
+from lab_folder import GradedLab
+from shared import labs, printable, quiet_on_closed_pipe
+
+PROGRAM = "ovid lab init"
+USAGE = 2
+
+
+def main() -> int:
+    """The program."""
+    parser = argparse.ArgumentParser(prog=PROGRAM)
+    parser.add_argument("folder", type=Path)
+    parser.add_argument("--lab")
+    parser.add_argument("--language")
+    parser.add_argument("--whole", action="store_true")
+    options = parser.parse_args()
+    try:
+        lines = init(options.folder, options.lab, options.language, options.whole)
+    except UsageError as error:
+        print(printable(f"{PROGRAM}: {error}"), file=sys.stderr)
+        return USAGE
+    for line in lines:
+        print(printable(line))
+    return 0
+
+
+def init(folder: Path, name: str | None, language: str | None, is_whole: bool) -> list[str]:
+    """Writes the files, and returns what to tell the user."""
+    others = sorted(
+        path.parent.name for path in labs.FOLDER.glob("*/README.md") if path.parent.name != CHATROOM
+    )
+    lines = []
+    if name is None:
+        name = folder.name if folder.name in others else CHATROOM
+        if name != folder.name:
+            lines.append(
+                f"Wrote the default lab, {CHATROOM}. --lab selects another one: {', '.join(others)}."
+            )
+    if name not in (CHATROOM, *others) and not os.path.isdir(name):
+        raise UsageError(f"--lab {name}: there is no such lab or folder; `ovid lab list` lists the labs")
+    lab = lab_choice.find_lab(name)
+    contents = handout_contents.whole(lab, language) if is_whole else handout_contents.handout(lab, language)
+    write(folder, contents)
+    for warning in contents.warnings:
+        print(printable(f"warning: {warning}"), file=sys.stderr)
+    return lines + (_next_for_teacher(folder) if is_whole else _next_for_student(folder, lab, contents))
+
+
+def write(folder: Path, contents: Contents) -> None:
+    """Writes all files or none, and overwrites nothing."""
+    for name in sorted(contents.files):
+        if os.path.lexists(folder / name):
+            raise UsageError(
+                f"{folder / name} exists already, and nothing was written: choose another folder"
+            )
+    created: list[Path] = []
+    for name, data in sorted(contents.files.items()):
+        path = folder / name
+        mode = 0o777 if data.startswith(b"#!") or name in contents.executables else 0o666
+        try:
+            for parent in reversed(path.parents):
+                if not parent.is_dir():
+                    parent.mkdir()
+                    created.append(parent)
+            with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+                created.append(path)
+                file.write(data)
+        except OSError as error:
+            for each in reversed(created):
+                with contextlib.suppress(OSError):
+                    (each.rmdir if each.is_dir() else each.unlink)()
+            place = error.filename or path
+            raise UsageError(f"cannot write {place}, and nothing was written: {error.strerror}") from error
+
+
+def _next_for_teacher(folder: Path) -> list[str]:
+    return [
+        f"{folder} is now your own lab; README.md is its assignment. After each change, run:",
+        f"  ovid lab check {_quoted(folder)}",
+        "To write its handout for students:",
+        f"  ovid lab init handout --lab {_quoted(folder, is_lab=True)}",
+    ]
+
+
+def _next_for_student(folder: Path, lab: GradedLab, contents: Contents) -> list[str]:
+    parts = (
+        "(ASSIGNMENT.md), its tests and starter code"
+        if contents.language
+        else "(ASSIGNMENT.md) and its tests"
+    )
+    lines = [*contents.notes, f"{folder} contains the {lab.name()} assignment {parts}. Next:"]
+    lines.append(f"  cd {_quoted(folder)}")
+    if lab.folder is None:
+        return [
+            *lines,
+            "  ovid grade -k alive-single  # builds your server and runs one test; omit -k to run all",
+            "  ./build && ovid master      # send commands by hand: try `0 start 1 10000`, then `0 alive`",
+        ]
+    if not contents.language:
+        lines.append("  # write your server, then run its tests")
+    lines.append("  ovid grade --list  # lists the tests")
+    lines.append("  ovid grade         # builds your server and runs them; -k NAME runs one")
+    return lines
+
+
+def _quoted(folder: Path, is_lab: bool = False) -> str:
+    """The folder as a word of a command, which cannot be taken for an option or for an included lab."""
+    text = str(folder)
+    is_ambiguous = text.startswith("-") or (is_lab and (labs.FOLDER / text).is_dir() and os.sep not in text)
+    return shlex.quote(f"./{text}" if is_ambiguous else text)
+
+
+if __name__ == "__main__":
+    sys.exit(quiet_on_closed_pipe(main))

@@ -10,13 +10,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The folders, with the file name endings to include. Scripts without an ending begin with `#!`.
-const FOLDERS: [(&str, &[&str]); 8] = [
+const FOLDERS: [(&str, &[&str]); 10] = [
     ("grading", &[".py"]),
     ("master", &[".py", "build", "process", "stopall"]),
     ("tests/chatroom", &[".input", ".output"]),
     ("labs", &[""]),
     ("examples/starters/go", &[""]),
+    ("examples/starters/helpers", &[""]),
     ("examples/starters/java", &[""]),
+    ("examples/starters/labs", &[""]),
     ("examples/starters/python", &[""]),
     ("examples/starters/rust", &[""]),
 ];

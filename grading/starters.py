@@ -12,7 +12,15 @@ LANGUAGES = tuple(_SUFFIXES)
 # The folders that are laid over the chat room's starter, in order.
 _LAYERS: dict[str, tuple[str, ...]] = {
     "chatroom": (),
+    "commit": ("helpers/peers", "helpers/journal", "labs/commit"),
+    "paxos": ("helpers/peers", "helpers/journal", "labs/paxos"),
+    "raft": ("helpers/peers", "helpers/journal", "labs/raft"),
+    "chain": ("helpers/peers", "labs/chain"),
+    "bayou": ("helpers/peers", "labs/bayou"),
+    "glomers": ("labs/glomers/{language}",),
 }
+# A Glomers node has no master and no sockets, so it takes only these files of the chat room's starter.
+_GLOMERS_BASE = (".gitignore", "build", "go.mod", "loop.py", "loop.go", "Loop.java")
 
 
 def files(lab: str, language: str) -> dict[str, bytes]:
@@ -28,8 +36,10 @@ def files(lab: str, language: str) -> dict[str, bytes]:
     ignored = [line.strip("/") for line in (_ROOT / language / ".gitignore").read_text("utf-8").split()]
     foreign = [f"*{suffix}" for name, suffix in _SUFFIXES.items() if name != language]
     found = _read(_ROOT / language, ignored)
+    if lab == "glomers":
+        found = {name: data for name, data in found.items() if name in _GLOMERS_BASE}
     for layer in _LAYERS[lab]:
-        found.update(_read(_ROOT / layer, [*foreign, "__pycache__"]))
+        found.update(_read(_ROOT / layer.format(language=language), [*foreign, "__pycache__"]))
     return dict(sorted(found.items()))
 
 

@@ -1,13 +1,12 @@
-// One server of the chat room: server <id> <n> <port>.
+// One server of the chat room: `process <id> <n> <port>`.
 //
-// Every connection has its own goroutine. The goroutines share one Room.
+// Your work goes where the TODOs are. Their numbers refer to "What your servers promise" in
+// ASSIGNMENT.md. See net.go and loop.go for connections and timers. Handlers run one at a time and must
+// not block.
 package main
 
 import (
-	"bufio"
-	"fmt"
 	"log"
-	"net"
 	"os"
 	"strconv"
 	"strings"
@@ -15,52 +14,63 @@ import (
 
 func main() {
 	if len(os.Args) != 4 {
-		log.Fatal("usage: server <id> <n> <port>")
+		log.Fatal("usage: process <id> <n> <port>")
 	}
-	room := NewRoom(number(os.Args[1]), number(os.Args[2]))
-	// Next: start the links to the other servers here. See links.go.
+	StartServer(Number(os.Args[1]), Number(os.Args[2]), Number(os.Args[3]))
+	Run()
+}
 
-	// Listen sets SO_REUSEADDR. Without it, the port of a crashed server can stay "in use" for a
-	// minute, and the restart fails.
-	listener, err := net.Listen("tcp", "127.0.0.1:"+os.Args[3])
-	if err != nil {
-		log.Fatal(err)
-	}
-	for {
-		master, err := listener.Accept()
-		if err != nil {
-			log.Fatal(err)
+type Server struct {
+	id, n  int
+	log    []string
+	alive  map[int]bool
+	master *Master
+}
+
+func StartServer(id, n, port int) {
+	s := &Server{id: id, n: n, alive: map[int]bool{id: true}}
+	s.master = NewMaster(port, s.onCommand)
+	// TODO (promise 1): Accept the other servers on port 3000 + id with `Listen`, and connect to those
+	// with smaller ids with `Dial`. Start a timer for heartbeats with `Every`.
+}
+
+func (s *Server) onCommand(line string) {
+	switch name, message, _ := strings.Cut(line, " "); name {
+	case "get":
+		s.master.Send("messages " + strings.Join(s.log, ","))
+	case "alive":
+		var ids []string
+		for id := 0; id < s.n; id++ {
+			if s.alive[id] {
+				ids = append(ids, strconv.Itoa(id))
+			}
 		}
-		go serveMaster(master, room)
+		s.master.Send("alive " + strings.Join(ids, ","))
+	case "broadcast":
+		s.log = append(s.log, message)
+		// TODO (promises 3 and 8): Send `msg <own id> <message>` to the other servers.
+	case "crash":
+		Crash()
+	default:
+		// The grader shows standard error when a test fails, so log anything unexpected.
+		log.Printf("server %d: unknown command %q", s.id, line)
 	}
 }
 
-func number(argument string) int {
-	value, err := strconv.Atoi(argument)
-	if err != nil {
-		log.Fatal(err)
-	}
-	return value
+func (s *Server) OnOpen(connection *Connection) {
+	// TODO (promise 1): Introduce this server with `ping <own id>`.
 }
 
-// serveMaster carries out the commands of one master until it disconnects.
-//
-// Nagle's algorithm delays small messages to send several as one. Go turns it off by itself, with
-// TCP_NODELAY.
-func serveMaster(master net.Conn, room *Room) {
-	defer master.Close()
-	// TCP carries bytes, not lines: one Read may bring half a line, or forty lines. This reader
-	// waits for the rest of half a line, and keeps what follows the newline for the next call.
-	reader := bufio.NewReader(master)
-	for {
-		line, err := reader.ReadString('\n')
-		if err != nil {
-			return // The end of the connection ends this goroutine, not the server.
-		}
-		// Bytes that are not UTF-8 do no harm: a string in Go holds any bytes.
-		answer := room.Command(strings.TrimSuffix(line, "\n"))
-		if answer != "" {
-			fmt.Fprintln(master, answer)
-		}
-	}
+func (s *Server) OnLine(connection *Connection, line string) {
+	// TODO (promises 1, 3 and 5): Handle `ping <sender>` and `msg <sender> <contents>`. The first line
+	// tells you which server is at the other end.
+}
+
+func (s *Server) OnClose(connection *Connection) {
+	// TODO (promises 2 and 5): The server at the other end has crashed. It may already be back, on a
+	// newer connection.
+}
+
+func (s *Server) onHeartbeat() {
+	// TODO (promise 2): Ping the other servers, and give up on those that have been silent for too long.
 }

@@ -1,64 +1,94 @@
-//! One server of the chat room: `server <id> <n> <port>`.
+//! One server of the chat room: `process <id> <n> <port>`.
 //!
-//! Every connection has its own thread. The threads share one `Room` behind a mutex.
+//! Your work goes where the TODOs are. Their numbers refer to "What your servers promise" in
+//! ASSIGNMENT.md. See net.rs for connections and timers. Handlers run one at a time and must not block.
 
-mod links;
-mod room;
+// Remove this line when the TODOs are done.
+#![allow(dead_code, unused_variables)]
 
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
-use std::sync::{Arc, Mutex};
-use std::{env, process, thread};
+mod connection;
+mod net;
 
-use room::Room;
+use std::collections::BTreeSet;
+use std::{env, io, process};
+
+use net::{number, ConnectionId, Event, Net};
 
 fn main() -> io::Result<()> {
-    let arguments: Vec<String> = env::args().collect();
-    if arguments.len() != 4 {
-        eprintln!("usage: server <id> <n> <port>");
+    let args: Vec<String> = env::args().collect();
+    if args.len() != 4 {
+        eprintln!("usage: process <id> <n> <port>");
         process::exit(2);
     }
-    let id = arguments[1].parse().expect("the id is a number");
-    let port: u16 = arguments[3].parse().expect("the port is a number");
-    let room = Arc::new(Mutex::new(Room::new(id)));
-    // Next: start the links to the other servers here. See links.rs.
-
-    // `bind` sets SO_REUSEADDR. Without it, the port of a crashed server can stay "in use" for a
-    // minute, and the restart fails.
-    let listener = TcpListener::bind(("127.0.0.1", port))?;
-    loop {
-        let (master, _address) = listener.accept()?;
-        let room = Arc::clone(&room);
-        // A lost connection is an error in `serve_master`. It ends this thread, not the server.
-        thread::spawn(move || serve_master(&master, &room));
-    }
+    Server::new(number(&args[1]), number(&args[2]), number(&args[3]))?.run()
 }
 
-/// Carries out the commands of one master until it disconnects.
-fn serve_master(mut master: &TcpStream, room: &Mutex<Room>) -> io::Result<()> {
-    // Nagle's algorithm delays small messages to send several as one. This turns it off.
-    master.set_nodelay(true)?;
-    // Reading and writing need no copy of the connection: both work through a shared reference.
-    let mut reader = BufReader::new(master);
-    while let Some(line) = read_line(&mut reader)? {
-        let answer = room.lock().expect("no thread panics").command(&line);
-        if let Some(answer) = answer {
-            master.write_all(format!("{answer}\n").as_bytes())?;
+enum Timer {
+    Heartbeat,
+}
+
+struct Server {
+    id: u16,
+    n: u16,
+    log: Vec<String>,
+    alive: BTreeSet<u16>,
+    net: Net<Timer>,
+}
+
+impl Server {
+    fn new(id: u16, n: u16, port: u16) -> io::Result<Self> {
+        let net = Net::new(port)?;
+        // TODO (promise 1): Accept the other servers on port 3000 + id with `net.listen`, and connect to
+        // those with smaller ids with `net.dial`. Start a timer for heartbeats with `net.after`.
+        Ok(Server { id, n, log: Vec::new(), alive: BTreeSet::from([id]), net })
+    }
+
+    fn run(mut self) -> ! {
+        loop {
+            match self.net.next_event() {
+                Event::Command(line) => self.on_command(&line),
+                Event::Opened(connection) => self.on_open(connection),
+                Event::Line(connection, line) => self.on_line(connection, &line),
+                Event::Closed(connection) => self.on_close(connection),
+                Event::Timer(Timer::Heartbeat) => self.on_heartbeat(),
+            }
         }
     }
-    Ok(())
-}
 
-/// Returns the next line without its newline, or `None` at the end of the stream.
-///
-/// TCP carries bytes, not lines: one read may bring half a line, or forty lines. `read_until` waits
-/// for the rest of half a line, and the reader keeps what follows the newline for the next call.
-fn read_line(reader: &mut impl BufRead) -> io::Result<Option<String>> {
-    let mut line = Vec::new();
-    reader.read_until(b'\n', &mut line)?;
-    if line.pop() != Some(b'\n') {
-        return Ok(None); // Half a line at the end of the stream is dropped.
+    fn on_command(&mut self, line: &str) {
+        let (name, message) = line.split_once(' ').unwrap_or((line, ""));
+        match name {
+            "get" => self.net.answer(&format!("messages {}", self.log.join(","))),
+            "alive" => {
+                let ids: Vec<String> = self.alive.iter().map(u16::to_string).collect();
+                self.net.answer(&format!("alive {}", ids.join(",")));
+            }
+            "broadcast" => {
+                self.log.push(message.to_owned());
+                // TODO (promises 3 and 8): Send `msg <own id> <message>` to the other servers.
+            }
+            "crash" => self.net.crash(),
+            // The grader shows standard error when a test fails, so log anything unexpected.
+            _ => eprintln!("server {}: unknown command {line:?}", self.id),
+        }
     }
-    // Bytes that are not UTF-8 become U+FFFD. `BufRead::read_line` would return an error.
-    Ok(Some(String::from_utf8_lossy(&line).into_owned()))
+
+    fn on_open(&mut self, connection: ConnectionId) {
+        // TODO (promise 1): Introduce this server with `ping <own id>`.
+    }
+
+    fn on_line(&mut self, connection: ConnectionId, line: &str) {
+        // TODO (promises 1, 3 and 5): Handle `ping <sender>` and `msg <sender> <contents>`. The first
+        // line tells you which server is at the other end.
+    }
+
+    fn on_close(&mut self, connection: ConnectionId) {
+        // TODO (promises 2 and 5): The server at the other end has crashed. It may already be back, on a
+        // newer connection.
+    }
+
+    fn on_heartbeat(&mut self) {
+        // TODO (promise 2): Ping the other servers, and give up on those that have been silent for too
+        // long.
+    }
 }

@@ -157,8 +157,9 @@ def _choose_language(lab: GradedLab, wanted: str | None) -> str | None:
     if not languages:
         place = "" if is_included(lab) else f"; put it in {Path(lab.home(), STARTERS, wanted or '')}"
         raise UsageError(f"--language {wanted}: the lab {lab.name()} has no starter code{place}")
+    problem = f"--language {wanted}" if wanted else "--language is missing"
     raise UsageError(
-        f"--language: the lab {lab.name()} has starter code in {', '.join(languages)}; choose one"
+        f"{problem}: the lab {lab.name()} has starter code in {', '.join(languages)}; choose one"
     )
 
 

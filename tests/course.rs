@@ -113,7 +113,11 @@ fn every_lab_can_be_initialised_and_copied() {
     assert!(names.contains(&"chatroom") && names.contains(&"paxos"), "{list}");
     // If the folder is named after a lab, that lab is selected.
     let next = scratch.run("", &["lab", "init", "paxos"]);
-    assert!(next.contains("ovid grade --lab paxos --submission ."), "{next}");
+    assert!(next.contains("\n  ovid grade  "), "{next}");
+    assert_eq!(
+        scratch.run("paxos", &["grade", "--list"]),
+        scratch.run("", &["grade", "--lab", "paxos", "--list"])
+    );
     let assignment = fs::read_to_string(scratch.path().join("paxos/ASSIGNMENT.md")).expect("an assignment");
     assert!(assignment.contains("Paxos"), "{assignment}");
     assert!(!scratch.path().join("paxos/solution").exists(), "students get no solution");
@@ -121,6 +125,12 @@ fn every_lab_can_be_initialised_and_copied() {
         let copy = format!("my-{name}");
         scratch.run("", &["lab", "init", &copy, "--lab", name, "--whole"]);
         assert!(scratch.path().join(&copy).join("solution").is_dir(), "{name}");
+        let handout = format!("{name}-handout");
+        scratch.run("", &["lab", "init", &handout, "--lab", &copy]);
+        let tests = |folder: &str, arguments: &[&str]| -> BTreeSet<String> {
+            scratch.run(folder, arguments).lines().map(str::to_owned).collect()
+        };
+        assert_eq!(tests(&handout, &["grade", "--list"]), tests("", &["grade", "--lab", name, "--list"]));
     }
     scratch.refuses(&["lab", "init", "x", "--lab", "paxis"], &["--lab paxis: there is no such lab"]);
 }
@@ -223,6 +233,6 @@ fn completions_and_manual_pages_cover_every_command() {
 
 #[test]
 fn the_default_lab_is_named_when_the_folder_names_no_lab() {
-    let said = Scratch::new().run("", &["lab", "init", "raft"]);
+    let said = Scratch::new().run("", &["lab", "init", "swim"]);
     assert!(said.starts_with("Wrote the default lab, chatroom.") && said.contains("paxos"), "{said}");
 }

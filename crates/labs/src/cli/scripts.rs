@@ -1,8 +1,7 @@
 //! Unpacks the scripts that are embedded in the executable, so that Python can run them.
 
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
@@ -24,33 +23,22 @@ pub(super) fn unpack(files: &[File]) -> anyhow::Result<PathBuf> {
         if fs::metadata(&path).is_ok_and(|found| found.len() == bytes.len() as u64) {
             continue;
         }
-        write(&path, bytes, Readers::Everyone).with_context(|| {
+        write(&path, bytes).with_context(|| {
             format!("cannot write {}; XDG_CACHE_HOME can name another folder", path.display())
         })?;
     }
     Ok(root)
 }
 
-/// Who may read a new file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Readers {
-    /// As the user's umask allows.
-    Default,
-    /// Everyone, because the grader runs the submissions and the test driver under other user accounts.
-    Everyone,
-}
-
 /// Writes a file atomically, so that a concurrent `ovid` process never runs a partly written script.
-pub(super) fn write(path: &Path, bytes: &[u8], readers: Readers) -> anyhow::Result<()> {
+fn write(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let folder = path.parent().context("the path has no parent folder")?;
     fs::create_dir_all(folder)?;
     let draft = folder.join(format!(".draft-{}", std::process::id()));
-    let mode = if bytes.starts_with(b"#!") { 0o777 } else { 0o666 };
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&draft)?;
-    file.write_all(bytes)?;
-    if readers == Readers::Everyone {
-        file.set_permissions(fs::Permissions::from_mode(mode & 0o755))?;
-    }
+    fs::write(&draft, bytes)?;
+    // Whatever the umask, because the grader runs submissions and the master under other user accounts.
+    let mode = if bytes.starts_with(b"#!") { 0o755 } else { 0o644 };
+    fs::set_permissions(&draft, fs::Permissions::from_mode(mode))?;
     fs::rename(&draft, path)?;
     Ok(())
 }

@@ -11,7 +11,12 @@ import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "grading"))
 
+import handout
+import handout_contents
+import lab_choice
+import starters
 from echo_lab import CANARY, write, write_echo_lab, write_echo_submission
 from grading_support import CHECKOUT, PATIENCE_SECONDS, SERVE, InSandbox, WithFolder, write_submission
 
@@ -103,6 +108,16 @@ class Contents(Course):
         others = [name for name in files_in(self.alice) if not name.startswith(("tests/", "ovid-lab/"))]
         self.assertEqual(set(others), {*starter, "ASSIGNMENT.md", "handout.json"})
         self.assertTrue(os.access(self.alice / "process", os.X_OK))
+
+    def test_a_copy_of_an_included_lab_hands_out_the_same_starters(self):
+        for name in ("bayou", "glomers"):
+            copy = self.folder / f"my-{name}"
+            handout.init(copy, name, None, is_whole=True)
+            for language in starters.LANGUAGES:
+                files = handout_contents.handout(lab_choice.find_lab(str(copy)), language).files
+                wanted = starters.files(name, language)
+                self.assertTrue(wanted)
+                self.assertEqual({path: files.get(path) for path in wanted}, wanted)
 
     def test_a_starter_cannot_link_to_the_solution(self):
         (self.lab / "starters" / "c").mkdir(parents=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import socket
 import subprocess
@@ -45,6 +46,36 @@ SCRIPTS = {
         "getResp river:ERR_KEY\nlog \n",
     ),
 }
+
+# A handler for the Glomers starter. It calls n0 with a timeout of `ms`, and reports the type of the outcome.
+RELAY = {
+    "python": (
+        'node.handle("relay", lambda r: node.rpc("n0", {"type": "ping"}, r.body["ms"] / 1000,'
+        ' lambda body: node.reply(r, got=body["type"])))'
+    ),
+    "go": """node.Handle("relay", func(r Message) {
+        var body struct{ Ms time.Duration }
+        r.Decode(&body)
+        node.RPC("n0", Body{"type": "ping"}, body.Ms*1e6, func(m Message) { node.Reply(r, Body{"got": m.Type}) })
+    })""",
+    "java": """node.handle("relay", r -> node.rpc("n0", Map.of("type", "ping"), (Long) r.body.get("ms"),
+        body -> node.reply(r, Map.of("got", body.get("type")))));""",
+    "rust": """"relay" => {
+        let timeout = std::time::Duration::from_millis(request.body["ms"].as_i64().unwrap() as u64);
+        node.rpc("n0", Json::object([("type", "ping".into())]), timeout, request)
+    }""",
+}
+
+
+def with_relay(language: str) -> dict[str, bytes]:
+    """The Glomers starter with the RELAY handler in place of its first TODO."""
+    files = starters.files("glomers", language)
+    (name,) = (name for name in files if Path(name).stem.lower() == "main")
+    text = re.sub(r"(#|//) TODO.*", RELAY[language], files[name].decode(), count=1)
+    text = text.replace("package main", 'package main\nimport "time"')
+    text = text.replace("enum Call {}", "type Call = maelstrom::Message;")
+    text = text.replace("match call {}", 'node.reply(&call, Json::object([("got", body["type"].clone())]))')
+    return {**files, name: text.encode()}
 
 
 def servers_of(script: Path) -> set[int]:
@@ -94,7 +125,6 @@ class Lines:
     def __init__(self, test: unittest.TestCase, sock: socket.socket) -> None:
         self.test, self.socket, self.stream = test, sock, sock.makefile("rb")
         sock.settimeout(PATIENCE_SECONDS)
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         test.addCleanup(self.close)
 
     @classmethod
@@ -109,6 +139,7 @@ class Lines:
             return True
 
         test.assertTrue(wait_for(connects, PATIENCE_SECONDS), f"nothing listens on port {port}")
+        connected[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return cls(test, connected[0])
 
     def send(self, *lines: str) -> None:
@@ -223,6 +254,32 @@ class StarterTests:
         ]
         expected = [{"src": "n1", "dest": "c1", "body": body} for body in replies]
         self.assertEqual([json.loads(line) for line in done.stdout.splitlines()], expected)
+
+    def test_a_glomers_call_ends_once_with_its_reply_or_a_timeout(self) -> None:
+        folder = build(with_relay(self.language), self.folder / "glomers")
+        ours, theirs = socket.socketpair()
+        with theirs:
+            node = subprocess.Popen([folder / "node"], stdin=theirs, stdout=theirs)
+        self.addCleanup(node.wait)
+        self.addCleanup(node.kill)
+        tester = Lines(self, ours)
+
+        def send(**body: object) -> None:
+            tester.send(json.dumps({"src": "n0", "dest": "n1", "body": body}))
+
+        def receive() -> dict:
+            return json.loads(tester.stream.readline())["body"]
+
+        send(type="init", msg_id=1, node_id="n1", node_ids=["n0", "n1"])
+        receive()
+        send(type="relay", msg_id=2, ms=600_000)
+        patient = receive()["msg_id"]
+        send(type="relay", msg_id=3, ms=10)
+        hasty = receive()["msg_id"]
+        self.assertEqual(receive(), {"type": "relay_ok", "in_reply_to": 3, "got": "error"})
+        send(type="late", in_reply_to=hasty)
+        send(type="ping_ok", in_reply_to=patient)
+        self.assertEqual(receive(), {"type": "relay_ok", "in_reply_to": 2, "got": "ping_ok"})
 
     def test_messages_arrive_in_order_in_both_directions(self) -> None:
         masters = [self.start_probe(1)[1], self.start_probe(0)[1]][::-1]

@@ -25,8 +25,8 @@ FILE, FOLDER, SYMLINK, HARD_LINK, SPECIAL = "file", "folder", "symbolic link", "
 SUFFIX = re.compile(r"\.(zip|tar|tgz|tbz2?|txz|tar(-\d+| ?\(\d+\))?\.(gz|bz2|xz|zst)|rar|7z)$", re.IGNORECASE)
 JUNK = {"__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini", ".git"}
 CHUNK_BYTES = 1 << 16
-# zipfile reads the whole central directory at once. This is room for about 500,000 names.
-ZIP_DIRECTORY_BYTES_MAX = 64 << 20
+# Generous averages of what the formats need for a member beside its data.
+ZIP_DIRECTORY_BYTES_PER_MEMBER, TAR_BYTES_PER_MEMBER = 256, 4096
 ZIP_ENCRYPTED, ZIP_UTF8, ZIP_UNICODE_PATH = 0x1, 0x800, 0x7075
 LINK_BYTES_MAX = 4096
 SIGNATURES = {
@@ -67,17 +67,17 @@ def format_of(path: str) -> str | None:
     return next((name for signature, name in SIGNATURES.items() if head.startswith(signature)), None)
 
 
-def members(path: str, bytes_max: int) -> Iterator[Member]:
-    """The members of a folder or archive, or Unusable. At most `bytes_max` of a tar file are decompressed."""
+def members(path: str, bytes_max: int, files_max: int) -> Iterator[Member]:
+    """The members of a folder or archive, or Unusable. The limits bound the work; the caller enforces them."""
     try:
         if os.path.isdir(path):
             yield from _folder_members(path, ())
             return
         found = format_of(path) if os.path.isfile(path) else None
         if found == "zip":
-            yield from _zip_members(path)
+            yield from _zip_members(path, CHUNK_BYTES + files_max * ZIP_DIRECTORY_BYTES_PER_MEMBER)
         elif found in ("tar", "gzip", "bzip2", "xz"):
-            yield from _tar_members(path, found, bytes_max)
+            yield from _tar_members(path, found, bytes_max + files_max * TAR_BYTES_PER_MEMBER)
         elif found is not None:
             raise Unusable(f"{found} archives are not supported; submit a zip or tar.gz file")
         else:
@@ -135,23 +135,34 @@ def _folder_members(path: str, parts: tuple[str, ...]) -> Iterator[Member]:
             yield file_member(entry.path, inner)
 
 
-def _zip_members(path: str) -> Iterator[Member]:
+def _zip_members(path: str, directory_bytes_max: int) -> Iterator[Member]:
     with open(path, "rb") as file:
-        guarded = cast("IO[bytes]", _Guard(file, ZIP_DIRECTORY_BYTES_MAX, os.path.getsize(path)))
+        # Only members that overlap need more than one pass, and the search for the directory.
+        guarded = cast(
+            "IO[bytes]", _Guard(file, directory_bytes_max, 2 * (os.path.getsize(path) + CHUNK_BYTES))
+        )
         with zipfile.ZipFile(guarded) as archive:
             for info in archive.infolist():
                 name, mode = _zip_name(info), info.external_attr >> 16
                 opener = functools.partial(_open_zip_member, archive, info)
                 if name.endswith(("/", "\\")) or stat.S_ISDIR(mode):
                     yield Member(split(name), FOLDER)
-                elif stat.S_ISLNK(mode):
-                    with opener() as link:
-                        yield Member(split(name), SYMLINK, link=os.fsdecode(link.read(LINK_BYTES_MAX)))
+                elif stat.S_ISLNK(mode) and (link := _link_target(opener)) is not None:
+                    yield Member(split(name), SYMLINK, link=link)
                 else:
                     year, month, *rest = info.date_time
                     modified_at = calendar.timegm((year, min(max(month, 1), 12), *rest))
                     is_executable = bool(mode & stat.S_IXUSR)
                     yield Member(split(name), FILE, is_executable, modified_at, info.file_size, open=opener)
+
+
+def _link_target(opener: Callable[[], IO[bytes]]) -> str | None:
+    """None if the member is damaged. It then counts as a file, and fails only for the student who owns it."""
+    try:
+        with opener() as file:
+            return os.fsdecode(file.read(LINK_BYTES_MAX))
+    except Exception:
+        return None
 
 
 def _open_zip_member(archive: zipfile.ZipFile, info: zipfile.ZipInfo) -> IO[bytes]:
@@ -186,7 +197,7 @@ def _zip_name(info: zipfile.ZipInfo) -> str:
 
 def _tar_members(path: str, compression: str, bytes_max: int) -> Iterator[Member]:
     with _decompressed(path, compression) as file:
-        guard = _Guard(file, CHUNK_BYTES, bytes_max)
+        guard = _Guard(file, CHUNK_BYTES, bytes_max, is_compressed=True)
         with tarfile.open(fileobj=cast("IO[bytes]", guard), mode="r:", encoding="utf-8") as archive:
             while (info := archive.next()) is not None:
                 cast(Any, archive).members.clear()  # tarfile would keep every header.
@@ -223,21 +234,26 @@ def _decompressed(path: str, compression: str) -> IO[bytes]:
 
 
 class _Guard:
-    """A file that refuses huge reads and far positions, which zipfile and tarfile take from headers unchecked."""
+    """A file that refuses huge reads and endless work. zipfile and tarfile take sizes from headers unchecked."""
 
-    def __init__(self, file: IO[bytes], read_bytes_max: int, position_max: int) -> None:
-        self._file, self._read_bytes_max, self._position_max = file, read_bytes_max, position_max
+    def __init__(
+        self, file: IO[bytes], read_bytes_max: int, work_bytes: int, is_compressed: bool = False
+    ) -> None:
+        self._file, self._read_bytes_max, self._work_bytes = file, read_bytes_max, work_bytes
+        self._is_compressed = is_compressed
         self.last_read = b""
 
     def read(self, size: int = -1) -> bytes:
         if size > self._read_bytes_max:
             raise Unusable("the archive's list of files is too large")
         self.last_read = self._file.read(size if size >= 0 else self._read_bytes_max)
-        self._check(self.tell())
+        self._spend(len(self.last_read))
         return self.last_read
 
     def seek(self, offset: int, whence: int = os.SEEK_SET) -> int:
-        self._check(offset)
+        if self._is_compressed:
+            # Seeking decompresses whatever it skips, and starts over to go back.
+            self._spend(offset - self.tell() if offset >= self.tell() else abs(offset))
         return self._file.seek(offset, whence)
 
     def tell(self) -> int:
@@ -246,6 +262,7 @@ class _Guard:
     def seekable(self) -> bool:
         return True
 
-    def _check(self, position: int) -> None:
-        if position > self._position_max:
+    def _spend(self, size: int) -> None:
+        self._work_bytes -= size
+        if self._work_bytes < 0:
             raise Unusable("the archive is corrupt or unpacks to more than the size limit")

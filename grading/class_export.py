@@ -20,6 +20,7 @@ import scripts
 from archives import Member, Unusable
 from cases import UsageError
 from export_formats import Listing
+from shared import printable
 from students import GITHUB, MOODLE, Attempt, Student
 from unpacking import DEPTH_MAX, MIB, Budget, Unpacker
 
@@ -64,7 +65,8 @@ def read(path: str, work: str, roster: str | None = None) -> Export:
     for key, count in Counter(student.key for student in students).items():
         if count > 1:
             raise UsageError(f"{path}: {count} students are named {key}; does it mix several assignments?")
-    return Export(system, sorted(students, key=lambda student: student.key), sorted(listing.unassigned))
+    unassigned = sorted((printable(name), cause) for name, cause in listing.unassigned)
+    return Export(system, sorted(map(_printable, students), key=lambda student: student.key), unassigned)
 
 
 def outline(path: str) -> tuple[str, list[str]]:
@@ -74,6 +76,16 @@ def outline(path: str) -> tuple[str, list[str]]:
     except (Unusable, OSError):
         names = []
     return export_formats.recognize(export_formats.schemes(names)), names
+
+
+def _printable(student: Student) -> Student:
+    """File names may hold bytes that are no text, and characters that control a terminal."""
+    ids = {name: printable(value) for name, value in student.ids.items()}
+    attempts = [
+        replace(each, label=printable(each.label), notes=[*map(printable, each.notes)])
+        for each in student.attempts
+    ]
+    return replace(student, name=printable(student.name), ids=ids, attempts=attempts)
 
 
 def _is_wrapper(names: set[str], inner_files: set[str]) -> bool:

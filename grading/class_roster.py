@@ -85,7 +85,7 @@ def _claims(entries: list[Entry], submitters: list[Student], system: str) -> dic
         if system == MOODLE and groups:
             # A group's folder ends in the group's number, which may also be some participant's.
             found = {index for index in found if _is_named(entries[index], student.name)}
-        for index in found if len(found) == 1 and (system == MOODLE or not members) else members:
+        for index in members or (found if len(found) == 1 else []):
             claims[index].append(student)
     return claims
 

@@ -30,7 +30,7 @@ PATTERNS = {
         r"(?P<name>.*?)(?:_(?P<id>\d+))?_assignsubmission_(?P<plugin>[a-z0-9]+)(?:_(?P<file>.*))?", re.DOTALL
     ),
     BLACKBOARD: re.compile(
-        r"(?P<id>.+?)_attempt_(?P<time>\d{4}(?:-\d\d){5})(?:_(?P<file>.+)|\.txt)", re.DOTALL
+        r"(?P<id>.+?)_(?P<word>[^\W\d_]+)_(?P<time>\d{4}(?:-\d\d){5})(?:_(?P<file>.+)|\.txt)", re.DOTALL
     ),
     CANVAS: re.compile(
         r"(?:(?=(?:LATE_)?anon_[A-Za-z0-9]{5}_\d)|(?P<name>.*?)_)(?P<late>LATE_|late_)?"
@@ -95,6 +95,11 @@ def schemes(names: list[str]) -> dict[str, str]:
     # Names like ada_2026_10_lab.zip fit Canvas's scheme, but give many students the same id.
     if len({match["name"] for match in canvas}) >= 2 * len({match["id"] for match in canvas}):
         found.update({match.string: PLAIN for match in canvas})
+    # Blackboard may translate the word "attempt". Then only the text file of the attempt shows that it is one.
+    for match in filter(None, map(PATTERNS[BLACKBOARD].fullmatch, names)):
+        has_receipt = f"{match.string[: match.end('time')]}.txt" in found
+        if found[match.string] == BLACKBOARD and match["word"] != "attempt" and not has_receipt:
+            found[match.string] = CANVAS if PATTERNS[CANVAS].fullmatch(match.string) else PLAIN
     if GRADESCOPE_METADATA in names:
         found.update({name: GRADESCOPE for name in names if name.startswith("submission_")})
     return found

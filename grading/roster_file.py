@@ -9,6 +9,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+import unicodedata
 from dataclasses import dataclass
 
 import scripts
@@ -39,6 +40,9 @@ class Entry:
         """The first of these cells that is not empty."""
         return next(filter(None, map(self.cells.get, headers)), "")
 
+    def is_points_row(self) -> bool:
+        return not self.get("id") and "points possible" in _normal(self.name())
+
     def name(self) -> str:
         parts = self.get("first name", "firstname"), self.get("last name", "lastname", "surname")
         return self.get("student", "full name", "name") or " ".join(filter(None, parts))
@@ -58,12 +62,14 @@ def read(path: str) -> Roster:
     names = [_normal(cell) for cell in header]
     system = _system(names) or PLAIN
     entries = [Entry(line, dict(zip(names, row))) for line, row in rows if row != header]
-    columns = _columns(path, system, header, entries)
+    points = next((entry for entry in entries if entry.is_points_row()), Entry(0, {}))
     if system != PLAIN:
         entries = _with_ids(path, entries, system)
     if not entries:
         raise UsageError(f"{path}: the roster lists no students")
-    return Roster(path, system, entries, columns)
+    return Roster(
+        path, system, entries, _columns(path, system, header, entries[0] if system == MOODLE else points)
+    )
 
 
 def _table(path: str) -> tuple[list[str], list[tuple[int, list[str]]]]:
@@ -120,7 +126,7 @@ def _trimmed(cell: str) -> str:
 
 
 def _normal(header: str) -> str:
-    return " ".join(header.replace("_", " ").casefold().split())
+    return " ".join(unicodedata.normalize("NFKC", header).replace("_", " ").casefold().split())
 
 
 def _system(names: list[str]) -> str | None:
@@ -135,26 +141,26 @@ def _system(names: list[str]) -> str | None:
     return PLAIN if {*LOGIN_COLUMNS, *NUMBER_COLUMNS, *EMAIL_COLUMNS} & set(names) else None
 
 
-def _columns(path: str, system: str, header: list[str], entries: list[Entry]) -> dict[str, str]:
+def _columns(path: str, system: str, header: list[str], maxima: Entry) -> dict[str, str]:
+    place = f"{path}:{maxima.line}"
     if system == MOODLE:
         if "scale" in map(_normal, header):
             raise UsageError(f"{path}: the assignment is graded on a scale; change its grade type to points")
-        maxima = (entry.get("maximum grade") for entry in entries)
-        return {"Grade": _number(next(filter(None, maxima), ""))}
+        return {"Grade": _maximum(place, maxima.get("maximum grade"))}
     if system == BLACKBOARD:
         matches = filter(None, map(BLACKBOARD_ASSIGNMENT.fullmatch, header))
-        return {match.string: _number(match[1] or "") for match in matches}
-    is_points = (
-        each for each in entries if "points possible" in each.name().casefold() and not each.get("id")
-    )
-    points = next(is_points, Entry(0, {}))
-    assignments = filter(CANVAS_ASSIGNMENT.fullmatch, header) if system == CANVAS else []
-    return {title: _number(points.get(_normal(title))) for title in assignments}
+        return {match.string: _maximum(path, match[1] or "") for match in matches}
+    titles = [title for title in header if system == CANVAS and CANVAS_ASSIGNMENT.fullmatch(_normal(title))]
+    cells = {title: maxima.get(_normal(title)) for title in titles}
+    # Canvas puts a remark in brackets under the columns that it computes.
+    return {title: _maximum(place, cell) for title, cell in cells.items() if not cell.startswith("(")}
 
 
-def _number(text: str) -> str:
-    """A maximum such as 100, 1,000.00 or 27,50 in Python's notation. The systems write at most two decimals."""
-    match = re.fullmatch(r"(\d[\d., ']*?)(?:[.,](\d{1,2}|0+(?<=0000)))?", " ".join(text.split()))
+def _maximum(place: str, text: str) -> str:
+    """100, 1,000.00 or 27,50 in Python's notation. Exactly three digits after a separator are thousands."""
+    match = re.fullmatch(r"([0-9]+(?:[., '][0-9]{3})*)(?:[.,]([0-9]+))?", _normal(text))
+    if text and not match:
+        raise UsageError(f"{place}: {text!r} is not a maximum score; download the roster again")
     return re.sub(r"\D", "", match[1]) + (f".{match[2]}" if match[2] else "") if match else ""
 
 
@@ -164,14 +170,16 @@ def _with_ids(path: str, entries: list[Entry], system: str) -> list[Entry]:
     found: dict[str, Entry] = {}
     for entry in entries:
         value = entry.get(column)
-        if not value and (not entry.name() or "points possible" in entry.name().casefold()):
+        if not value and (not entry.name() or entry.is_points_row()):
             continue
-        match = re.fullmatch({CANVAS: r"(\d+)", MOODLE: r"\D+?(\d+)", BLACKBOARD: r"(.+)"}[system], value)
+        match = re.fullmatch(
+            {CANVAS: r"(\d+)(?:\.0)?", MOODLE: r"\D+?(\d+)", BLACKBOARD: r"(.+)"}[system], value
+        )
         if match is None:
             raise UsageError(
                 f"{path}:{entry.line}: {value!r} is not a valid {column}; download the roster again"
             )
-        cells = {**entry.cells, column: f"Participant {match[1]}" if system == MOODLE else value}
+        cells = {**entry.cells, column: f"Participant {match[1]}" if system == MOODLE else match[1]}
         first = found.setdefault(match[1], Entry(entry.line, cells))
         if first.name() != entry.name():
             raise UsageError(f"{path}:{entry.line}: line {first.line} has the same {column}, {value}")

@@ -131,7 +131,7 @@ def repair(folder: str, programs: list[str]) -> list[str]:
         if b"\0" in data:
             continue  # a program, or a script with a binary payload
         with open(path, "wb") as file:
-            file.write(re.sub(rb"\r+\n", b"\n", data).removesuffix(b"\r"))
+            file.write(re.sub(rb"(?<!\r)\r+\n", b"\n", data).removesuffix(b"\r"))
         os.utime(path, ns=(facts.st_atime_ns, facts.st_mtime_ns))
         repaired.append(name)
     if not repaired:

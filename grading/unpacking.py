@@ -10,7 +10,7 @@ import contextlib
 import errno
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import archives
 from archives import Member, Unusable
@@ -19,8 +19,6 @@ MIB = 1 << 20
 BYTES_MAX = 512 * MIB
 FILES_MAX = 50_000
 DEPTH_MAX = 40
-# What a tar file needs for a member beside its data: headers, a long name, padding.
-TAR_BYTES_PER_MEMBER = 4096
 ADVICE = "leave out build outputs and dependencies"
 
 
@@ -50,7 +48,7 @@ class Budget:
 
     def members(self, path: str) -> Iterator[Member]:
         """The members of an archive that could fit."""
-        return archives.members(path, self.bytes_max + self.files_max * TAR_BYTES_PER_MEMBER)
+        return archives.members(path, self.bytes_max, self.files_max)
 
 
 class Unpacker:
@@ -90,20 +88,35 @@ class Unpacker:
                 raise
             raise Unusable(f"{name[:80]}: {error.strerror}") from None
 
+    def move_links(self, source: str, target: str) -> None:
+        """Follow the contents of the folder `source`, which have moved to `target`."""
+        self.links = {
+            target + path[len(source) :] if _is_in(path, source) else path: to
+            for path, to in self.links.items()
+        }
+
     def create_links(self, root: str) -> None:
-        """Create the links that are in the folder `root` and lead nowhere else. Nothing may be added afterwards."""
-        inside = os.path.join(root, "")
-        links = {path: target for path, target in self.links.items() if path.startswith(inside)}
-        for path, target in links.items():
-            if not os.path.isabs(target) and _is_in(os.path.join(os.path.dirname(path), target), root):
-                with contextlib.suppress(OSError, ValueError):
-                    os.symlink(target, path)
+        """Create the links that are in the folder `root` and lead nowhere else.
+
+        Nothing may be added or moved afterwards, since a relative link leads elsewhere from another place.
+        """
+        inside, real_root = os.path.join(root, ""), os.path.realpath(root)
+        links = {path[len(inside) :]: to for path, to in self.links.items() if path.startswith(inside)}
+        created = set()
+        for name, target in links.items():
+            path = os.path.join(real_root, name)
+            parent = os.path.dirname(path)
+            if not os.path.isabs(target) and _is_in(os.path.join(parent, target), real_root):
+                with contextlib.suppress(OSError, ValueError, RecursionError):
+                    if os.path.realpath(parent) == parent:
+                        os.symlink(target, path)
+                        created.add(name)
         # A link can leave through other links, so resolve them only when all exist.
-        escaping = [path for path in links if not os.path.islink(path) or not _resolves_in(path, root)]
-        for path in escaping:
-            if os.path.islink(path):
-                os.unlink(path)
-            self.left_out.append(f"{path[len(inside) :]} (a link to {links[path][:80]})")
+        escaping = {name for name in created if not _resolves_in(os.path.join(real_root, name), real_root)}
+        for name in escaping:
+            os.unlink(os.path.join(real_root, name))
+        kept = created - escaping
+        self.left_out += [f"{name} (a link to {to[:80]})" for name, to in links.items() if name not in kept]
 
     def _make_folders(self, parts: tuple[str, ...]) -> None:
         if parts not in self._folders:
@@ -130,7 +143,7 @@ class Unpacker:
         elif member.kind == archives.HARD_LINK and original in self._files:
             if original != parts:
                 copy = archives.file_member(os.path.join(self.folder, *original), member.parts)
-                self._write(replace(copy, link=""), parts, under)
+                self._write(copy, parts, under)
         else:
             self.left_out.append(f"{'/'.join(member.parts)} (a {member.kind})")
 
@@ -168,4 +181,4 @@ def _resolves_in(path: str, folder: str) -> bool:
         pass  # The build may create the target.
     except OSError:
         return False  # a loop, or too long a chain
-    return _is_in(os.path.realpath(path), os.path.realpath(folder))
+    return _is_in(os.path.realpath(path), folder)

@@ -56,7 +56,7 @@ def prepare(attempt: Attempt, target: str, programs: list[str], name: str = "sub
         os.mkdir(staging)
         upload = _Upload(staging, programs)
         upload.copy(attempt)
-        os.rename(upload.finish(), folder)
+        upload.finish(folder)
     except BaseException as error:
         shutil.rmtree(target, ignore_errors=True)
         if isinstance(error, Unusable):
@@ -106,16 +106,17 @@ class _Upload:
         if attempt.is_numbered:
             self._remove_numbers()
 
-    def finish(self) -> str:
-        """The submission's root, complete with its links."""
+    def finish(self, folder: str) -> None:
+        """Move the submission's root to `folder`."""
         root = self._unpack_beside_scripts() or self._choose(self._unpack(self.folder))
-        self.unpacker.create_links(root)
         outside = [self._shown(path) for path in _files(self.folder, without=root)]
         if outside:
             self.notes.append(f"graded {self._shown(root)}; ignored outside it: {scripts.listed(outside)}")
+        os.rename(root, folder)
+        self.unpacker.move_links(root, folder)
+        self.unpacker.create_links(folder)
         if self.unpacker.left_out:
             self.notes.append(f"left out for safety: {scripts.listed(self.unpacker.left_out)}")
-        return root
 
     def _copy_file(self, path: str, parts: tuple[str, ...]) -> None:
         try:
@@ -131,7 +132,8 @@ class _Upload:
         names = [os.path.basename(path) for path in self.uploaded_files]
         originals = [without_number(name) for name in names]
         for index, (name, original) in enumerate(zip(names, originals)):
-            is_own = name == original or archives.SUFFIX.search(name) or originals.count(original) > 1
+            is_taken = originals.count(original) > 1 or os.path.lexists(os.path.join(self.folder, original))
+            is_own = is_taken or archives.SUFFIX.search(name)
             if not is_own and (
                 original in (*scripts.SCRIPTS, *self.programs) or not self._is_mentioned(name)
             ):
@@ -154,13 +156,19 @@ class _Upload:
             self._unpack_in_place(path)
             if rivals := self._unpack(path):
                 raise self._ambiguous([self.folder, *rivals])
-            for name in sorted(os.listdir(path)):
-                if not os.path.lexists(os.path.join(self.folder, name)):
-                    os.rename(os.path.join(path, name), os.path.join(self.folder, name))
-            if not os.listdir(path):
-                os.rmdir(path)
+            self._merge(path, self.folder)
             self.notes.append(f"unpacked {self._shown(path)} beside the scripts")
         return self.folder
+
+    def _merge(self, source: str, target: str) -> None:
+        """Move the contents of an unpacked archive among the loose files."""
+        names = set(os.listdir(source))
+        if clashes := sorted(names & set(os.listdir(target))):
+            raise Ambiguous(f"{self._shown(source)} and another upload both have {scripts.listed(clashes)}")
+        for name in names:
+            os.rename(os.path.join(source, name), os.path.join(target, name))
+        os.rmdir(source)
+        self.unpacker.move_links(source, target)
 
     def _unpack(self, folder: str) -> list[str]:
         """Unpack every archive that is not part of a submission, and return the submissions."""
@@ -197,7 +205,8 @@ class _Upload:
                 + (f"it contains {scripts.listed(files)}" if files else "it is empty")
             )
         if len(found) > 1:
-            if len({self._digest(root) for root in found}) > 1:
+            first = self._digest(found[0])
+            if any(self._digest(root) != first for root in found[1:]):
                 raise self._ambiguous(found)
             self.copies = len(found)
             for copy in found[1:]:

@@ -286,7 +286,7 @@ def plain(solution, folder, count):
         name, uploads = f"{person.name} {person.number}", uploads_of(person, solution, takes_folders=True)
         if person.has_earlier_attempt:
             files.update({**under(f"{name}/attempt 9/", BROKEN), **under(f"{name}/attempt 10/", uploads)})
-        elif len(uploads) == 1:
+        elif len(uploads) == 1 and "." in min(uploads):
             files.update({name + file[file.index(".") :]: data for file, data in uploads.items()})
         else:
             files.update(under(f"{name}/", uploads))

@@ -111,6 +111,13 @@ class Names(WithExport):
         self.assertIn("ada", keys)
         self.assertNotIn("index", keys)
 
+    def test_names_that_are_no_text_can_be_printed_and_stored(self):
+        export = self.read({"Jos\udce9\x1b.zip": LAB, "\udcff": b""}, pack=tar_of)
+        self.assertEqual(self.graded(export.students[0]), SOLUTION)
+        self.assertTrue(
+            f"{export.students[0].name}{export.students[0].key}{export.unassigned[0][0]}".isprintable()
+        )
+
     def test_canvas_names(self):
         export = self.read(
             {
@@ -140,6 +147,13 @@ class Names(WithExport):
     def test_dates_in_names_are_not_canvas_ids(self):
         export = self.read({"ada_2026_10_lab.zip": LAB, "bob_2026_10_lab.zip": LAB})
         self.assertEqual((export.system, len(export.students)), ("plain", 2))
+
+    def test_a_time_in_a_name_is_blackboards_only_with_the_word_or_the_text_file(self):
+        names = [f"lab_{name}_2026-10-05-14-30-00_a.zip" for name in ("ada", "bob")]
+        self.assertEqual(len(self.read(dict.fromkeys(names, LAB)).students), 2)
+        prefix = "Lab_ada_poging_2026-10-05-14-30-00"
+        (ada,) = self.read({f"{prefix}_a.zip": LAB, f"{prefix}.txt": b"Naam: Ada Example (ada)"}).students
+        self.assertEqual((ada.key, ada.name), ("ada", "Ada Example"))
 
     def test_blackboard_times_and_original_names(self):
         prefix = "Lab_a_b_attempt_2026-10-05-14-30-00"

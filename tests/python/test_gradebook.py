@@ -111,6 +111,7 @@ class Rosters(WithGradebook):
             (CANVAS_ROSTER.replace(",12,", ",15,"), "none of its students is in the export"),
             (CANVAS_ROSTER.replace(",13,", ",12,"), ":5: line 4 has the same id"),
             (CANVAS_ROSTER.replace(",13,", ",1.3E+01,"), ":5: '1.3E.01' is not a valid id"),
+            (CANVAS_ROSTER.replace("10.00", "ten"), ":3: 'ten' is not a maximum score"),
             (CANVAS_ROSTER + '"Cy,15\n', "not valid CSV"),
         ):
             with self.subTest(reason), self.assertRaisesRegex(UsageError, reason):

@@ -162,6 +162,22 @@ class Safety(WithUpload):
         self.assertEqual(Path(prepared.folder, "copy").read_bytes(), SOLUTION["build"])
         self.assertRegex(prepared.notes[0], "left out for safety: .* and 1 more")
 
+    def test_a_link_cannot_return_through_folder_names_that_the_student_chose(self):
+        # In the archive the link leads to its own folder. From the final place it would lead to the victim.
+        victim = write_files(self.folder / "victim", {"file": b"secret"})
+        files = under("victim/a/b/", {**SOLUTION, "link": "../../../victim/a/b/file"})
+        write_files(victim, {"a/b/file": b"secret"})
+        self.assertCountEqual(os.listdir(self.prepare({"a.tgz": tar_of(files)}).folder), SOLUTION)
+
+    def test_links_move_with_an_archive_that_is_unpacked_beside_the_scripts(self):
+        packed = tar_of({"src/a": b"a", "src/b": "a", "out": "..", "out/link": "x"})
+        prepared = self.prepare({**SOLUTION, "src.tgz": packed})
+        self.assertEqual(files_of(prepared.folder)["src/b"], b"a")
+        self.assertIn("out (a link to ..)", prepared.notes[1])
+        self.refuse(
+            {**SOLUTION, "a": b"1", "src.zip": zip_of({"a": b"2"})}, "src.zip and another upload both have a"
+        )
+
     def test_limits_count_what_is_really_written(self):
         big = bytes(600_000)
         with mock.patch.multiple(unpacking, BYTES_MAX=1 << 20, FILES_MAX=200):

@@ -170,6 +170,7 @@ class ForwardsOnce(Chat):
     def add(self, mid: str, word: str) -> None:
         self.waiting[mid] = f"{mid} {word}"
         self.unsent.append(self.waiting[mid])
+        self.tick()
 
     def tick(self) -> None:
         while self.unsent and self.raft.leader is not None:

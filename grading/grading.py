@@ -174,7 +174,7 @@ class Grading:
             while parent != os.path.dirname(parent):
                 paths.append(os.path.join(parent, ".git"))
                 parent = os.path.dirname(parent)
-        used = [folder, os.path.join(CHECKOUT, "master"), sys.prefix, os.path.expanduser("~")]
+        used = [folder, os.path.join(CHECKOUT, "master"), sys.prefix, os.path.expanduser("~"), "/tmp"]
         for _, path in self.files.wanted:
             if path != report_files.STANDARD_OUTPUT:
                 parent = os.path.dirname(path)

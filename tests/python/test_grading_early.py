@@ -138,6 +138,13 @@ class Secrets(WithFolder):
         self.assertEqual(json.loads(text)["wrong"], 1)
         self.assertNotIn("alive", text)
 
+    def test_a_report_in_tmp_does_not_take_tmp_from_the_sandbox(self) -> None:
+        grading = Grading([])
+        grading.files = report_files.parse(["json=/tmp/report.json"])
+        grading.lab = mock.Mock(hidden=list)
+        grading.choice = mock.Mock(has_public_tests=False)
+        self.assertNotIn("/tmp", grading.hidden(str(EXAMPLES), str(EXAMPLES)))
+
     def test_others_explain(self) -> None:
         for separation, hidden in (
             (Isolation("namespaces"), [str(self.folder)]),

@@ -57,7 +57,7 @@ final class Main implements Peers.Handler {
     }
 
     private void submit(long mid, String word) {
-        // TODO (replication; section 5.3): Append the message to the log, or forward it to the leader.
+        // TODO (election; section 5.3): Append the message to the log, or forward it to the leader.
         // Answer `ack <mid> <index>` once it is committed. The master may send the same mid again.
         master.send("ack " + mid + " 0"); // placeholder
     }
@@ -83,6 +83,6 @@ final class Main implements Peers.Handler {
     private void onTick() {
         // TODO (election; section 5.2): A leader sends heartbeats. Any other server starts an election
         // when its randomised timeout has passed.
-        // TODO (partitions): Messages can be lost. Forward unacknowledged messages to the leader again.
+        // TODO (election): Messages can be lost. Forward unacknowledged messages to the leader again.
     }
 }

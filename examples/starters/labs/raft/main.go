@@ -55,7 +55,7 @@ func (s *Server) onCommand(line string) {
 }
 
 func (s *Server) submit(mid int, word string) {
-	// TODO (replication; section 5.3): Append the message to the log, or forward it to the leader. Answer
+	// TODO (election; section 5.3): Append the message to the log, or forward it to the leader. Answer
 	// `ack <mid> <index>` once it is committed. The master may send the same mid again.
 	s.master.Send(fmt.Sprintf("ack %d 0", mid)) // placeholder
 }
@@ -78,5 +78,5 @@ func (s *Server) OnPeerDown(peer int) {
 func (s *Server) onTick() {
 	// TODO (election; section 5.2): A leader sends heartbeats. Any other server starts an election when
 	// its randomised timeout has passed.
-	// TODO (partitions): Messages can be lost. Forward unacknowledged messages to the leader again.
+	// TODO (election): Messages can be lost. Forward unacknowledged messages to the leader again.
 }

@@ -42,7 +42,7 @@ class Server:
             print(f"server {self.id}: unknown command {line!r}", file=sys.stderr)
 
     def submit(self, mid: int, word: str) -> None:
-        # TODO (replication; section 5.3): Append the message to the log, or forward it to the leader.
+        # TODO (election; section 5.3): Append the message to the log, or forward it to the leader.
         # Answer `ack <mid> <index>` once it is committed. The master may send the same mid again.
         self.master.send(f"ack {mid} 0")  # placeholder
 
@@ -64,7 +64,7 @@ class Server:
     def on_tick(self) -> None:
         # TODO (election; section 5.2): A leader sends heartbeats. Any other server starts an election
         # when its randomised timeout has passed.
-        # TODO (partitions): Messages can be lost. Forward unacknowledged messages to the leader again.
+        # TODO (election): Messages can be lost. Forward unacknowledged messages to the leader again.
         pass
 
 

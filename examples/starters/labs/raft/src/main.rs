@@ -79,7 +79,7 @@ impl Server {
     }
 
     fn submit(&mut self, mid: u64, word: &str) {
-        // TODO (replication; section 5.3): Append the message to the log, or forward it to the leader.
+        // TODO (election; section 5.3): Append the message to the log, or forward it to the leader.
         // Answer `ack <mid> <index>` once it is committed. The master may send the same mid again.
         self.node.answer(&format!("ack {mid} 0")); // placeholder
     }
@@ -102,6 +102,6 @@ impl Server {
     fn on_tick(&mut self) {
         // TODO (election; section 5.2): A leader sends heartbeats. Any other server starts an election
         // when its randomised timeout has passed.
-        // TODO (partitions): Messages can be lost. Forward unacknowledged messages to the leader again.
+        // TODO (election): Messages can be lost. Forward unacknowledged messages to the leader again.
     }
 }

@@ -11,6 +11,7 @@ mod core;
 mod course;
 mod guide;
 mod log;
+mod maelstrom;
 mod python;
 mod released;
 mod server;

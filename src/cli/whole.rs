@@ -79,7 +79,7 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Herd(args) => ovid_herd::cli::run(&args, registry),
         Command::Log(command) => inspect::run(&command),
         Command::Backup(command) => backup::run(&command, registry),
-        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command),
+        Command::Maelstrom(command) => ovid_maelstrom::cli::run(&command, ovid_testbed::pages::serve),
         Command::Cert(args) => cert::run(&args),
         Command::Sim(args) => sim::run(&args, extras.scenarios),
         Command::Completions(args) => manual::print_completions(&args),

@@ -40,7 +40,7 @@ class Challenges(WithFolder):
         lab = maelstrom_lab.find("glomers")
         names = dict.fromkeys(case.name.partition("/")[0] for case in lab.cases())
         self.assertEqual(" ".join(names), "1 2 3a 3b 3c 3d 3e 4 5a 5b 5c 6a 6b 6c")
-        self.assertEqual(len(lab_check.wrong_ones(lab.folder, lab.cases())), 2)
+        self.assertEqual(len(lab_check.wrong_ones(lab.folder, lab.cases())), 3)
 
     def test_some_of_them(self) -> None:
         done = grade("--lab", "glomers-3d", "--list")

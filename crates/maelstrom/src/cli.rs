@@ -2,11 +2,16 @@
 //! distributed systems. It takes the same arguments as Maelstrom.
 
 mod args;
+mod check;
 mod host;
+mod html;
 mod plot;
 mod process;
 mod report;
+mod results_edn;
+mod serve;
 mod store;
+mod timeline;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -16,9 +21,12 @@ use clap::Subcommand;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use self::args::TestArgs;
+use self::check::CheckArgs;
 use self::host::Host;
 use self::process::Launch;
 use self::report::Report;
+use self::serve::ServeArgs;
+pub use self::serve::ServePages;
 use self::store::Store;
 use crate::history::Validity;
 use crate::run::Run;
@@ -28,10 +36,19 @@ pub enum MaelstromCommand {
     /// Test a program under a workload, with the same arguments as Maelstrom. The exit status is 0 if the
     /// result is valid, 1 if it is invalid, and 2 if it is unknown
     Test(Box<TestArgs>),
+    /// Check a Jepsen history. The exit status is 0 if it is valid, 1 if it is invalid, and 2 if the result
+    /// is unknown or the file cannot be checked
+    Check(CheckArgs),
+    /// Serve a web page for browsing the results of tests, on this machine only
+    Serve(ServeArgs),
 }
 
-pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
-    let MaelstromCommand::Test(args) = command;
+pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Result<ExitCode> {
+    let args = match command {
+        MaelstromCommand::Test(args) => args,
+        MaelstromCommand::Check(args) => return check::run(args).map(exit_code),
+        MaelstromCommand::Serve(args) => return serve::run(args, serve_pages).map(|()| ExitCode::SUCCESS),
+    };
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         // The first signal stops the nodes. A second one exits this process, in case the checker takes too
@@ -46,11 +63,15 @@ pub fn run(command: &MaelstromCommand) -> anyhow::Result<ExitCode> {
             break;
         }
     }
-    Ok(ExitCode::from(match worst {
+    Ok(exit_code(worst))
+}
+
+fn exit_code(validity: Validity) -> ExitCode {
+    ExitCode::from(match validity {
         Validity::Valid => 0,
         Validity::Invalid => 1,
         Validity::Unknown => 2,
-    }))
+    })
 }
 
 fn test(args: &TestArgs, seed: u64, stop: &AtomicBool) -> anyhow::Result<Validity> {

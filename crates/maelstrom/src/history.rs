@@ -20,7 +20,7 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 /// One client request and its result. `C` is the request type and `R` the reply type.
@@ -39,6 +39,21 @@ pub struct Operation<C, R> {
 }
 
 impl<C, R> Operation<C, R> {
+    /// The same operation with another request and reply.
+    pub(crate) fn convert<D, S, E>(
+        &self,
+        call: D,
+        answer: impl FnOnce(&R) -> Result<S, E>,
+    ) -> Result<Operation<D, S>, E> {
+        let outcome = match &self.outcome {
+            Outcome::Ok(reply) => Outcome::Ok(answer(reply)?),
+            Outcome::Failed(why) => Outcome::Failed(why.clone()),
+            Outcome::Unsure(why) => Outcome::Unsure(why.clone()),
+        };
+        let Self { client, node, begun_ns, ended_ns, .. } = *self;
+        Ok(Operation { client, node, call, begun_ns, ended_ns, outcome })
+    }
+
     /// The start and end times, the client and the node, such as `0.412007 to 0.412318 s  c3 at n1`.
     pub(crate) fn heading(&self) -> String {
         let seconds = |ns: u64| format!("{}.{:06}", ns / 1_000_000_000, ns / 1000 % 1_000_000);
@@ -56,6 +71,36 @@ pub enum Outcome<R> {
     /// The operation is indeterminate and may take effect at any later time (Jepsen's `:info`). The cause is
     /// a timeout, a crash or an indefinite error code.
     Unsure(String),
+}
+
+/// A request of any workload, as a Jepsen history shows it.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct JepsenCall {
+    /// The function, such as `read`.
+    pub f: String,
+    pub value: Value,
+    /// Whether this is a final read.
+    pub is_final: bool,
+}
+
+/// An operation of any workload. Its reply is the `value` of Jepsen's `:ok` event.
+pub type JepsenOperation = Operation<JepsenCall, Value>;
+
+impl JepsenCall {
+    pub fn new(f: &str, value: Value) -> Self {
+        Self { f: f.to_owned(), value, is_final: false }
+    }
+
+    pub(crate) fn read(value: Value, is_final: bool) -> Self {
+        Self { is_final, ..Self::new("read", value) }
+    }
+}
+
+impl Serialize for JepsenCall {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map([(&self.f, &self.value)])
+    }
 }
 
 /// The result of a check. The variants map to exit statuses 0, 1 and 2.

@@ -3,7 +3,7 @@
 //!
 //! A [`run`] sends a workload's requests to the nodes, routes their messages through a simulated [`network`],
 //! and provides the [`services`] that nodes may use. A [`nemesis`] injects faults. Afterwards the
-//! [`checkers`] verify the [`history`].
+//! [`checkers`] verify the [`history`]. [`jepsen`] reads and writes histories in Jepsen's format.
 //!
 //! The `ovid` package at the root of the workspace has scenarios for `ovid sim` in which ovid's own agents
 //! serve these workloads.
@@ -15,6 +15,7 @@ pub mod checkers;
 pub mod cli;
 pub mod codes;
 pub mod history;
+mod jepsen;
 pub mod message;
 pub mod nemesis;
 pub mod network;

@@ -12,13 +12,14 @@ mod transactions;
 mod visibility;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io::{self, Write};
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 pub use self::broadcast::{Sets, Topology};
 pub use self::counter::Counter;
@@ -27,7 +28,7 @@ pub use self::lin_kv::LinKv;
 pub use self::simple::{Echo, UniqueIds};
 pub use self::transactions::{Limits, Transactions};
 use super::codes::{self, Code};
-use super::history::{Operation, Outcome, Verdict};
+use super::history::{JepsenCall, JepsenOperation, Operation, Outcome, Verdict};
 use super::message::Body;
 
 /// A client of one node. It has at most one request in flight.
@@ -105,6 +106,15 @@ pub trait Workload {
         Duration::from_secs(5)
     }
 
+    /// The operation as a Jepsen history shows it: its invocation, or with `answer` its completion.
+    fn to_jepsen(&self, call: &Self::Call, answer: Option<&Self::Answer>) -> JepsenCall {
+        let f = self.body(call).remove("type").unwrap_or_default();
+        JepsenCall::new(
+            f.as_str().unwrap_or_default(),
+            answer.map_or_else(|| json!(call), |answer| json!(answer)),
+        )
+    }
+
     /// Checks the history. `present` lists the nodes that are running at the end.
     fn check(&self, history: &[Operation<Self::Call, Self::Answer>], present: &[u32]) -> Verdict;
 }
@@ -157,6 +167,11 @@ pub trait Load {
     fn times(&self) -> Vec<Timed>;
     /// Writes the history, one operation per line.
     fn write(&self, out: &mut dyn Write) -> io::Result<()>;
+    /// An operation as a Jepsen history shows it, or `None` past the end of the history.
+    fn to_jepsen(&self, operation: usize) -> Option<JepsenOperation> {
+        let _ = operation;
+        None
+    }
     /// Describes an operation for the user.
     fn describe(&self, operation: usize) -> String;
 }
@@ -326,6 +341,12 @@ impl<W: Workload> Load for Recorder<W> {
         Ok(())
     }
 
+    fn to_jepsen(&self, operation: usize) -> Option<JepsenOperation> {
+        let operation = self.history.get(operation)?;
+        let convert = |answer: Option<&W::Answer>| self.workload.to_jepsen(&operation.call, answer);
+        operation.convert(convert(None), |answer| Ok::<_, Infallible>(convert(Some(answer)).value)).ok()
+    }
+
     fn describe(&self, operation: usize) -> String {
         self.history
             .get(operation)
@@ -347,7 +368,7 @@ pub(crate) fn describe<C: Serialize, R: Serialize>(operation: &Operation<C, R>) 
 }
 
 /// Shortens a long text by omitting its middle.
-fn shorten(text: &str) -> String {
+pub(crate) fn shorten(text: &str) -> String {
     let letters = text.chars().count();
     if letters <= TEXT_CHARS_MAX {
         return text.to_owned();

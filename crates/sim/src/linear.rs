@@ -156,8 +156,8 @@ impl<M: Model> History<M> {
     }
 
     /// A linearization of the history up to, but excluding, the response to `call`. After
-    /// [`Verdict::NotLinearizable`], this is a valid order for the longest prefix that has one. Returns `None`
-    /// if the search finds no such order within `work_max` attempts.
+    /// [`Verdict::NotLinearizable`], this is a valid order for the longest prefix that has one. Returns
+    /// `None` if the search finds no such order within `work_max` attempts.
     pub fn order_before(&self, call: CallId, work_max: u64) -> Option<Vec<CallId>> {
         let len =
             self.events.iter().position(|event| matches!(event, Event::Answered(other) if *other == call))?;

@@ -16,7 +16,7 @@ pub(super) struct Report {
     pub(super) title: String,
     pub(super) validity: Validity,
     seed: u64,
-    findings: Vec<Finding>,
+    pub(super) findings: Vec<Finding>,
     /// Statistics from the checker.
     figures: Map<String, Value>,
     /// Statistics collected by this command.
@@ -140,20 +140,10 @@ impl Report {
 
     /// Formats the verdict, followed by the findings and the statistics.
     fn text(&self, run: &Run) -> String {
-        let verdict = match self.validity {
-            Validity::Valid => "valid",
-            Validity::Invalid => "INVALID",
-            Validity::Unknown => "unknown",
-        };
-        let mut lines = vec![format!("{verdict}: {} (--seed {})", self.title, self.seed)];
-        for finding in self.findings.iter().take(FINDINGS_SHOWN) {
-            lines.push(format!("\n- {}", finding.what.replace('\n', "\n  ")));
-            let shown = finding.operations.iter().take(OPERATIONS_SHOWN);
-            lines.extend(shown.map(|&operation| format!("    {}", run.load().describe(operation))));
-            if finding.operations.len() > OPERATIONS_SHOWN {
-                lines.push(format!("    and {} more", finding.operations.len() - OPERATIONS_SHOWN));
-            }
-        }
+        let mut lines =
+            vec![format!("{}: {} (--seed {})", verdict_word(self.validity), self.title, self.seed)];
+        let shown = &self.findings[..self.findings.len().min(FINDINGS_SHOWN)];
+        lines.extend(describe_findings(shown, |operation| run.load().describe(operation)));
         if self.findings.len() > FINDINGS_SHOWN {
             lines.push(format!("\nand {} more in results.json", self.findings.len() - FINDINGS_SHOWN));
         }
@@ -169,7 +159,7 @@ impl Report {
         let counts = run.counts();
         let all = total(run);
         let kinds = run.load().tallies().iter().map(|(kind, tally)| format!("{} {kind}", tally.asked));
-        let mut rows = vec![
+        let rows = [
             ("operations", format!("{} ({})", all.asked, kinds.collect::<Vec<_>>().join(", "))),
             ("succeeded", format!("{:.2} %", 100.0 * share(all.ok, all.asked))),
             (
@@ -182,12 +172,41 @@ impl Report {
             ),
             ("latencies", spread(&self.measured["latencies_ms"])),
         ];
-        let measured: Vec<(String, String)> =
-            self.figures.iter().map(|(name, value)| (name.replace('_', " "), spread(value))).collect();
-        rows.extend(measured.iter().map(|(name, value)| (name.as_str(), value.clone())));
-        let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-        rows.into_iter().map(|(name, value)| format!("{name:width$}  {value}")).collect()
+        let rows = rows.into_iter().map(|(name, value)| (name.to_owned(), value));
+        table(&rows.chain(figure_rows(&self.figures)).collect::<Vec<_>>())
     }
+}
+
+pub(super) fn verdict_word(validity: Validity) -> &'static str {
+    match validity {
+        Validity::Valid => "valid",
+        Validity::Invalid => "INVALID",
+        Validity::Unknown => "unknown",
+    }
+}
+
+/// Formats findings, each followed by its operations.
+pub(super) fn describe_findings(findings: &[Finding], describe: impl Fn(usize) -> String) -> Vec<String> {
+    let mut lines = Vec::new();
+    for finding in findings {
+        lines.push(format!("\n- {}", finding.what.replace('\n', "\n  ")));
+        let shown = finding.operations.iter().take(OPERATIONS_SHOWN);
+        lines.extend(shown.map(|&operation| format!("    {}", describe(operation))));
+        if finding.operations.len() > OPERATIONS_SHOWN {
+            lines.push(format!("    and {} more", finding.operations.len() - OPERATIONS_SHOWN));
+        }
+    }
+    lines
+}
+
+pub(super) fn figure_rows(figures: &Map<String, Value>) -> Vec<(String, String)> {
+    figures.iter().map(|(name, value)| (name.replace('_', " "), spread(value))).collect()
+}
+
+/// Aligns names and values in two columns.
+pub(super) fn table(rows: &[(String, String)]) -> Vec<String> {
+    let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    rows.iter().map(|(name, value)| format!("{name:width$}  {value}")).collect()
 }
 
 fn total(run: &Run) -> Tally {
@@ -198,7 +217,7 @@ fn total(run: &Run) -> Tally {
     })
 }
 
-fn plural(count: usize, noun: &str) -> String {
+pub(super) fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

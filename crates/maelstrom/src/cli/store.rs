@@ -1,4 +1,4 @@
-//! Writes the results folder of a run: verdict, history, message trace, logs and latency plot. [`Store`] also
+//! Writes the results folder of a run: verdict, history, message trace, logs and pages. [`Store`] also
 //! draws the progress bar, since it already receives all events of the run.
 
 use std::collections::BTreeSet;
@@ -10,18 +10,21 @@ use std::time::Duration;
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ovid_agent::time::Time;
-use ovid_trace::{Event, What, Writer};
+use ovid_trace::{Event, History, Trace, What, Writer};
 
 use super::args::TestArgs;
 use super::host::Observer;
-use super::plot;
 use super::process::show;
 use super::report::Report;
+use super::{plot, results_edn, timeline};
+use crate::jepsen;
 use crate::run::{Phase, Run};
 
 pub(super) struct Store {
     folder: PathBuf,
     trace: Option<Writer<File>>,
+    /// The first events of the trace, for `messages.html`.
+    drawn: Vec<Event>,
     shows_sends: bool,
     shows_receives: bool,
     bar: ProgressBar,
@@ -59,6 +62,7 @@ impl Store {
             // The path must be absolute, because nodes run in their own working directories.
             folder: fs::canonicalize(folder)?,
             trace: trace.map(|file| Writer::new(file, TRACE_BYTES_MAX)),
+            drawn: Vec::new(),
             shows_sends: args.log_net_send,
             shows_receives: args.log_net_recv,
             bar,
@@ -79,20 +83,47 @@ impl Store {
     pub(super) fn write(&mut self, run: &Run, report: &Report) -> anyhow::Result<()> {
         if let Some(mut trace) = self.trace.take() {
             trace.end_turn().context("cannot write trace.jsonl")?;
+            self.write_message_diagram(report).context("cannot write messages.html")?;
         }
-        let mut history = BufWriter::new(File::create(self.folder.join("history.jsonl"))?);
+        let mut history = self.new_file("history.jsonl")?;
         run.load().write(&mut history)?;
         history.flush()?;
         fs::write(self.folder.join("results.json"), format!("{:#}\n", report.json()))?;
         let requests = run.load().times();
         let faults = self.faults.all();
         fs::write(self.folder.join("latencies.svg"), plot::latencies(&report.title, &requests, &faults))?;
+        self.write_maelstrom_files(run, report, &faults)?;
         // Remove the nodes' working directories if they are empty, as most are.
         for node in fs::read_dir(self.folder.join("nodes")).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(node.path());
         }
         let _ = fs::remove_dir(self.folder.join("nodes"));
         Ok(())
+    }
+
+    /// Writes the files that Maelstrom's documentation refers to.
+    fn write_maelstrom_files(&self, run: &Run, report: &Report, faults: &[(Time, Time)]) -> io::Result<()> {
+        let operations: Vec<_> = (0..).map_while(|index| run.load().to_jepsen(index)).collect();
+        let (mut edn, mut text) = (self.new_file("history.edn")?, self.new_file("history.txt")?);
+        jepsen::write::history(&operations, faults, &mut edn, &mut text)?;
+        edn.flush()?;
+        text.flush()?;
+        fs::write(self.folder.join("results.edn"), results_edn::text(&report.json(), &operations))?;
+        fs::write(self.folder.join("timeline.html"), timeline::page(report, &operations, faults))
+    }
+
+    fn write_message_diagram(&mut self, report: &Report) -> io::Result<()> {
+        let mut trace = Trace::new(std::mem::take(&mut self.drawn));
+        if trace.events.len() == DRAWN_MAX {
+            trace.remarks.push(format!(
+                "These are the first {DRAWN_MAX} events. `ovid trace html trace.jsonl -o all.html` draws all."
+            ));
+        }
+        ovid_trace::page::write(&History::of(trace), &report.title, self.new_file("messages.html")?)
+    }
+
+    fn new_file(&self, name: &str) -> io::Result<BufWriter<File>> {
+        File::create(self.folder.join(name)).map(BufWriter::new)
     }
 }
 
@@ -110,6 +141,9 @@ impl Observer for Store {
         }
         if let Some(trace) = &mut self.trace {
             trace.write(event);
+            if self.drawn.len() < DRAWN_MAX {
+                self.drawn.push(event.clone());
+            }
         }
     }
 
@@ -177,5 +211,7 @@ fn new_folder(runs: &Path) -> anyhow::Result<PathBuf> {
     unreachable!("some number is free")
 }
 
+/// The maximum number of events in `messages.html`, which every run pays for.
+const DRAWN_MAX: usize = 20_000;
 /// The size limit of the trace file. A larger trace would overwhelm the browser that displays it.
 const TRACE_BYTES_MAX: u64 = 512 << 20;

@@ -285,6 +285,7 @@ pub(super) fn shown(line: &[u8]) -> String {
 
 const CHARS_MAX: usize = 400;
 const LATE_MAX: Duration = Duration::from_millis(10);
-/// The delay between a client's final requests while they make no progress. The configured request rate does not apply to them.
+/// The delay between a client's final requests while they make no progress. The configured request rate does
+/// not apply to them.
 const FINAL_REQUEST_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);

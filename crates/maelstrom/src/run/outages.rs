@@ -1,4 +1,5 @@
-//! Notices nodes that stop serving requests. Most checkers accept such a node, because it returns nothing wrong.
+//! Notices nodes that stop serving requests. Most checkers accept such a node, because it returns nothing
+//! wrong.
 
 use std::collections::BTreeMap;
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, array, field};
 use crate::checkers;
-use crate::history::{Operation, Outcome, SetCall, Verdict};
+use crate::history::{JepsenCall, Operation, Outcome, SetCall, Verdict};
 use crate::message::{Body, Party, body};
 
 /// The topology that is suggested to the nodes. They are free to ignore it.
@@ -120,6 +120,14 @@ impl Workload for Sets {
 
     fn is_read(&self, call: &SetCall) -> bool {
         matches!(call, SetCall::Read { .. })
+    }
+
+    fn to_jepsen(&self, call: &SetCall, answer: Option<&Vec<Value>>) -> JepsenCall {
+        let add = if self.dialect == Dialect::GSet { "add" } else { "broadcast" };
+        match call {
+            SetCall::Add(value) => JepsenCall::new(add, value.clone()),
+            SetCall::Read { last } => JepsenCall::read(json!(answer), *last),
+        }
     }
 
     fn check(&self, history: &[Operation<SetCall, Vec<Value>>], present: &[u32]) -> Verdict {

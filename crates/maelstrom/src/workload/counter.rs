@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
-use crate::history::{CounterCall, Operation, Outcome, Verdict};
+use crate::history::{CounterCall, JepsenCall, Operation, Outcome, Verdict};
 use crate::message::{Body, body};
 
 pub struct Counter {
@@ -72,6 +72,13 @@ impl Workload for Counter {
 
     fn is_read(&self, call: &CounterCall) -> bool {
         matches!(call, CounterCall::Read { .. })
+    }
+
+    fn to_jepsen(&self, call: &CounterCall, answer: Option<&i64>) -> JepsenCall {
+        match call {
+            CounterCall::Add(delta) => JepsenCall::new("add", json!(delta)),
+            CounterCall::Read { last } => JepsenCall::read(json!(answer), *last),
+        }
     }
 
     fn check(&self, history: &[Operation<CounterCall, i64>], present: &[u32]) -> Verdict {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Answered, Client, Workload, array, field};
 use crate::checkers;
-use crate::history::{KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
+use crate::history::{JepsenCall, KafkaAnswer, KafkaCall, Operation, Outcome, Verdict};
 use crate::message::{Body, body};
 
 pub struct Kafka {
@@ -197,6 +197,22 @@ impl Workload for Kafka {
         matches!(call, KafkaCall::Poll { .. } | KafkaCall::ListCommitted { .. })
     }
 
+    fn to_jepsen(&self, call: &KafkaCall, answer: Option<&KafkaAnswer>) -> JepsenCall {
+        let (f, value) = match (call, answer) {
+            (KafkaCall::Send { key, message }, Some(KafkaAnswer::Sent { offset })) => {
+                ("send", json!([["send", key, [offset, message]]]))
+            }
+            (KafkaCall::Send { key, message }, _) => ("send", json!([["send", key, message]])),
+            (KafkaCall::Poll { .. }, Some(KafkaAnswer::Polled { messages })) => {
+                ("poll", json!([["poll", messages]]))
+            }
+            (KafkaCall::Poll { .. }, _) => ("poll", json!([["poll"]])),
+            (KafkaCall::Commit { offsets }, _) => ("commit", json!(offsets)),
+            (KafkaCall::ListCommitted { keys }, _) => ("assign", json!(keys)),
+        };
+        JepsenCall::new(f, value)
+    }
+
     fn check(&self, history: &[Operation<KafkaCall, KafkaAnswer>], _present: &[u32]) -> Verdict {
         checkers::kafka(history)
     }
@@ -214,7 +230,8 @@ fn messages(value: &Value) -> Option<BTreeMap<String, Vec<(u64, Value)>>> {
     value.as_object()?.iter().map(log).collect()
 }
 
-/// Parses committed offsets. Maelstrom allows any integer, and a negative one means that nothing was committed.
+/// Parses committed offsets. Maelstrom allows any integer, and a negative one means that nothing was
+/// committed.
 fn offsets(value: &Value) -> Option<Offsets> {
     let committed =
         value.as_object()?.iter().filter(|(_, offset)| offset.as_i64().is_none_or(|offset| offset >= 0));

@@ -1,6 +1,7 @@
 //! The `lin-kv` workload: clients read, write and compare-and-swap registers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use ovid_agent::rng::Rng;
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
 use crate::codes::Code;
-use crate::history::{Operation, RegisterAnswer, RegisterCall, Verdict};
+use crate::history::{JepsenCall, Operation, Outcome, RegisterAnswer, RegisterCall, Verdict};
 use crate::message::{Body, body};
 
 /// The clients are divided into groups, each of which has two clients per node and uses its own key. Half of
@@ -21,6 +22,12 @@ pub struct LinKv {
     groups: BTreeMap<u32, (u64, BTreeSet<u32>)>,
     next_key: u64,
     search_limit: u64,
+    /// The number of reads so far.
+    reads: u64,
+    /// The slots of the clients whose write or compare-and-swap is pending.
+    writing: BTreeSet<u32>,
+    /// The slots of the clients that read again only when the next write of their group has ended.
+    waiting: BTreeSet<u32>,
 }
 
 impl LinKv {
@@ -33,6 +40,9 @@ impl LinKv {
             groups: BTreeMap::new(),
             next_key: 0,
             search_limit: checkers::SEARCH_LIMIT,
+            reads: 0,
+            writing: BTreeSet::new(),
+            waiting: BTreeSet::new(),
         }
     }
 
@@ -40,6 +50,27 @@ impl LinKv {
     #[must_use]
     pub fn with_search_limit(self, search_limit: u64) -> Self {
         Self { search_limit, ..self }
+    }
+
+    /// The slots of the clients that share a key with `client`.
+    fn group(&self, client: Client) -> Range<u32> {
+        let size = 2 * self.node_count;
+        let first = client.place / size * size;
+        first..first + size
+    }
+
+    /// Whether a reader holds back its next read. At a rate that keeps all clients busy, each read would
+    /// otherwise overlap the latest write and be allowed to miss it, so some reads wait for that write.
+    fn must_wait(&mut self, client: Client) -> bool {
+        if !self.waiting.contains(&client.place) {
+            self.reads += 1;
+            if self.reads.is_multiple_of(WAIT_EVERY)
+                && self.writing.range(self.group(client)).next().is_some()
+            {
+                self.waiting.insert(client.place);
+            }
+        }
+        self.waiting.contains(&client.place)
     }
 
     fn key(&mut self, client: Client) -> u64 {
@@ -62,16 +93,35 @@ impl Workload for LinKv {
     type Answer = RegisterAnswer;
 
     fn call(&mut self, client: Client, rng: &mut Rng) -> Option<RegisterCall> {
+        let is_reader = client.place % (2 * self.node_count) < self.node_count;
+        if !is_reader {
+            self.writing.insert(client.place);
+        } else if self.must_wait(client) {
+            return None;
+        }
         let key = self.key(client);
         let mut value = || i64::try_from(rng.below(5)).expect("below 5");
         let (from, to) = (value(), value());
-        Some(if client.place % (2 * self.node_count) < self.node_count {
+        Some(if is_reader {
             RegisterCall::Read { key }
         } else if rng.below(3) == 0 {
             RegisterCall::Write { key, value: to }
         } else {
             RegisterCall::Cas { key, from, to }
         })
+    }
+
+    fn follow(
+        &mut self,
+        client: Client,
+        _: &RegisterCall,
+        _: &Outcome<RegisterAnswer>,
+    ) -> Option<RegisterCall> {
+        if self.writing.remove(&client.place) {
+            let group = self.group(client);
+            self.waiting.retain(|place| !group.contains(place));
+        }
+        None
     }
 
     fn body(&self, call: &RegisterCall) -> Body {
@@ -107,9 +157,68 @@ impl Workload for LinKv {
         self.request_timeout
     }
 
+    fn to_jepsen(&self, call: &RegisterCall, answer: Option<&RegisterAnswer>) -> JepsenCall {
+        match (call, answer) {
+            (RegisterCall::Read { key }, Some(RegisterAnswer::Read(found))) => {
+                JepsenCall::new("read", json!([key, found]))
+            }
+            (RegisterCall::Read { key }, _) => JepsenCall::new("read", json!([key, null])),
+            (RegisterCall::Write { key, value }, _) => JepsenCall::new("write", json!([key, value])),
+            (RegisterCall::Cas { key, from, to }, _) => JepsenCall::new("cas", json!([key, [from, to]])),
+        }
+    }
+
     fn check(&self, history: &[Operation<RegisterCall, RegisterAnswer>], _present: &[u32]) -> Verdict {
         checkers::registers_within(history, self.search_limit)
     }
 }
 
 const CLIENTS_PER_KEY: usize = 20;
+/// One in this many reads waits for a pending write.
+const WAIT_EVERY: u64 = 4;
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use ovid_agent::time::Time;
+
+    use super::*;
+    use crate::history::Validity;
+    use crate::workload::{Asking, Load, Recorder, Reply};
+
+    /// Sends requests as fast as one node answers them. If the node `lags`, its reads miss the previous
+    /// request.
+    fn saturate(lags: bool) -> Validity {
+        let (mut load, mut rng) = (Recorder::new(LinKv::new(1, Duration::ZERO)), Rng::new(1));
+        let (mut queue, mut value, mut older) = (VecDeque::new(), Value::Null, Value::Null);
+        for _ in 0..500 {
+            let mut places = [0, 1];
+            rng.shuffle(&mut places);
+            for client in places.map(|place| Client { name: place, place, node: 0 }) {
+                if queue.iter().all(|(other, _)| *other != client) {
+                    queue.extend(
+                        load.begin(Time::ZERO, client, Asking::Usual, &mut rng)
+                            .map(|request| (client, request)),
+                    );
+                }
+            }
+            let (client, request) = queue.pop_front().expect("the writer never waits");
+            let lagging = std::mem::replace(&mut older, value.clone());
+            let answer = body(json!({"value": if lags { &lagging } else { &value }}));
+            let reply = if request.body.get("from").is_some_and(|from| *from != value) {
+                Reply::Error { code: 22, text: String::new() }
+            } else {
+                value = request.body.get("value").or(request.body.get("to")).cloned().unwrap_or(value);
+                Reply::Answered(Answered { body: &answer, line: b"" })
+            };
+            load.end(Time::ZERO, client, request.operation, &reply).expect("a valid reply");
+        }
+        load.check(&[0]).validity
+    }
+
+    #[test]
+    fn stale_reads_are_found_when_all_clients_are_busy() {
+        assert_eq!([saturate(false), saturate(true)], [Validity::Valid, Validity::Invalid]);
+    }
+}

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::visibility::Visibility;
 use super::{Answered, Client, Workload, field};
 use crate::checkers;
-use crate::history::{Model, Operation, Outcome, Step, TransactionKind, Verdict};
+use crate::history::{JepsenCall, Model, Operation, Outcome, Step, TransactionKind, Verdict};
 use crate::message::{Body, body};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +120,10 @@ impl Workload for Transactions {
 
     fn is_read(&self, call: &Vec<Step>) -> bool {
         call.iter().all(|step| matches!(step, Step::Read { .. }))
+    }
+
+    fn to_jepsen(&self, call: &Vec<Step>, answer: Option<&Vec<Step>>) -> JepsenCall {
+        JepsenCall::new("txn", answer.unwrap_or(call).iter().map(written).collect())
     }
 
     fn check(&self, history: &[Operation<Vec<Step>, Vec<Step>>], _present: &[u32]) -> Verdict {

@@ -1,10 +1,10 @@
 //! Checks that the writes of transactions become visible at all.
 //!
-//! The weaker isolation levels allow a read to be arbitrarily stale, so nodes that store nothing, or that never
-//! replicate, satisfy them. One read of another transaction's write (from another node, if there are several)
-//! rules that out. Only if the run has no such read do the clients send final reads, after the recovery time.
-//! Replicas that have converged by then return the same value for a key, and for at least one of them that
-//! value comes from another node.
+//! The weaker isolation levels allow a read to be arbitrarily stale, so nodes that store nothing, or that
+//! never replicate, satisfy them. One read of another transaction's write (from another node, if there are
+//! several) rules that out. Only if the run has no such read do the clients send final reads, after the
+//! recovery time. Replicas that have converged by then return the same value for a key, and for at least one
+//! of them that value comes from another node.
 
 use std::collections::{BTreeMap, BTreeSet};
 

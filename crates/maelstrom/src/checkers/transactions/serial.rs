@@ -2,16 +2,18 @@
 //! inferred dependency graph.
 //!
 //! The search extends an order one transaction at a time. A transaction can be placed next if it reads only
-//! current values, and overwrites no value that an unplaced transaction still has to read. Under this rule the
-//! set of placed transactions determines how the order can continue, so each set is explored once.
+//! current values, and overwrites no value that an unplaced transaction still has to read. Under this rule
+//! the set of placed transactions determines how the order can continue, so each set is explored once.
 //!
 //! For snapshot isolation, each transaction is split into its reads and its writes. The first part takes a
 //! lock on each key that the second part writes, so that conflicting transactions cannot overlap.
 //!
 //! The problem is NP-complete. A small history is always decided. If the search of a larger one reaches its
-//! limit, the verdict rests on the dependency graph alone, as it does in Elle, and the figure `exact` is false.
+//! limit, the verdict rests on the dependency graph alone, as it does in Elle, and the figure `exact` is
+//! false.
 //!
-//! Source: Biswas and Enea, "On the Complexity of Checking Transactional Consistency" (OOPSLA 2019), section 4.
+//! Source: Biswas and Enea, "On the Complexity of Checking Transactional Consistency" (OOPSLA 2019), section
+//! 4.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +30,8 @@ const SMALL: usize = 12;
 /// A finding shows this many transactions at the end of the longest valid order.
 const SHOWN_MAX: usize = 5;
 
-/// Reports a violation if no valid order exists. The history must be free of the anomalies that are visible in
-/// a single read.
+/// Reports a violation if no valid order exists. The history must be free of the anomalies that are visible
+/// in a single read.
 pub(super) fn check(report: &mut Report, transactions: &[RegisterTransaction], model: Model, limit: u64) {
     let (kind, order) = match model {
         Model::ReadUncommitted | Model::ReadCommitted | Model::MonotonicAtomicView => return,

@@ -1,11 +1,8 @@
 //! `ovid sim NAME --serve`: a local web page for stepping through a run and dropping or delaying its
 //! messages.
 //!
-//! As with all of ovid's web pages, an agent owns the HTTP port ([`frontend`]). The agent has its own thread
-//! and simulations run on the main thread, so a long simulation does not block the port. The server is
-//! stateless: each URL describes a whole run ([`request`]).
+//! The server is stateless: each URL describes a whole run ([`request`]).
 
-mod frontend;
 mod page;
 mod request;
 
@@ -13,14 +10,12 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::SocketAddr;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
 use clap::Args;
-use crossbeam_channel::bounded;
-use ovid_server::embed::Embedded;
 use ovid_sim::{Carrier, Fault, Plan, Scenario, validate};
 
-use self::frontend::{Frontend, FrontendEvent};
 use super::{SimArgs, batch, find};
+use crate::pages;
 
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Stepping through a run")]
@@ -41,8 +36,6 @@ pub(super) struct ServeArgs {
 const DEFAULT: &str = "127.0.0.1:8040";
 /// The default number of steps.
 const STEPS: u64 = 5;
-/// How many requests may be queued for the main thread.
-const REQUESTS_MAX: usize = 16;
 
 /// Serves the page until the process is stopped.
 pub(super) fn run(
@@ -59,25 +52,13 @@ pub(super) fn run(
     );
     let plan = plan(scenario, args)?;
     request::check_size(&plan)?;
-    let (events, received) = bounded(REQUESTS_MAX);
-    let may_fall_back = at.to_string() == DEFAULT;
-    let frontend = Embedded::start(Frontend::new(at, may_fall_back, events), |_| {})?;
-    for event in received {
-        match event {
-            FrontendEvent::Open(at) => {
-                writeln!(out, "{}: http://{at}/ serves the page; press Ctrl-C to stop", scenario.name())?;
-                out.flush()?;
-            }
-            FrontendEvent::NotOpen(why) => bail!("cannot serve the page at {at}: {why}"),
-            FrontendEvent::Request(exchange, request) => {
-                let response = batch::quietly(|| page::answer(scenarios, (scenario, &plan), &request));
-                if frontend.call(move |frontend, _| frontend.respond(exchange, response)).is_err() {
-                    break;
-                }
-            }
-        }
-    }
-    bail!("the HTTP server has stopped")
+    let mut on_open = |at| {
+        writeln!(out, "{}: http://{at}/ serves the page; press Ctrl-C to stop", scenario.name())?;
+        out.flush()
+    };
+    pages::serve(at, at.to_string() == DEFAULT, &mut on_open, &mut |request| {
+        batch::quietly(|| page::answer(scenarios, (scenario, &plan), request))
+    })
 }
 
 /// The simulation plan to use when the URL has no parameters.

@@ -9,9 +9,9 @@ use crate::checkers::transactions_within;
 
 type State = BTreeMap<u64, u64>;
 
-/// Generates transactions on two keys. Each read returns the transaction's own latest value of the key if there
-/// is one, and otherwise nothing or the final value of any other transaction. So most violations depend on the
-/// order of the transactions.
+/// Generates transactions on two keys. Each read returns the transaction's own latest value of the key if
+/// there is one, and otherwise nothing or the final value of any other transaction. So most violations depend
+/// on the order of the transactions.
 fn random_history(rng: &mut Rng) -> History {
     let mut next = 0;
     let mut step = |rng: &mut Rng| {
@@ -102,7 +102,9 @@ fn small_histories_are_decided_exactly() {
             let mut history = random_history(&mut Rng::new(seed));
             if model != StrictSerializable {
                 // At every level the checker rejects a read that ends before its writer starts.
-                history.iter_mut().for_each(|operation| operation.ended_ns = Some(100));
+                for operation in &mut history {
+                    operation.ended_ns = Some(100);
+                }
             }
             let verdict = transactions_within(&history, model, TransactionKind::Register, 0);
             let is_valid = can_complete(&history, model, &mut Vec::new());

@@ -1,23 +1,53 @@
-//! The agent that owns the HTTP port of `ovid sim --serve`. It forwards requests to the main thread, and
-//! sends that thread's responses to the clients.
+//! Serves web pages to the user's own machine, for commands such as `ovid sim --serve`.
+//!
+//! As with all of ovid's web pages, an agent owns the HTTP port. The agent has its own thread and forwards
+//! requests to the calling thread, so a slow page does not block the port.
 
+use std::io;
 use std::net::SocketAddr;
 
-use crossbeam_channel::Sender;
+use anyhow::bail;
+use crossbeam_channel::{Sender, bounded};
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Exchange, HttpRequest, HttpResponse, HttpSettings, Input, NetworkEvent, NetworkRequest, NoMessage,
     Outbox, PortId,
 };
+use ovid_server::embed::Embedded;
 
-/// An event for the main thread.
-pub(super) enum FrontendEvent {
+/// Answers requests until the process is stopped. If the port of `at` is in use and `may_fall_back` is set,
+/// any free port is used. `on_open` receives the actual address.
+pub fn serve(
+    at: SocketAddr,
+    may_fall_back: bool,
+    on_open: &mut dyn FnMut(SocketAddr) -> io::Result<()>,
+    answer: &mut dyn FnMut(&HttpRequest) -> HttpResponse,
+) -> anyhow::Result<()> {
+    let (events, received) = bounded(REQUESTS_MAX);
+    let frontend = Embedded::start(Frontend::new(at, may_fall_back, events), |_| {})?;
+    for event in received {
+        match event {
+            FrontendEvent::Open(at) => on_open(at)?,
+            FrontendEvent::NotOpen(why) => bail!("cannot serve the page at {at}: {why}"),
+            FrontendEvent::Request(exchange, request) => {
+                let response = answer(&request);
+                if frontend.call(move |frontend, _| frontend.respond(exchange, response)).is_err() {
+                    break;
+                }
+            }
+        }
+    }
+    bail!("the HTTP server has stopped")
+}
+
+/// An event for the calling thread.
+enum FrontendEvent {
     Open(SocketAddr),
     NotOpen(String),
     Request(Exchange, HttpRequest),
 }
 
-pub(super) struct Frontend {
+struct Frontend {
     at: SocketAddr,
     /// Whether to fall back to any free port if the port of `at` is in use.
     may_fall_back: bool,
@@ -26,14 +56,16 @@ pub(super) struct Frontend {
 }
 
 const PORT: PortId = PortId(0);
+/// How many requests may be queued for the calling thread.
+const REQUESTS_MAX: usize = 16;
 
 impl Frontend {
-    pub(super) fn new(at: SocketAddr, may_fall_back: bool, events: Sender<FrontendEvent>) -> Self {
+    fn new(at: SocketAddr, may_fall_back: bool, events: Sender<FrontendEvent>) -> Self {
         Self { at, may_fall_back, events, responses: Vec::new() }
     }
 
     /// Queues a response, which is sent when the agent handles its next input.
-    pub(super) fn respond(&mut self, to: Exchange, response: HttpResponse) {
+    fn respond(&mut self, to: Exchange, response: HttpResponse) {
         self.responses.push((to, response));
     }
 

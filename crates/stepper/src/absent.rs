@@ -1,0 +1,35 @@
+//! Replaces `linux` on the platforms that have no stepper.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+
+use crate::{Error, Notice, Program, Step};
+
+/// A program in virtual time. None can exist on this platform.
+#[derive(Debug)]
+pub struct Stepper(Infallible);
+
+impl Stepper {
+    /// Always fails with [`Error::Unavailable`].
+    pub fn start(_: &Program) -> Result<Self, Error> {
+        Err(Error::Unavailable("it needs Linux on x86-64, and a build of ovid for glibc".to_owned()))
+    }
+
+    /// Cannot be called.
+    pub fn push_input(&mut self, _: &[u8]) {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn step(&mut self, _: u64) -> Result<Step, Error> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
+    pub fn notices(&self) -> &BTreeSet<Notice> {
+        match self.0 {}
+    }
+}
+
+/// Does nothing on this platform.
+pub fn pin_thread(_: usize) {}

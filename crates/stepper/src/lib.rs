@@ -1,0 +1,163 @@
+//! Runs one unmodified program, with its threads and child processes, deterministically in virtual time.
+//!
+//! The interface is one step: *it is now T, and here is some input*. The program runs until all its threads
+//! wait, and the [`Step`] reports its output and its next deadline. Time passes only when the caller says
+//! so, which makes waiting free. Clocks, random numbers, thread scheduling and process ids follow the
+//! [`Program`]'s seed, so the same steps give the same output.
+//!
+//! The program runs under ptrace in its own user, PID and mount namespaces, which needs no privileges. This
+//! is not a sandbox: the program can read and write the user's files.
+//!
+//! **Invariants.**
+//! - At most one thread of a program runs at a time, and none runs between steps.
+//! - A system call is either known to be deterministic, or emulated, or reported in a [`Notice`].
+//! - No process outlives its [`Stepper`] or the thread that started it, even if that thread is killed.
+//!
+//! This is the only crate of the workspace that uses `unsafe`. It knows nothing about messages or networks.
+
+#[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu")), path = "absent.rs")]
+mod linux;
+
+use std::ffi::OsString;
+use std::fmt;
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+pub use self::linux::{Stepper, pin_thread};
+
+/// What to run. Equal values give equal runs; only `folder`, `stall_limit` and `cancel` may differ.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Program {
+    /// An absolute path, or a name to look up in `PATH`.
+    pub path: PathBuf,
+    /// The arguments after the program's name.
+    pub arguments: Vec<OsString>,
+    /// An existing working directory. The program sees it as [`WORKING_DIRECTORY`].
+    pub folder: PathBuf,
+    /// Decides random numbers and thread scheduling.
+    pub seed: u64,
+    /// The program's process id, from 2 to 32,000. Its threads and children get the following ids.
+    pub pid: u32,
+    /// How long a thread may compute, or block in the kernel, without a call that the stepper handles.
+    pub stall_limit: Duration,
+    /// Setting this flag ends a step that is stalled.
+    pub cancel: Arc<AtomicBool>,
+}
+
+impl Program {
+    /// A program without arguments.
+    pub fn new(path: impl Into<PathBuf>, folder: impl Into<PathBuf>, seed: u64) -> Self {
+        Self {
+            path: path.into(),
+            arguments: Vec::new(),
+            folder: folder.into(),
+            seed,
+            pid: 1000,
+            stall_limit: Duration::from_secs(10),
+            cancel: Arc::default(),
+        }
+    }
+}
+
+/// The result of a step.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Step {
+    /// What the program wrote, in order.
+    pub output: Vec<Output>,
+    /// The program's clock at the end of the step. Calls take a little virtual time, so it is usually later
+    /// than the start of the step.
+    pub now_ns: u64,
+    /// When the program needs its next step if no input arrives, or `None` if it only waits for input.
+    pub deadline_ns: Option<u64>,
+    /// The status of the first process, once all processes have exited.
+    pub exit: Option<ExitStatus>,
+}
+
+/// One write to standard output or standard error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Output {
+    /// The program's clock at the time of the write.
+    pub at_ns: u64,
+    /// The stream that was written to.
+    pub stream: Stream,
+    /// Not necessarily whole lines.
+    pub bytes: Vec<u8>,
+}
+
+/// An output stream of the program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stream {
+    /// Standard output.
+    Out,
+    /// Standard error.
+    Error,
+}
+
+/// Something that the program did and that virtual time does not cover. The text completes the sentence
+/// "The program ...".
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Notice {
+    /// The call was refused. The run stays deterministic, but may differ from a run in real time.
+    Refused(String),
+    /// The call was allowed, and its result may differ between runs.
+    Leak(String),
+}
+
+impl fmt::Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refused(what) => write!(f, "{what}, which virtual time does not support"),
+            Self::Leak(what) => write!(f, "{what}, which can make runs with the same seed differ"),
+        }
+    }
+}
+
+/// Why a program could not start or continue. After an error, the [`Stepper`] can only be dropped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Error {
+    /// This machine cannot run programs in virtual time, for the given reason.
+    Unavailable(String),
+    /// The program could not be executed, for the given reason.
+    Start(String),
+    /// A thread used this much CPU time without a call that lets time pass or another thread run.
+    Spins(Duration),
+    /// A thread is blocked in the named system call, which the stepper cannot wait for.
+    Blocked(String),
+    /// [`Program::cancel`] was set.
+    Cancelled,
+    /// The stepper lost control of the program, for example because something else killed it.
+    Lost(String),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unavailable(why) => write!(f, "virtual time is not available here: {why}"),
+            Self::Start(why) => f.write_str(why),
+            Self::Spins(limit) => write!(
+                f,
+                "a thread spins: it used {} s of CPU time without sleeping, waiting or reading a clock, so \
+                 no other thread could run. Wait with a lock, a queue or a sleep instead of an empty loop",
+                limit.as_secs_f64()
+            ),
+            Self::Blocked(call) => {
+                write!(f, "a thread is blocked in the system call {call}, which virtual time cannot wait for")
+            }
+            Self::Cancelled => f.write_str("the run was cancelled"),
+            Self::Lost(why) => write!(f, "cannot trace the program: {why}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// The path at which every program sees its [`Program::folder`], so that the real path cannot affect a run.
+pub const WORKING_DIRECTORY: &str = "/dev/shm/node";

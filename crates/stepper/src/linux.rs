@@ -1,0 +1,192 @@
+//! The stepper for Linux on x86-64.
+//!
+//! [`launch`] starts the program with a seccomp [`filter`] that stops a thread at every system call whose
+//! result could depend on the real world. The [`scheduler`] resumes one thread at a time, and [`tracing`]
+//! follows it from stop to stop. At each stop, [`calls`] either emulates the call, or lets the kernel run it,
+//! or leaves the thread stopped until the call can finish without blocking. A thread therefore never sleeps
+//! in the kernel; if one does, or if it spins, the [`watchdog`] ends the run.
+//!
+//! A thread waits for any kind of file by the same mechanism, which polls a duplicate of its descriptor.
+//! Network sockets are refused in one place, `calls::files`, because nothing yet decides their timing.
+
+#![expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_possible_wrap,
+    clippy::cast_sign_loss,
+    reason = "registers hold C integers of every width and sign, which the kernel truncates in the same way"
+)]
+
+mod calls;
+mod clock;
+mod environment;
+mod filter;
+mod image;
+mod launch;
+mod random;
+mod scheduler;
+mod sys;
+mod timers;
+mod tracee;
+mod tracing;
+mod vdso;
+mod watchdog;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::Write as _;
+use std::marker::PhantomData;
+use std::os::fd::OwnedFd;
+use std::process::ExitStatus;
+
+use self::clock::Clock;
+use self::launch::{Namespace, Pipes};
+use self::random::Random;
+use self::scheduler::{State, Task};
+pub use self::sys::pin_thread;
+use self::timers::Timer;
+use self::tracee::Tracee;
+use self::watchdog::Watchdog;
+use crate::{Error, Notice, Output, Program, Step};
+
+/// A program in virtual time. Dropping it kills all its processes.
+///
+/// Only the thread that started a program can trace it. That thread may own many steppers, but must not
+/// start other child processes meanwhile, because a stepper collects the exit status of any of its children.
+pub struct Stepper {
+    namespace: Namespace,
+    pipes: Pipes,
+    watchdog: Watchdog,
+    clock: Clock,
+    /// Separate streams, so that a program's use of random numbers does not change its schedule.
+    schedule: Random,
+    entropy: Random,
+    /// All threads of all processes, oldest first.
+    tasks: Vec<Task>,
+    /// A pidfd for each process.
+    processes: BTreeMap<Tracee, OwnedFd>,
+    first: Tracee,
+    first_status: Option<ExitStatus>,
+    /// The number of processes that have exited. A parent that waits for a child retries when it changes.
+    exits: u64,
+    /// New threads whose first stop was reported before their parent's.
+    newborns: Vec<Tracee>,
+    /// Whether a signal may be pending for a stopped thread.
+    may_have_signals: bool,
+    timers: Vec<Timer>,
+    /// Input that did not fit in the pipe.
+    unread: VecDeque<u8>,
+    output: Vec<Output>,
+    output_bytes: usize,
+    step_end_ns: u64,
+    notices: BTreeSet<Notice>,
+    failure: Option<Error>,
+    stays_on_thread: PhantomData<*const ()>,
+}
+
+impl Stepper {
+    /// Starts a program. It executes its first instruction in the first step.
+    pub fn start(program: &Program) -> Result<Self, Error> {
+        let (namespace, pipes, first) = launch::launch(program)?;
+        let unavailable = |error| Error::Unavailable(format!("cannot set up the virtual clock: {error}"));
+        let mut schedule = Random::new(program.seed);
+        let mut stepper = Self {
+            clock: Clock::new(&namespace).map_err(unavailable)?,
+            watchdog: Watchdog::start(program, &namespace)?,
+            namespace,
+            pipes,
+            entropy: Random::new(schedule.number()),
+            schedule,
+            tasks: Vec::new(),
+            processes: BTreeMap::new(),
+            first,
+            first_status: None,
+            exits: 0,
+            newborns: Vec::new(),
+            may_have_signals: false,
+            timers: Vec::new(),
+            unread: VecDeque::new(),
+            output: Vec::new(),
+            output_bytes: 0,
+            step_end_ns: 0,
+            notices: BTreeSet::new(),
+            failure: None,
+            stays_on_thread: PhantomData,
+        };
+        stepper.adopt(first);
+        stepper.prepare_image(first);
+        stepper.watchdog.idle();
+        stepper.failure.take().map_or(Ok(stepper), Err)
+    }
+
+    /// Appends to the program's standard input. The program sees the bytes in the next step.
+    pub fn push_input(&mut self, bytes: &[u8]) {
+        self.unread.extend(bytes);
+    }
+
+    /// Advances the program's clock to `now_ns`, unless it is already later, and runs the program until all
+    /// its threads wait or it has been busy for a virtual millisecond.
+    pub fn step(&mut self, now_ns: u64) -> Result<Step, Error> {
+        self.clock.advance_to(now_ns);
+        self.step_end_ns = self.clock.now() + STEP_NS_MAX;
+        let mut is_idle = false;
+        while !is_idle && !self.is_step_over() {
+            self.flush_input();
+            self.fire_timers();
+            match self.pick() {
+                Some((tracee, wake)) => self.run(tracee, wake),
+                None => is_idle = true,
+            }
+        }
+        self.watchdog.idle();
+        if let Some(failure) = &self.failure {
+            return Err(self.watchdog.verdict().unwrap_or_else(|| failure.clone()));
+        }
+        self.output_bytes = 0;
+        Ok(Step {
+            output: std::mem::take(&mut self.output),
+            now_ns: self.clock.now(),
+            deadline_ns: if is_idle { self.next_deadline() } else { Some(self.clock.now()) },
+            exit: self.first_status.filter(|_| self.tasks.is_empty()),
+        })
+    }
+
+    /// What the program has done so far that virtual time does not cover.
+    pub fn notices(&self) -> &BTreeSet<Notice> {
+        &self.notices
+    }
+
+    fn is_step_over(&self) -> bool {
+        self.failure.is_some() || self.clock.now() >= self.step_end_ns || self.output_bytes > STEP_BYTES_MAX
+    }
+
+    fn next_deadline(&self) -> Option<u64> {
+        let waits = self.tasks.iter().filter_map(|task| match &task.state {
+            State::Waiting(wait) => wait.deadline_ns,
+            _ => None,
+        });
+        waits.chain(self.next_timer()).min()
+    }
+
+    fn flush_input(&mut self) {
+        while !self.unread.is_empty() {
+            match self.pipes.input.write(self.unread.as_slices().0) {
+                Ok(count) => drop(self.unread.drain(..count)),
+                // The pipe is full. It is never closed, because the namespace's init holds the other end.
+                Err(_) => return,
+            }
+        }
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        if self.notices.len() < NOTICES_MAX {
+            self.notices.insert(notice);
+        }
+    }
+
+    fn fail(&mut self, why: impl std::fmt::Display) {
+        self.failure.get_or_insert_with(|| Error::Lost(why.to_string()));
+    }
+}
+
+const STEP_NS_MAX: u64 = 1_000_000;
+const STEP_BYTES_MAX: usize = 1 << 20;
+const NOTICES_MAX: usize = 32;

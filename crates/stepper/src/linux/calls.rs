@@ -1,0 +1,196 @@
+//! Decides what happens to each system call at which the filter stops a thread.
+
+mod files;
+mod futex;
+mod machine;
+mod polling;
+mod processes;
+mod time;
+
+use libc::user_regs_struct;
+
+use super::clock::{FOREVER_NS, TICK_NS};
+use super::scheduler::{State, Until, Wait, Wake};
+use super::tracee::{Errno, Tracee};
+use super::{Stepper, filter};
+use crate::Notice;
+
+/// A system call at whose entry a thread is stopped.
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    pub(super) tracee: Tracee,
+    pub(super) process: Tracee,
+    pub(super) registers: user_regs_struct,
+}
+
+pub(super) enum Action {
+    /// Resume the thread. If it is still at the entry of the call, the kernel runs it without blocking.
+    Pass,
+    /// Skip the call and return this value.
+    Return(i64),
+    Wait(Box<Wait>),
+    /// End the thread's turn and leave it in this state.
+    Suspend(State),
+}
+
+impl Call {
+    pub(super) fn number(&self) -> i64 {
+        self.registers.orig_rax as i64
+    }
+
+    pub(super) fn arguments(&self) -> [u64; 6] {
+        let registers = &self.registers;
+        [registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9]
+    }
+
+    /// Makes the kernel skip the call and return `result` instead.
+    pub(super) fn skip(&self, result: i64) {
+        self.tracee.set_registers(&user_regs_struct {
+            orig_rax: u64::MAX,
+            rax: result as u64,
+            ..self.registers
+        });
+    }
+
+    fn wait(&self, until: Until, deadline_ns: Option<u64>) -> Action {
+        Action::Wait(Box::new(Wait { call: *self, until, deadline_ns, mask: None }))
+    }
+}
+
+impl Stepper {
+    pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
+        #[expect(clippy::wildcard_imports, reason = "the match names a hundred system calls")]
+        use libc::*;
+        #[expect(non_upper_case_globals, reason = "the constants have their C names")]
+        match call.number() {
+            SYS_read | SYS_readv | SYS_pread64 | SYS_preadv | SYS_recvfrom | SYS_recvmsg => self.read(call),
+            SYS_write | SYS_writev | SYS_sendto | SYS_sendmsg => self.write(call),
+            SYS_open | SYS_openat | SYS_creat => self.open(call),
+            SYS_socket => self.socket(call),
+            SYS_futex => self.futex(call),
+            SYS_poll | SYS_ppoll | SYS_select | SYS_pselect6 | SYS_epoll_wait | SYS_epoll_pwait
+            | SYS_epoll_pwait2 => self.poll(call),
+            SYS_clock_gettime | SYS_gettimeofday | SYS_time => self.read_clock(call),
+            SYS_nanosleep | SYS_clock_nanosleep => self.sleep(call),
+            SYS_sched_yield => {
+                self.charge_poll(call);
+                call.skip(0);
+                Ok(Action::Suspend(State::Ready))
+            }
+            SYS_alarm | SYS_setitimer | SYS_getitimer | SYS_timer_create | SYS_timer_settime
+            | SYS_timer_gettime | SYS_timer_getoverrun | SYS_timer_delete | SYS_timerfd_settime
+            | SYS_timerfd_gettime => {
+                self.clock.spend(TICK_NS);
+                self.timer_call(call)
+            }
+            SYS_kill
+            | SYS_tkill
+            | SYS_tgkill
+            | SYS_rt_sigqueueinfo
+            | SYS_rt_tgsigqueueinfo
+            | SYS_pidfd_send_signal => Ok(self.send_signal(call)),
+            SYS_pause | SYS_rt_sigsuspend | SYS_rt_sigtimedwait => self.wait_for_signal(call),
+            SYS_wait4 | SYS_waitid => Ok(self.wait_for_child(call)),
+            SYS_exit => Ok(self.exit_thread(call)),
+            SYS_getrandom
+            | SYS_sched_getaffinity
+            | SYS_getcpu
+            | SYS_sysinfo
+            | SYS_getrusage
+            | SYS_times
+            | SYS_clock_getres
+            | SYS_getpriority => self.describe_machine(call),
+            // A killed program keeps what it wrote, so syncing would only cost real time.
+            SYS_fsync
+            | SYS_fdatasync
+            | SYS_sync
+            | SYS_syncfs
+            | SYS_sync_file_range
+            | SYS_sched_setaffinity
+            | SYS_sched_setscheduler
+            | SYS_sched_setparam
+            | SYS_setpriority => {
+                self.clock.spend(TICK_NS);
+                Ok(Action::Return(0))
+            }
+            // Libraries fall back to other calls on kernels that lack these.
+            SYS_rseq | SYS_io_uring_setup | SYS_sendfile | SYS_splice | SYS_tee | SYS_vmsplice
+            | SYS_copy_file_range | SYS_preadv2 | SYS_pwritev2 | SYS_openat2 => {
+                self.charge_file_call(call);
+                Err(Errno(ENOSYS))
+            }
+            number @ (SYS_signalfd | SYS_signalfd4 | SYS_futex_waitv | SYS_io_setup | SYS_ptrace) => {
+                self.refuse(&format!("uses the system call {}", filter::name(number)), ENOSYS)
+            }
+            number => {
+                self.clock.spend(TICK_NS);
+                self.notice(Notice::Leak(format!("uses the system call {}", filter::name(number))));
+                Ok(Action::Pass)
+            }
+        }
+    }
+
+    /// Completes a call whose wait is over. After a signal, most calls are passed to the kernel, which
+    /// interrupts them at once and applies its own rules for restarting them.
+    pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
+        let Wait { call, until, deadline_ns, .. } = wait;
+        let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
+        match (until, wake) {
+            (Until::Deadline, _) => time::end_sleep(&call, wake, remaining_ns.unwrap_or(FOREVER_NS)),
+            (Until::Futex(futex), _) => futex::end_wait(&futex, wake, deadline_ns.is_some()),
+            (Until::Files(_), _) => polling::end_wait(&call, wake, remaining_ns),
+            (Until::Written { file, bytes, done }, _) => {
+                Ok(files::continue_write(&call, wake, file, bytes, done))
+            }
+            (Until::Exit(_), Wake::Ready) => Ok(self.wait_for_child(&call)),
+            (Until::Exit(_), _) => Ok(self.reap_child(&call, true)),
+            (Until::Signal(_), Wake::Timeout) => processes::end_timed_signal_wait(&call),
+            (Until::Signal(_), _) => Ok(Action::Pass),
+        }
+    }
+
+    pub(super) fn refuse<T>(&mut self, what: &str, errno: i32) -> Result<T, Errno> {
+        self.clock.spend(TICK_NS);
+        self.notice(Notice::Refused(what.to_owned()));
+        Err(Errno(errno))
+    }
+
+    /// The deadline of a wait that should end at `due_ns`. Like a real kernel, the stepper wakes threads a
+    /// little late, so that timers that are due together fire in an order that depends on the seed.
+    fn deadline(&mut self, due_ns: u64) -> Option<u64> {
+        if due_ns <= self.clock.now() {
+            return Some(due_ns);
+        }
+        (due_ns < FOREVER_NS).then(|| due_ns + self.schedule.below(LATENESS_NS_MAX))
+    }
+
+    /// Charges for a call that only checks whether something has happened. The longer a thread polls, the
+    /// more time each call takes, so that a busy loop needs only thousands of stops per virtual second.
+    pub(super) fn charge_poll(&mut self, call: &Call) {
+        let Some(task) = self.task(call.tracee) else { return };
+        task.polls += 1;
+        let ticks = task.polls.saturating_sub(POLLS_AT_FULL_SPEED).clamp(1, POLL_TICKS_MAX);
+        self.clock.spend(ticks * TICK_NS);
+    }
+
+    /// Charges for a call on a file. These are free, so that caches of compiled code do not shift a run in
+    /// time, unless the thread makes so many that it must be polling.
+    fn charge_file_call(&mut self, call: &Call) {
+        let Some(task) = self.task(call.tracee) else { return };
+        task.file_calls += 1;
+        if task.file_calls > FREE_FILE_CALLS {
+            self.charge_poll(call);
+        }
+    }
+
+    pub(super) fn note_progress(&mut self, call: &Call) {
+        if let Some(task) = self.task(call.tracee) {
+            (task.polls, task.file_calls) = (0, 0);
+        }
+    }
+}
+
+const LATENESS_NS_MAX: u64 = 50_000;
+const POLLS_AT_FULL_SPEED: u64 = 32;
+const POLL_TICKS_MAX: u64 = 250;
+const FREE_FILE_CALLS: u64 = 20_000;

@@ -1,0 +1,65 @@
+//! Random numbers, and the description of the machine: one CPU and 4 GiB of free memory.
+//!
+//! With one CPU, runtimes do not spin while they wait for another thread.
+
+use super::{Action, Call};
+use crate::linux::Stepper;
+use crate::linux::clock::{BOOT_NS, Layout, SECOND_NS};
+use crate::linux::tracee::Errno;
+
+impl Stepper {
+    pub(super) fn describe_machine(&mut self, call: &Call) -> Result<Action, Errno> {
+        self.charge_file_call(call);
+        let (tracee, [first, second, third, ..]) = (call.tracee, call.arguments());
+        let uptime_ns = BOOT_NS + self.clock.now();
+        let result = match call.number() {
+            libc::SYS_getrandom => return self.fill_randomly(call, &[(first, second)]),
+            libc::SYS_sched_getaffinity if (second as u32) < 8 => return Err(Errno(libc::EINVAL)),
+            libc::SYS_sched_getaffinity => tracee.write_words(third, &[1]).map(|()| 8),
+            libc::SYS_getcpu => {
+                let mut wanted = [first, second].into_iter().filter(|&address| address != 0);
+                wanted.try_for_each(|address| tracee.write(address, &[0; 4])).map(|()| 0)
+            }
+            libc::SYS_sysinfo => {
+                // Uptime, 3 loads, total and free memory, 4 more sizes, processes, 2 sizes, the unit.
+                let info =
+                    [uptime_ns / SECOND_NS, 0, 0, 0, MEMORY_BYTES, MEMORY_BYTES, 0, 0, 0, 0, 1, 0, 0, 1];
+                tracee.write_words(first, &info).map(|()| 0)
+            }
+            libc::SYS_getrusage => {
+                self.charge_poll(call);
+                let mut usage = [0; RUSAGE_WORDS];
+                usage[..2].copy_from_slice(&Layout::Timeval.encode(self.clock.cpu_time()));
+                tracee.write_words(second, &usage).map(|()| 0)
+            }
+            libc::SYS_times => {
+                self.charge_poll(call);
+                let times = [self.clock.cpu_time() / JIFFY_NS, 0, 0, 0];
+                tracee.write_words(first, &times).map(|()| uptime_ns / JIFFY_NS)
+            }
+            libc::SYS_clock_getres => {
+                self.clock.read(first as i32)?;
+                tracee.write_words(second, &Layout::Timespec.encode(1)).map(|()| 0)
+            }
+            // The kernel returns 20 minus the niceness.
+            _ => Ok(20),
+        };
+        result.map(|value| Action::Return(value as i64))
+    }
+
+    /// Fills buffers, given as address and length, with bytes that follow the seed.
+    pub(super) fn fill_randomly(&mut self, call: &Call, buffers: &[(u64, u64)]) -> Result<Action, Errno> {
+        let mut total = 0;
+        for &(address, length) in buffers {
+            let length = length.min(RANDOM_BYTES_MAX - total);
+            call.tracee.write(address, &self.entropy.bytes(length as usize))?;
+            total += length;
+        }
+        Ok(Action::Return(total as i64))
+    }
+}
+
+pub(super) const RUSAGE_WORDS: usize = 18;
+const MEMORY_BYTES: u64 = 4 << 30;
+const JIFFY_NS: u64 = SECOND_NS / 100;
+const RANDOM_BYTES_MAX: u64 = 32 << 20;

@@ -1,0 +1,78 @@
+//! The seccomp filter. It lets the listed calls through and stops the thread at all others, so a call that
+//! nobody thought of is reported instead of leaking silently.
+
+#[expect(clippy::wildcard_imports, reason = "the lists name most system calls")]
+use libc::*;
+
+pub(super) fn program() -> Vec<sock_filter> {
+    const X86_64: u32 = 0xc000_003e;
+    let instruction =
+        |code: u32, jt: usize, k: u32| sock_filter { code: code as u16, jt: jt as u8, jf: 0, k };
+    let load = |offset| instruction(BPF_LD | BPF_W | BPF_ABS, 0, offset);
+    let skip_if = |value, count| instruction(BPF_JMP | BPF_JEQ | BPF_K, count, value);
+    let decide = |action| instruction(BPF_RET | BPF_K, 0, action);
+    // The 32-bit interface numbers its calls differently. `seccomp_data` has the number at offset 0 and the
+    // architecture at offset 4.
+    let mut program = vec![load(4), skip_if(X86_64, 1), decide(SECCOMP_RET_KILL_PROCESS), load(0)];
+    let allowed = DETERMINISTIC.iter().enumerate();
+    program.extend(allowed.map(|(place, &call)| skip_if(call as u32, DETERMINISTIC.len() - place)));
+    program.extend([decide(SECCOMP_RET_TRACE), decide(SECCOMP_RET_ALLOW)]);
+    program
+}
+
+/// The name of a call that may appear in a message to the user.
+pub(super) fn name(number: c_long) -> String {
+    macro_rules! names {
+        ($($call:ident)*) => { [$(($call, stringify!($call))),*] };
+    }
+    let names = names!(
+        SYS_read SYS_write SYS_readv SYS_writev SYS_open SYS_openat SYS_openat2 SYS_flock SYS_fcntl SYS_ioctl
+        SYS_poll SYS_ppoll SYS_select SYS_pselect6 SYS_sendto SYS_sendmsg SYS_sendmmsg SYS_recvfrom SYS_recvmsg
+        SYS_recvmmsg SYS_connect SYS_bind SYS_listen SYS_accept SYS_accept4 SYS_signalfd SYS_signalfd4
+        SYS_inotify_init SYS_inotify_init1 SYS_fanotify_init SYS_mincore SYS_adjtimex SYS_clock_adjtime
+        SYS_clock_settime SYS_settimeofday SYS_syslog SYS_ptrace SYS_perf_event_open SYS_bpf SYS_userfaultfd
+        SYS_shmget SYS_shmat SYS_shmdt SYS_shmctl SYS_semget SYS_semop SYS_semtimedop SYS_semctl SYS_msgget
+        SYS_msgsnd SYS_msgrcv SYS_msgctl SYS_mq_open SYS_mq_timedsend SYS_mq_timedreceive SYS_io_setup
+        SYS_io_submit SYS_io_getevents SYS_mount SYS_umount2 SYS_unshare SYS_setns SYS_chroot SYS_seccomp
+        SYS_keyctl SYS_add_key SYS_process_vm_readv SYS_process_vm_writev SYS_futex_waitv SYS_getpriority
+    );
+    let name = names.iter().find(|(call, _)| *call == number);
+    name.map_or_else(|| format!("number {number}"), |(_, name)| name["SYS_".len()..].to_owned())
+}
+
+/// Calls that give the same result if the program and its files are the same. The creation of threads and
+/// processes is here because ptrace reports it anyway.
+#[rustfmt::skip]
+const DETERMINISTIC: &[c_long] = &[
+    // Memory.
+    SYS_mmap, SYS_munmap, SYS_mprotect, SYS_mremap, SYS_brk, SYS_madvise, SYS_msync, SYS_mlock, SYS_munlock,
+    SYS_mlock2, SYS_mlockall, SYS_munlockall, SYS_membarrier, SYS_memfd_create, SYS_get_mempolicy,
+    SYS_set_mempolicy, SYS_mbind, SYS_pkey_alloc, SYS_pkey_free, SYS_pkey_mprotect,
+    // Descriptors.
+    SYS_close, SYS_close_range, SYS_dup, SYS_dup2, SYS_dup3, SYS_fcntl, SYS_ioctl, SYS_flock, SYS_pipe,
+    SYS_pipe2, SYS_eventfd, SYS_eventfd2, SYS_timerfd_create, SYS_epoll_create, SYS_epoll_create1,
+    SYS_epoll_ctl, SYS_socketpair, SYS_shutdown, SYS_getsockname, SYS_getpeername, SYS_getsockopt,
+    SYS_setsockopt,
+    // Files.
+    SYS_stat, SYS_fstat, SYS_lstat, SYS_newfstatat, SYS_statx, SYS_statfs, SYS_fstatfs, SYS_lseek,
+    SYS_pwrite64, SYS_pwritev, SYS_access, SYS_faccessat, SYS_faccessat2, SYS_readlink, SYS_readlinkat,
+    SYS_getdents, SYS_getdents64, SYS_getcwd, SYS_chdir, SYS_fchdir, SYS_mkdir, SYS_mkdirat, SYS_rmdir,
+    SYS_rename, SYS_renameat, SYS_renameat2, SYS_link, SYS_linkat, SYS_symlink, SYS_symlinkat, SYS_unlink,
+    SYS_unlinkat, SYS_mknod, SYS_mknodat, SYS_truncate, SYS_ftruncate, SYS_fallocate, SYS_fadvise64,
+    SYS_readahead, SYS_chmod, SYS_fchmod, SYS_fchmodat, SYS_chown, SYS_fchown, SYS_lchown, SYS_fchownat,
+    SYS_umask, SYS_utime, SYS_utimes, SYS_utimensat, SYS_getxattr, SYS_lgetxattr, SYS_fgetxattr,
+    SYS_listxattr, SYS_llistxattr, SYS_flistxattr,
+    // Signals, except sending them and waiting for them.
+    SYS_rt_sigaction, SYS_rt_sigprocmask, SYS_rt_sigreturn, SYS_rt_sigpending, SYS_sigaltstack,
+    // Processes and threads.
+    SYS_clone, SYS_clone3, SYS_fork, SYS_vfork, SYS_execve, SYS_execveat, SYS_exit_group, SYS_pidfd_open,
+    SYS_set_tid_address, SYS_set_robust_list, SYS_get_robust_list, SYS_arch_prctl, SYS_prctl,
+    SYS_personality, SYS_getpid, SYS_getppid, SYS_gettid, SYS_getpgrp, SYS_getpgid, SYS_setpgid, SYS_getsid,
+    SYS_setsid, SYS_getuid, SYS_geteuid, SYS_getgid, SYS_getegid, SYS_getresuid, SYS_getresgid, SYS_getgroups,
+    SYS_setuid, SYS_setgid, SYS_setresuid, SYS_setresgid, SYS_capget, SYS_getrlimit, SYS_setrlimit,
+    SYS_prlimit64, SYS_uname, SYS_sched_getparam, SYS_sched_getscheduler, SYS_sched_get_priority_min,
+    SYS_sched_get_priority_max,
+];
+
+// A jump in a filter spans at most 255 instructions.
+const _: () = assert!(DETERMINISTIC.len() < 256);

@@ -1,0 +1,138 @@
+//! Removes the sources of nondeterminism that need no system call: the vDSO, the random bytes that the kernel
+//! gives to each new program, and the instructions `rdtsc` and `cpuid`.
+
+use std::collections::BTreeMap;
+use std::sync::{LazyLock, Mutex, PoisonError};
+
+use super::Stepper;
+use super::clock::{self, BOOT_NS, TICK_NS};
+use super::tracee::{Errno, Tracee};
+
+impl Stepper {
+    /// Prepares a process that is stopped at the end of `execve`, before its first instruction.
+    pub(super) fn prepare_image(&mut self, tracee: Tracee) {
+        let mask = tracee.swap_signal_mask(u64::MAX);
+        if self.replace_vdso_and_random(tracee).is_none() {
+            self.fail("cannot replace its clock; only 64-bit programs are supported");
+        }
+        // Not every CPU can trap `cpuid`. There, a program that uses `rdrand` fails the comparison of runs.
+        self.inject(tracee, libc::SYS_arch_prctl, [ARCH_SET_CPUID, 0, 0, 0, 0, 0]);
+        tracee.swap_signal_mask(mask);
+    }
+
+    fn replace_vdso_and_random(&mut self, tracee: Tracee) -> Option<()> {
+        let registers = self.finish_call(tracee).filter(|registers| registers.cs == CODE_SEGMENT_64)?;
+        let path = registers.rsp - 256;
+        tracee.write(path, format!("{}\0", clock::PATH).as_bytes()).ok()?;
+        let file = self.inject(tracee, libc::SYS_open, [path, libc::O_RDWR as u64, 0, 0, 0, 0])?;
+        let mut entry = auxiliary_vector(tracee, registers.rsp).ok()?;
+        loop {
+            match tracee.read_words(entry).ok()? {
+                [libc::AT_NULL, _] => break,
+                [libc::AT_RANDOM, address] => tracee.write(address, &self.entropy.bytes(16)).ok()?,
+                [libc::AT_SYSINFO_EHDR, real] => {
+                    let access = (libc::PROT_READ | libc::PROT_WRITE | libc::PROT_EXEC) as u64;
+                    let mut map = |address, flags: i32| {
+                        let flags = (libc::MAP_SHARED | flags) as u64;
+                        self.inject(tracee, libc::SYS_mmap, [address, *VDSO_BYTES, access, flags, file, 0])
+                    };
+                    // Cover the real vDSO, because some libraries ask the kernel for its address. Kernels
+                    // that seal it refuse that.
+                    let address = map(real, libc::MAP_FIXED).or_else(|| map(0, 0))?;
+                    tracee.write_words(entry + 8, &[address]).ok()?;
+                }
+                _ => {}
+            }
+            entry += 16;
+        }
+        self.inject(tracee, libc::SYS_close, [file, 0, 0, 0, 0, 0]).map(drop)
+    }
+
+    /// Makes a thread that is stopped at the end of a system call perform another one. Returns its result if
+    /// it succeeds.
+    fn inject(&mut self, tracee: Tracee, number: i64, arguments: [u64; 6]) -> Option<u64> {
+        let saved = tracee.registers()?;
+        let [code] = tracee.read_words(saved.rip).ok()?;
+        tracee.patch(saved.rip, code & !0xffff | SYSCALL_INSTRUCTION);
+        let mut registers = saved;
+        registers.rax = number as u64;
+        [registers.rdi, registers.rsi, registers.rdx, registers.r10, registers.r8, registers.r9] = arguments;
+        tracee.set_registers(&registers);
+        // The first stop is at the call's entry.
+        self.finish_call(tracee)?;
+        let result = self.finish_call(tracee)?.rax;
+        tracee.patch(saved.rip, code);
+        tracee.set_registers(&saved);
+        (result as i64 >= 0).then_some(result)
+    }
+
+    /// Emulates the instruction at which a thread got SIGSEGV, if it is one that was set to trap.
+    pub(super) fn emulate_instruction(&mut self, tracee: Tracee) -> bool {
+        let Some(mut registers) = tracee.registers() else { return false };
+        let is_at = |code: &[u8]| tracee.read(registers.rip, code.len()).is_ok_and(|found| found == code);
+        let Some(code) = [CPUID, RDTSC, RDTSCP].into_iter().find(|code| is_at(code)) else { return false };
+        if code == CPUID {
+            let result = cpuid(registers.rax as u32, registers.rcx as u32);
+            [registers.rax, registers.rbx, registers.rcx, registers.rdx] = result.map(u64::from);
+        } else {
+            self.clock.spend(TICK_NS);
+            let cycles = BOOT_NS + self.clock.now();
+            (registers.rax, registers.rdx) = (cycles & 0xffff_ffff, cycles >> 32);
+            if code == RDTSCP {
+                registers.rcx = 0;
+            }
+        }
+        registers.rip += code.len() as u64;
+        tracee.set_registers(&registers);
+        true
+    }
+}
+
+/// The address of the auxiliary vector, which follows the arguments and the environment on a new stack.
+fn auxiliary_vector(tracee: Tracee, stack: u64) -> Result<u64, Errno> {
+    let [count] = tracee.read_words(stack)?;
+    let mut address = stack + 8 * (count + 2);
+    while tracee.read_words(address)? != [0] {
+        address += 8;
+    }
+    Ok(address + 8)
+}
+
+/// The CPU's answer, without the number of the current core and without nondeterministic instructions.
+fn cpuid(leaf: u32, subleaf: u32) -> [u32; 4] {
+    // In a virtual machine the instruction is slow, and the C library executes it hundreds of times.
+    static ANSWERS: Mutex<BTreeMap<(u32, u32), [u32; 4]>> = Mutex::new(BTreeMap::new());
+    let mut answers = ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
+    *answers.entry((leaf, subleaf)).or_insert_with(|| {
+        #[allow(unused_unsafe, reason = "the function is safe in newer versions of Rust")]
+        // SAFETY: every x86-64 CPU has the instruction.
+        let answer = unsafe { std::arch::x86_64::__cpuid_count(leaf, subleaf) };
+        let hidden = match (leaf, subleaf) {
+            (1, _) => [0, 0xff << 24, 1 << 30, 0], // the core; rdrand
+            (7, 0) => [0, 1 << 4 | 1 << 11 | 1 << 18, 1 << 22, 0], // transactions, rdseed; rdpid
+            (0xb | 0x1f, _) => [0, 0, 0, u32::MAX], // the core
+            (0x8000_001e, _) => [u32::MAX, 0xff, 0xff, 0], // the core, on AMD
+            _ => [0; 4],
+        };
+        let words = [answer.eax, answer.ebx, answer.ecx, answer.edx];
+        std::array::from_fn(|index| words[index] & !hidden[index])
+    })
+}
+
+/// The size of the kernel's vDSO, which can only be replaced as a whole.
+static VDSO_BYTES: LazyLock<u64> = LazyLock::new(|| {
+    let maps = Tracee(std::process::id() as i32).proc_file("maps");
+    let size = || {
+        let range = maps.lines().find(|line| line.ends_with("[vdso]"))?.split(' ').next()?;
+        let (start, end) = range.split_once('-')?;
+        Some(u64::from_str_radix(end, 16).ok()? - u64::from_str_radix(start, 16).ok()?)
+    };
+    size().unwrap_or(4096)
+});
+
+const ARCH_SET_CPUID: u64 = 0x1012;
+const CODE_SEGMENT_64: u64 = 0x33;
+const SYSCALL_INSTRUCTION: u64 = 0x050f;
+const CPUID: &[u8] = &[0x0f, 0xa2];
+const RDTSC: &[u8] = &[0x0f, 0x31];
+const RDTSCP: &[u8] = &[0x0f, 0x01, 0xf9];

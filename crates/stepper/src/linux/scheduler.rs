@@ -1,0 +1,203 @@
+//! The states of threads, and the seeded choice of the thread that runs next.
+
+use libc::pollfd;
+
+use super::Stepper;
+use super::calls::Call;
+use super::sys::{self, Descriptor};
+use super::tracee::Tracee;
+
+/// A thread of the program.
+pub(super) struct Task {
+    pub(super) tracee: Tracee,
+    pub(super) process: Tracee,
+    /// The thread's id as the program sees it.
+    pub(super) inner_id: i32,
+    pub(super) state: State,
+    /// The calls that only polled, and those on files, since the thread last waited or wrote output.
+    pub(super) polls: u64,
+    pub(super) file_calls: u64,
+    /// The value of `Stepper::exits` when a wait for a child last found none, and the call's first arguments.
+    pub(super) found_no_child: Option<(u64, [u64; 2])>,
+}
+
+pub(super) enum State {
+    /// The thread is running or can be resumed.
+    Ready,
+    /// The thread was preempted at the entry of a call, which has not been handled yet.
+    Preempted(Box<Call>),
+    Waiting(Box<Wait>),
+    /// The thread shares its memory with this child until the child executes a program or exits.
+    Vforked(Tracee),
+    /// The first thread of a process has called `exit` while others still run. It is held there, because the
+    /// process's descriptors are reached through it.
+    Exiting,
+}
+
+/// A blocking call that is held at its entry.
+pub(super) struct Wait {
+    pub(super) call: Call,
+    pub(super) until: Until,
+    pub(super) deadline_ns: Option<u64>,
+    /// The set of blocked signals, if the call replaces it while it waits.
+    pub(super) mask: Option<u64>,
+}
+
+/// The condition that ends a wait, apart from the deadline and from signals that interrupt it.
+pub(super) enum Until {
+    Deadline,
+    Futex(Futex),
+    Files(Vec<Interest>),
+    /// There is room for the rest of a large write.
+    Written {
+        file: [Interest; 1],
+        bytes: Vec<u8>,
+        done: usize,
+    },
+    /// `Stepper::exits` differs from this value.
+    Exit(u64),
+    /// One of these signals is pending.
+    Signal(u64),
+}
+
+pub(super) struct Futex {
+    pub(super) address: u64,
+    pub(super) value: u32,
+    pub(super) bits: u32,
+    pub(super) is_private: bool,
+    pub(super) is_woken: bool,
+}
+
+pub(super) struct Interest {
+    pub(super) file: Descriptor,
+    /// The `poll` events that end the wait, including errors and hang-ups if they do.
+    pub(super) events: i16,
+}
+
+/// Why a thread can continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wake {
+    Ready,
+    Timeout,
+    Signal,
+}
+
+impl Wait {
+    fn interests(&self) -> &[Interest] {
+        match &self.until {
+            Until::Files(interests) => interests,
+            Until::Written { file, .. } => file,
+            _ => &[],
+        }
+    }
+
+    fn poll_entries(&self) -> impl Iterator<Item = pollfd> {
+        self.interests().iter().map(|interest| interest.file.poll_entry(interest.events))
+    }
+}
+
+impl Stepper {
+    /// Chooses a thread that can continue.
+    pub(super) fn pick(&mut self) -> Option<(Tracee, Wake)> {
+        if self.may_have_signals {
+            // The kernel gives a process's signal to the first thread that resumes without blocking it. The
+            // oldest thread goes first, since runtimes expect signals on the main thread.
+            if let Some(found) = self.tasks.iter().find_map(|task| Some((task.tracee, task.signal_wake()?))) {
+                return Some(found);
+            }
+            self.may_have_signals = false;
+        }
+        let mut entries = Vec::new();
+        for task in &self.tasks {
+            if let State::Waiting(wait) = &task.state {
+                entries.extend(wait.poll_entries());
+            }
+        }
+        if !entries.is_empty() {
+            sys::poll_now(&mut entries);
+        }
+        let mut rest = &entries[..];
+        let mut ready = Vec::new();
+        for task in &self.tasks {
+            let wake = match &task.state {
+                State::Ready | State::Preempted(_) => Some(Wake::Ready),
+                State::Waiting(wait) => {
+                    let own;
+                    (own, rest) = rest.split_at(wait.interests().len());
+                    self.wake_given(wait, own)
+                }
+                State::Vforked(_) => None,
+                State::Exiting => (self.threads_of(task.process) == 1).then_some(Wake::Ready),
+            };
+            ready.extend(wake.map(|wake| (task.tracee, wake)));
+        }
+        match ready.len() {
+            0 | 1 => ready.pop(),
+            count => Some(ready[self.schedule.below(count as u64) as usize]),
+        }
+    }
+
+    /// Why a wait is over, if it is.
+    pub(super) fn wake_now(&self, wait: &Wait) -> Option<Wake> {
+        let mut entries: Vec<pollfd> = wait.poll_entries().collect();
+        if !entries.is_empty() {
+            sys::poll_now(&mut entries);
+        }
+        self.wake_given(wait, &entries)
+    }
+
+    fn wake_given(&self, wait: &Wait, polled: &[pollfd]) -> Option<Wake> {
+        let is_ready = match &wait.until {
+            Until::Futex(futex) => futex.is_woken,
+            Until::Exit(exits) => *exits != self.exits,
+            _ => polled.iter().any(|entry| entry.revents & entry.events != 0),
+        };
+        if is_ready {
+            return Some(Wake::Ready);
+        }
+        wait.deadline_ns.is_some_and(|deadline| deadline <= self.clock.now()).then_some(Wake::Timeout)
+    }
+
+    /// Decides whether another thread gets a turn before a call. That exposes races between threads.
+    pub(super) fn preempts(&mut self) -> bool {
+        self.is_step_over() || self.tasks.len() > 1 && self.schedule.below(8) == 0
+    }
+
+    pub(super) fn threads_of(&self, process: Tracee) -> usize {
+        self.tasks.iter().filter(|task| task.process == process).count()
+    }
+
+    pub(super) fn task(&mut self, tracee: Tracee) -> Option<&mut Task> {
+        self.tasks.iter_mut().find(|task| task.tracee == tracee)
+    }
+
+    pub(super) fn set_state(&mut self, tracee: Tracee, state: State) {
+        if let Some(task) = self.task(tracee) {
+            task.state = state;
+        }
+    }
+}
+
+impl Task {
+    /// How the thread continues if it has a signal to take.
+    fn signal_wake(&self) -> Option<Wake> {
+        let wait = match &self.state {
+            State::Ready | State::Preempted(_) => None,
+            State::Waiting(wait) => Some(wait),
+            State::Vforked(_) | State::Exiting => return None,
+        };
+        let status = self.tracee.status();
+        let pending = status.signals("SigPnd:") | status.signals("ShdPnd:");
+        if wait.is_some_and(|wait| matches!(wait.until, Until::Signal(set) if set & pending != 0)) {
+            return Some(Wake::Ready);
+        }
+        let blocked = wait.and_then(|wait| wait.mask).unwrap_or_else(|| status.signals("SigBlk:"));
+        // The kernel queues even ignored signals for a traced thread. They must not interrupt a wait.
+        let ignored = status.signals("SigIgn:") | WITHOUT_EFFECT & !status.signals("SigCgt:");
+        (pending & !blocked & !ignored != 0).then_some(Wake::Signal)
+    }
+}
+
+/// The signals that do nothing without a handler: SIGCHLD, SIGCONT, the four stop signals (which the stepper
+/// suppresses) and SIGURG have the numbers 17 to 23.
+const WITHOUT_EFFECT: u64 = 0x7f << (libc::SIGCHLD - 1) | 1 << (libc::SIGWINCH - 1);

@@ -1,0 +1,226 @@
+//! Timers in virtual time: `alarm` and `setitimer`, POSIX timers, and timerfd.
+//!
+//! The kernel's timers are never armed. When a virtual timer expires, the stepper sends the signal or makes
+//! the timerfd readable.
+
+use std::io::Read as _;
+use std::os::fd::{AsRawFd as _, RawFd};
+
+use super::Stepper;
+use super::calls::{Action, Call};
+use super::clock::{self, Layout, SECOND_NS};
+use super::sys::{self, Descriptor};
+use super::tracee::{Errno, Tracee};
+
+pub(super) struct Timer {
+    process: Tracee,
+    kind: Kind,
+    /// The value of the timer's clock at virtual time 0.
+    origin_ns: u64,
+    due_ns: Option<u64>,
+    interval_ns: u64,
+}
+
+enum Kind {
+    Alarm,
+    Posix {
+        id: i32,
+        signal: Option<i32>,
+        thread: Option<Tracee>,
+        value: u64,
+    },
+    /// `number` is the descriptor under which `Timer::process` last had the file.
+    File {
+        file: Descriptor,
+        number: RawFd,
+    },
+}
+
+impl Stepper {
+    pub(super) fn next_timer(&self) -> Option<u64> {
+        // The lower bound keeps a timer with a tiny interval from stalling virtual time.
+        let due_ns = self.timers.iter().filter_map(|timer| timer.due_ns).min()?;
+        Some(due_ns.max(self.clock.now() + TIMER_SLACK_NS))
+    }
+
+    pub(super) fn remove_closed_timers(&mut self) {
+        self.timers.retain_mut(|timer| timer.is_open(self.processes.keys().copied()));
+    }
+
+    pub(super) fn fire_timers(&mut self) {
+        self.remove_closed_timers();
+        let (now, mut signalled) = (self.clock.now(), false);
+        for timer in &mut self.timers {
+            let Some(due) = timer.due_ns.filter(|&due| due <= now) else { continue };
+            let count = 1 + (now - due).checked_div(timer.interval_ns).unwrap_or(0);
+            timer.due_ns = (timer.interval_ns > 0).then(|| due + count * timer.interval_ns);
+            match timer.kind {
+                Kind::Alarm => sys::send_timer_signal(timer.process.0, None, libc::SIGALRM, 0, 0),
+                Kind::Posix { id, signal: Some(signal), thread, value } => {
+                    sys::send_timer_signal(timer.process.0, thread.map(|it| it.0), signal, id, value);
+                }
+                Kind::Posix { signal: None, .. } => continue,
+                Kind::File { ref file, .. } => {
+                    if let Err(error) = file.set_expirations(take_expirations(file) + count) {
+                        self.failure = Some(crate::Error::Lost(format!("cannot emulate timerfd: {error}")));
+                    }
+                    continue;
+                }
+            }
+            signalled = true;
+        }
+        if signalled {
+            self.may_have_signals = true;
+            self.collect_dying();
+        }
+    }
+
+    /// Removes the timers that end with an exit or an `execve`. An alarm survives the latter.
+    pub(super) fn remove_timers(&mut self, process: Tracee, has_exited: bool) {
+        self.timers.retain(|timer| match timer.kind {
+            Kind::Alarm => timer.process != process || !has_exited,
+            Kind::Posix { .. } => timer.process != process,
+            Kind::File { .. } => true,
+        });
+    }
+
+    pub(super) fn timer_call(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [first, second, third, fourth, ..] = call.arguments();
+        let (timer, layout, flags, new, old) = match call.number() {
+            libc::SYS_alarm => return Ok(self.alarm(call)),
+            libc::SYS_timer_create => return self.create_timer(call),
+            libc::SYS_timer_getoverrun => return self.posix_timer(call).map(|_| Action::Return(0)),
+            libc::SYS_timer_delete => {
+                self.timers.remove(self.posix_timer(call)?);
+                return Ok(Action::Return(0));
+            }
+            libc::SYS_setitimer | libc::SYS_getitimer if first as i32 != libc::ITIMER_REAL => {
+                return self.refuse("uses a timer that measures CPU time", libc::EINVAL);
+            }
+            libc::SYS_setitimer => (self.alarm_timer(call), Layout::Timeval, 0, second, third),
+            libc::SYS_getitimer => (self.alarm_timer(call), Layout::Timeval, 0, 0, second),
+            libc::SYS_timer_settime => (self.posix_timer(call)?, Layout::Timespec, second, third, fourth),
+            libc::SYS_timer_gettime => (self.posix_timer(call)?, Layout::Timespec, 0, 0, second),
+            libc::SYS_timerfd_settime => (self.file_timer(call)?, Layout::Timespec, second, third, fourth),
+            _ => (self.file_timer(call)?, Layout::Timespec, 0, 0, second),
+        };
+        let (now, timer) = (self.clock.now(), &mut self.timers[timer]);
+        let previous = [layout.encode(timer.interval_ns), layout.encode(timer.remaining(now))];
+        if new != 0 {
+            let interval_ns = layout.decode(call.tracee.read_words(new)?)?;
+            let value_ns = layout.decode(call.tracee.read_words(new + 16)?)?;
+            let is_absolute = flags & libc::TIMER_ABSTIME as u64 != 0;
+            let due_ns = if is_absolute { value_ns.saturating_sub(timer.origin_ns) } else { now + value_ns };
+            (timer.due_ns, timer.interval_ns) = ((value_ns > 0).then_some(due_ns), interval_ns);
+            if let Kind::File { file, .. } = &timer.kind {
+                take_expirations(file);
+            }
+        }
+        call.tracee.write_words(old, previous.as_flattened())?;
+        Ok(Action::Return(0))
+    }
+
+    fn alarm(&mut self, call: &Call) -> Action {
+        let (now, place) = (self.clock.now(), self.alarm_timer(call));
+        let (timer, seconds) = (&mut self.timers[place], u64::from(call.arguments()[0] as u32));
+        let remaining = timer.remaining(now).div_ceil(SECOND_NS);
+        (timer.due_ns, timer.interval_ns) = ((seconds > 0).then(|| now + seconds * SECOND_NS), 0);
+        Action::Return(remaining as i64)
+    }
+
+    fn create_timer(&mut self, call: &Call) -> Result<Action, Errno> {
+        let [clock, event, id_address, ..] = call.arguments();
+        let Ok(origin_ns) = clock::origin(clock as i32) else {
+            return self.refuse("uses a timer that measures CPU time", libc::EINVAL);
+        };
+        let id = (0..TIMERS_MAX).find(|&id| self.find_posix_timer(call.process, id).is_none());
+        let id = id.ok_or(Errno(libc::EAGAIN))?;
+        let mut kind = Kind::Posix { id, signal: Some(libc::SIGALRM), thread: None, value: id as u64 };
+        if event != 0 {
+            // `struct sigevent` holds the value, then the signal and the method, then the thread.
+            let [value, how, inner_id] = call.tracee.read_words(event)?;
+            let (signal, method) = (how as i32, (how >> 32) as i32);
+            let mut thread = None;
+            if method == libc::SIGEV_THREAD_ID {
+                let task = self.tasks.iter().find(|task| task.inner_id == inner_id as i32);
+                thread = Some(task.ok_or(Errno(libc::EINVAL))?.tracee);
+            }
+            kind = Kind::Posix { id, signal: (method != libc::SIGEV_NONE).then_some(signal), thread, value };
+        }
+        call.tracee.write(id_address, &id.to_le_bytes())?;
+        self.add_timer(call, kind, origin_ns);
+        Ok(Action::Return(0))
+    }
+
+    fn add_timer(&mut self, call: &Call, kind: Kind, origin_ns: u64) -> usize {
+        self.timers.push(Timer { process: call.process, kind, origin_ns, due_ns: None, interval_ns: 0 });
+        self.timers.len() - 1
+    }
+
+    fn alarm_timer(&mut self, call: &Call) -> usize {
+        let is_alarm = |timer: &Timer| timer.process == call.process && matches!(timer.kind, Kind::Alarm);
+        self.timers.iter().position(is_alarm).unwrap_or_else(|| self.add_timer(call, Kind::Alarm, 0))
+    }
+
+    fn posix_timer(&self, call: &Call) -> Result<usize, Errno> {
+        self.find_posix_timer(call.process, call.arguments()[0] as i32).ok_or(Errno(libc::EINVAL))
+    }
+
+    fn find_posix_timer(&self, process: Tracee, wanted: i32) -> Option<usize> {
+        let has_id = |timer: &Timer| matches!(timer.kind, Kind::Posix { id, .. } if id == wanted);
+        self.timers.iter().position(|timer| timer.process == process && has_id(timer))
+    }
+
+    fn file_timer(&mut self, call: &Call) -> Result<usize, Errno> {
+        let number = call.arguments()[0] as RawFd;
+        let is_same = |timer: &Timer| matches!(&timer.kind, Kind::File { file, .. } if file.is_same(call.process.0, number));
+        if let Some(place) = self.timers.iter().position(is_same) {
+            return Ok(place);
+        }
+        let file = self.descriptor(call, number)?;
+        if !file.is_same(call.process.0, number) {
+            return self.refuse("uses timerfd on a kernel without kcmp", libc::ENOSYS);
+        }
+        let info = Tracee(std::process::id() as i32).proc_file(&format!("fdinfo/{}", file.file.as_raw_fd()));
+        let clock = info.lines().find_map(|line| line.strip_prefix("clockid:")?.trim().parse().ok());
+        let origin_ns = clock::origin(clock.ok_or(Errno(libc::EINVAL))?)?;
+        Ok(self.add_timer(call, Kind::File { file, number }, origin_ns))
+    }
+}
+
+impl Timer {
+    fn remaining(&self, now_ns: u64) -> u64 {
+        // Zero would mean that the timer is not armed.
+        self.due_ns.map_or(0, |due_ns| due_ns.saturating_sub(now_ns).max(1000))
+    }
+
+    /// Whether the program still has the timer. The stepper's duplicate must not keep a closed timerfd alive,
+    /// because it would stay in epoll sets.
+    fn is_open(&mut self, processes: impl Iterator<Item = Tracee>) -> bool {
+        let Kind::File { file, number } = &mut self.kind else { return true };
+        if file.is_same(self.process.0, *number) {
+            return true;
+        }
+        let mut all = processes.flat_map(|process| {
+            let entries = std::fs::read_dir(format!("/proc/{}/fd", process.0)).into_iter().flatten();
+            entries.filter_map(move |entry| Some((process, entry.ok()?.file_name().to_str()?.parse().ok()?)))
+        });
+        let Some(holder) = all.find(|&(process, number)| file.is_same(process.0, number)) else {
+            return false;
+        };
+        (self.process, *number) = holder;
+        true
+    }
+}
+
+/// Resets a timerfd's count of expirations and returns it.
+fn take_expirations(timer: &Descriptor) -> u64 {
+    let mut count = [0; 8];
+    if timer.ready(libc::POLLIN) != 0 {
+        let _ = (&timer.file).read(&mut count);
+    }
+    u64::from_le_bytes(count)
+}
+
+const TIMER_SLACK_NS: u64 = 50_000;
+const TIMERS_MAX: i32 = 1024;

@@ -1,0 +1,101 @@
+//! Ends a run in which the running thread never stops again.
+//!
+//! Without hardware counters, a thread cannot be interrupted at a repeatable point, so the stepper reports it
+//! instead. Spinning is measured in the thread's CPU time, which does not depend on the machine's load.
+
+use std::os::fd::OwnedFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use super::launch::Namespace;
+use super::tracee::Tracee;
+use super::{filter, sys};
+use crate::{Error, Program};
+
+pub(super) struct Watchdog {
+    shared: Arc<Shared>,
+    resumptions: u32,
+    /// Dropping the sender ends the watchdog's thread.
+    _alive: SyncSender<()>,
+}
+
+#[derive(Default)]
+struct Shared {
+    /// A counter in the upper half and the running thread in the lower half, or 0 between steps.
+    running: AtomicU64,
+    verdict: OnceLock<Error>,
+}
+
+/// What is known about a thread that has not stopped since the previous check.
+#[derive(Default)]
+struct Stall {
+    running: u64,
+    cpu_time_at_start: Option<Duration>,
+    asleep: Duration,
+}
+
+impl Watchdog {
+    pub(super) fn start(program: &Program, namespace: &Namespace) -> Result<Self, Error> {
+        let cannot_start = |error| Error::Start(format!("cannot start a watchdog thread: {error}"));
+        let init: OwnedFd = namespace.pidfd.try_clone().map_err(cannot_start)?;
+        let (limit, cancel) = (program.stall_limit, Arc::clone(&program.cancel));
+        let (alive, ended) = mpsc::sync_channel(0);
+        let watchdog = Self { shared: Arc::default(), resumptions: 0, _alive: alive };
+        let shared = Arc::clone(&watchdog.shared);
+        let watch = move || {
+            let mut stall = Stall::default();
+            while ended.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+                let running = shared.running.load(Ordering::Relaxed);
+                if running == 0 || running != stall.running {
+                    stall = Stall { running, ..Stall::default() };
+                    continue;
+                }
+                let cancelled = cancel.load(Ordering::Relaxed).then_some(Error::Cancelled);
+                if let Some(verdict) = cancelled.or_else(|| stall.check(limit)) {
+                    shared.verdict.get_or_init(|| verdict);
+                    sys::kill(&init);
+                }
+            }
+        };
+        std::thread::Builder::new().name("watchdog".to_owned()).spawn(watch).map_err(cannot_start)?;
+        Ok(watchdog)
+    }
+
+    pub(super) fn watch(&mut self, tracee: Tracee) {
+        self.resumptions = self.resumptions.wrapping_add(1);
+        self.shared.running.store(u64::from(self.resumptions) << 32 | tracee.0 as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn idle(&self) {
+        self.shared.running.store(0, Ordering::Relaxed);
+    }
+
+    /// Why the watchdog killed the program, if it did.
+    pub(super) fn verdict(&self) -> Option<Error> {
+        self.shared.verdict.get().cloned()
+    }
+}
+
+impl Stall {
+    fn check(&mut self, limit: Duration) -> Option<Error> {
+        let tracee = Tracee(self.running as i32);
+        let stat = tracee.proc_file(&format!("task/{}/stat", tracee.0));
+        // After the name come the state and, 11 and 12 fields later, user and system time in units of 10 ms.
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        let ticks = |index: usize| fields.get(index)?.parse::<u64>().ok();
+        let cpu_time = Duration::from_millis(10 * (ticks(11)? + ticks(12)?));
+        if cpu_time.saturating_sub(*self.cpu_time_at_start.get_or_insert(cpu_time)) >= limit {
+            return Some(Error::Spins(limit));
+        }
+        self.asleep = if fields[0] == "S" { self.asleep + CHECK_EVERY } else { Duration::ZERO };
+        if self.asleep < limit {
+            return None;
+        }
+        let number = tracee.proc_file("syscall").split(' ').next().and_then(|number| number.parse().ok());
+        Some(Error::Blocked(number.map_or_else(|| "that it made last".to_owned(), filter::name)))
+    }
+}
+
+const CHECK_EVERY: Duration = Duration::from_millis(100);

@@ -1,0 +1,238 @@
+//! Runs real programs under the stepper.
+#![cfg(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu"))]
+#![allow(clippy::unwrap_used, reason = "the helpers of tests may panic too")]
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{LazyLock, RwLock};
+use std::time::Duration;
+
+use ovid_stepper::{Error, Notice, Output, Program, Stepper, Stream};
+
+/// Skips a test on a machine that lacks something, except in CI.
+macro_rules! require {
+    ($result:expr) => {
+        match $result {
+            Ok(value) => value,
+            Err(why) => {
+                assert!(std::env::var_os("CI").is_none(), "no test is skipped when CI is set: {why}");
+                return eprintln!("skipped: {why}");
+            }
+        }
+    };
+}
+
+#[derive(Debug, PartialEq)]
+struct Finished {
+    output: Vec<Output>,
+    seconds: u64,
+    code: Option<i32>,
+    notices: Vec<Notice>,
+}
+
+impl Finished {
+    fn text(&self, stream: Stream) -> String {
+        let writes = self.output.iter().filter(|output| output.stream == stream);
+        String::from_utf8_lossy(&writes.flat_map(|output| output.bytes.clone()).collect::<Vec<u8>>()).into()
+    }
+}
+
+/// A process that a test starts while another test steps a program could hold that program's pipes open.
+static STEPPING: RwLock<()> = RwLock::new(());
+
+fn tool(command: &mut Command) -> Result<String, String> {
+    let spawning = STEPPING.write();
+    let child = command.stdout(Stdio::piped()).spawn().map_err(|error| format!("{command:?}: {error}"))?;
+    drop(spawning);
+    let output = child.wait_with_output().unwrap();
+    assert!(output.status.success(), "{command:?}");
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn source(name: &str) -> String {
+    format!("{}/tests/programs/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+fn program(words: &[&str], folder: &Path, seed: u64) -> Program {
+    let mut program = Program::new(words[0], folder, seed);
+    program.arguments = words[1..].iter().map(Into::into).collect();
+    program
+}
+
+fn available() -> Result<(), Error> {
+    run(&["true"], 0).map(drop)
+}
+
+/// The command for a function of `cases.py`. It avoids wrappers around the interpreter, which are slow.
+fn python(case: &'static str) -> Result<[&'static str; 4], String> {
+    static PYTHON: LazyLock<Result<String, String>> =
+        LazyLock::new(|| tool(Command::new("python3").args(["-c", "import sys; print(sys.executable)"])));
+    static CASES: LazyLock<String> = LazyLock::new(|| source("cases.py"));
+    available().map_err(|error| error.to_string())?;
+    Ok([PYTHON.as_ref()?, "-S", &CASES, case])
+}
+
+fn run(words: &[&str], seed: u64) -> Result<Finished, Error> {
+    finish(&program(words, tempfile::tempdir().unwrap().path(), seed))
+}
+
+fn finish(program: &Program) -> Result<Finished, Error> {
+    let _stepping = STEPPING.read();
+    ovid_stepper::pin_thread(0);
+    let mut stepper = Stepper::start(program)?;
+    let (mut output, mut now_ns) = (Vec::new(), 0);
+    loop {
+        let step = stepper.step(now_ns)?;
+        output.extend(step.output);
+        let Some(deadline_ns) = step.deadline_ns.filter(|_| step.exit.is_none()) else {
+            let (code, notices) = (step.exit.and_then(|it| it.code()), stepper.notices().iter().cloned());
+            return Ok(Finished {
+                output,
+                seconds: step.now_ns / 1_000_000_000,
+                code,
+                notices: notices.collect(),
+            });
+        };
+        now_ns = deadline_ns;
+    }
+}
+
+/// Runs a program twice, and asserts that it succeeds and writes the same bytes at the same times.
+fn repeats(words: &[&str]) -> Finished {
+    let first = run(words, 1).unwrap();
+    assert_eq!(first.code, Some(0), "{}", first.text(Stream::Error));
+    assert_eq!(first, run(words, 1).unwrap());
+    first
+}
+
+fn follows_the_seed(words: &[&str]) -> Finished {
+    let first = repeats(words);
+    assert_ne!(first.text(Stream::Out), run(words, 2).unwrap().text(Stream::Out));
+    first
+}
+
+#[test]
+fn clocks_random_numbers_addresses_and_ids_follow_the_seed() {
+    let finished = follows_the_seed(&require!(python("sources")));
+    assert!(finished.text(Stream::Out).contains(" 1000 /dev/shm/node {0}\n17040672"), "{finished:?}");
+}
+
+#[test]
+fn the_order_of_racing_threads_follows_the_seed() {
+    assert_eq!(follows_the_seed(&require!(python("race"))).notices, []);
+}
+
+#[test]
+fn every_kind_of_wait_takes_virtual_time() {
+    assert_eq!(repeats(&require!(python("waits"))).seconds, 86_482);
+}
+
+#[test]
+fn signals_interrupt_waits() {
+    assert_eq!(repeats(&require!(python("signals"))).seconds, 34);
+}
+
+#[test]
+fn timerfd_eventfd_and_posix_timers_use_virtual_time() {
+    assert_eq!(repeats(&require!(python("timers"))).seconds, 31);
+}
+
+#[test]
+fn children_can_be_fed_awaited_and_killed() {
+    assert_eq!(repeats(&require!(python("children"))).text(Stream::Out), "replaced\n");
+}
+
+#[test]
+fn a_shell_runs_pipelines_and_background_jobs() {
+    require!(available());
+    let script =
+        "(sleep 20; echo late) & seq 50000 | sort -r | head -n 1; sleep 10; echo early; wait; date -u +%T";
+    assert_eq!(repeats(&["sh", "-c", script]).text(Stream::Out), "9999\nearly\nlate\n00:00:20\n");
+}
+
+#[test]
+fn input_of_any_size_reaches_a_program_behind_a_wrapper() {
+    require!(available());
+    let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
+    let mut stepper = Stepper::start(&program(&["sh", "-c", "cat; true"], folder.path(), 1)).unwrap();
+    let (input, mut echoed, mut next) = (b"0123456789\n".repeat(100_000), Vec::new(), Some(5));
+    stepper.push_input(&input);
+    while let Some(now_ns) = next {
+        let step = stepper.step(now_ns).unwrap();
+        echoed.extend(step.output.into_iter().flat_map(|output| output.bytes));
+        next = step.deadline_ns;
+    }
+    assert!(echoed == input);
+}
+
+#[test]
+fn calls_that_virtual_time_does_not_cover_are_named() {
+    let notices = run(&require!(python("uncovered")), 1).unwrap().notices;
+    let expected = [
+        Notice::Refused("opens a network socket".to_owned()),
+        Notice::Leak("reads /proc/sys/kernel/random/uuid".to_owned()),
+        Notice::Leak("writes /no-such-folder/log outside its working directory".to_owned()),
+    ];
+    assert_eq!(notices, expected);
+}
+
+#[test]
+fn a_thread_that_never_stops_is_reported() {
+    let limit = Duration::from_secs(1);
+    for (case, error) in [("spins", Error::Spins(limit)), ("blocks", Error::Blocked("openat".to_owned()))] {
+        let folder = tempfile::tempdir().unwrap();
+        let mut program = program(&require!(python(case)), folder.path(), 1);
+        program.stall_limit = limit;
+        assert_eq!(finish(&program), Err(error));
+    }
+}
+
+#[test]
+fn a_missing_program_is_not_mistaken_for_a_missing_stepper() {
+    require!(available());
+    assert!(matches!(run(&["no-such-program"], 1), Err(Error::Start(why)) if why.contains("No such file")));
+}
+
+#[test]
+fn dropping_a_stepper_kills_even_detached_processes() {
+    require!(available());
+    let marker = format!("987654.{}", std::process::id());
+    let sleepers = || {
+        let commands = std::fs::read_dir("/proc").unwrap().map(|it| it.unwrap().path().join("cmdline"));
+        let expected = format!("sleep\0{marker}\0").into_bytes();
+        commands.filter(|path: &PathBuf| std::fs::read(path).is_ok_and(|command| command == expected)).count()
+    };
+    let (folder, _stepping) = (tempfile::tempdir().unwrap(), STEPPING.read());
+    let script = format!("(setsid sleep {marker} &); sleep {marker}");
+    let mut stepper = Stepper::start(&program(&["sh", "-c", &script], folder.path(), 1)).unwrap();
+    while stepper.step(0).is_ok_and(|step| step.deadline_ns == Some(step.now_ns)) {}
+    assert_eq!(sleepers(), 2);
+    drop(stepper);
+    assert_eq!(sleepers(), 0);
+}
+
+#[test]
+fn go_with_preemption_follows_the_seed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("runtime");
+    require!(tool(Command::new("go").args(["build", "-o"]).arg(&binary).arg(source("runtime.go"))));
+    assert_eq!(follows_the_seed(&[binary.to_str().unwrap()]).seconds, 3600);
+}
+
+#[test]
+fn java_follows_the_seed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    require!(tool(Command::new("javac").arg("-d").arg(folder.path()).arg(source("Pool.java"))));
+    assert_eq!(follows_the_seed(&["java", "-cp", folder.path().to_str().unwrap(), "Pool"]).seconds, 30);
+}
+
+#[test]
+fn rust_with_the_time_stamp_counter_follows_the_seed() {
+    require!(available());
+    let folder = tempfile::tempdir().unwrap();
+    let binary = folder.path().join("instructions");
+    require!(tool(Command::new("rustc").arg("-o").arg(&binary).arg(source("instructions.rs"))));
+    assert_eq!(follows_the_seed(&[binary.to_str().unwrap()]).seconds, 100);
+}

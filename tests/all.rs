@@ -18,3 +18,4 @@ mod server;
 mod sim;
 mod support;
 mod trace;
+mod virtual_time;

@@ -12,6 +12,7 @@ mod results_edn;
 mod serve;
 mod store;
 mod timeline;
+mod virtual_time;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -55,6 +56,9 @@ pub fn run(command: &MaelstromCommand, serve_pages: ServePages) -> anyhow::Resul
         // long.
         signal_hook::flag::register_conditional_shutdown(signal, 130, Arc::clone(&stop))?;
         signal_hook::flag::register(signal, Arc::clone(&stop))?;
+    }
+    if args.stepping.virtual_time {
+        return virtual_time::test(args, &stop).map(exit_code);
     }
     let mut worst = Validity::Valid;
     for seed in args.seeds() {

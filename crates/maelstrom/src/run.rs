@@ -9,6 +9,7 @@ mod delivery;
 mod faults;
 mod nodes;
 mod outages;
+mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +21,8 @@ use ovid_trace::{Event, What};
 use self::clients::Clients;
 use self::nodes::Nodes;
 use self::outages::Outages;
+use self::selection::Numbering;
+pub(crate) use self::selection::{Happened, Numbers, Selection};
 use super::message::{Body, Message, Party};
 use super::nemesis::{Fault, Nemesis};
 use super::network::{Conditions, Counts, Network};
@@ -105,6 +108,7 @@ pub struct Run {
     clients: Clients,
     outages: Outages,
     nemesis: Nemesis,
+    numbering: Option<Numbering>,
     phase: Phase,
     messages: u64,
     /// The active partitions and paused nodes, which must be healed and resumed later.
@@ -139,6 +143,7 @@ impl Run {
             clients,
             outages: Outages::default(),
             nemesis,
+            numbering: None,
             phase: Phase::Starting,
             messages: 0,
             partitions: Vec::new(),
@@ -266,7 +271,9 @@ impl Run {
         }
         if matches!(self.phase, Phase::Loading { .. }) {
             while let Some(step) = self.nemesis.act(now, &self.nodes.present()) {
-                self.change(now, step);
+                if self.is_selected(now, &step) {
+                    self.change(now, step);
+                }
             }
         }
         self.enter_next_phase(now);

@@ -35,7 +35,7 @@ pub use self::run::{PlanError, parse_faults, replay_command, run_safely, validat
 pub use self::scenario::{
     Carrier, FailureModel, Fault, Figures, Outcome, Plan, Scenario, UNDECIDED, Violation,
 };
-pub use self::shrink::{Shrunk, shrink};
+pub use self::shrink::{Shrunk, shrink, shrink_list};
 pub use self::world::{
     Announcement, Answer, BrokenRule, CommandOutcome, ConnectionId, Contents, Damage, Happened, HttpOutcome,
     HttpReply, LinkState, OUTSIDE, OutsideEvent, PartitionId, ReceivedCommand, RequestId, SentRequest,

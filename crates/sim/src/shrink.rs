@@ -1,7 +1,9 @@
 //! Shrinks a failing plan (the parameters of a simulated run) to make it easier to debug: first fewer steps,
-//! then fewer kinds of faults, then fewer servers.
+//! then fewer kinds of faults, then fewer servers. Where single requests or faults can be left out,
+//! [`shrink_list`] finds the ones that matter.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use crate::{Plan, Violation};
 
@@ -40,6 +42,37 @@ pub fn shrink(
         }
         search.fewer_steps();
     }
+}
+
+/// Removes items from a failing list by delta debugging (Zeller and Hildebrandt, 2002): it leaves out all of
+/// them, then halves, quarters and so on, down to single items.
+///
+/// `first_failing` gets up to `width` shorter lists, which it may run in parallel. It returns the index of
+/// the first one that still fails, or breaks to end the search. The result does not depend on `width`.
+pub fn shrink_list<T: Clone>(
+    mut items: Vec<T>,
+    width: usize,
+    mut first_failing: impl FnMut(&[Vec<T>]) -> ControlFlow<(), Option<usize>>,
+) -> Vec<T> {
+    let mut size = items.len();
+    while size > 0 {
+        let mut start = 0;
+        while start < items.len() {
+            let without = |from: usize| [&items[..from], &items[items.len().min(from + size)..]].concat();
+            let mut lists: Vec<_> =
+                (start..items.len()).step_by(size).take(width.max(1)).map(without).collect();
+            match first_failing(&lists) {
+                ControlFlow::Break(()) => return items,
+                ControlFlow::Continue(None) => start += size * lists.len(),
+                ControlFlow::Continue(Some(index)) => {
+                    start += size * index;
+                    items = lists.swap_remove(index);
+                }
+            }
+        }
+        size = if size == 1 { 0 } else { size.min(items.len()).div_ceil(2) };
+    }
+    items
 }
 
 struct Search<V, R> {
@@ -172,6 +205,16 @@ mod tests {
         };
         let shrunk = shrink(&plan, &violation("any", 0), valid, run);
         assert_eq!(shrunk.plan, Plan { servers: 5, steps: 0, ..plan });
+    }
+
+    #[test]
+    fn a_list_shrinks_to_the_items_that_cause_the_failure() {
+        for width in [1, 2, 7] {
+            let fails = |list: &Vec<u32>| [3, 58, 59].iter().all(|item| list.contains(item));
+            let first_failing = |lists: &[Vec<u32>]| ControlFlow::Continue(lists.iter().position(fails));
+            assert_eq!(shrink_list((0..100).collect(), width, first_failing), [3, 58, 59]);
+        }
+        assert_eq!(shrink_list(vec![1, 2], 1, |_| ControlFlow::Break(())), [1, 2]);
     }
 
     #[test]

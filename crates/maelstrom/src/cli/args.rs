@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::rng::Probability;
 
+use super::virtual_time::VirtualTimeArgs;
 use crate::checkers::SEARCH_LIMIT;
 use crate::history::{Model, TransactionKind};
 use crate::message::Party;
@@ -105,8 +106,8 @@ pub struct TestArgs {
     /// Run the test this many times with consecutive seeds, stopping at the first result that is not valid
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) test_count: u32,
-    /// The seed for client requests and faults; the timing of the nodes remains nondeterministic [default:
-    /// random]
+    /// The seed for client requests and faults; with --virtual-time, it also decides all that the nodes do
+    /// [default: random]
     #[arg(long)]
     pub(super) seed: Option<u64>,
     /// The folder for results
@@ -115,6 +116,8 @@ pub struct TestArgs {
     /// Do not record messages
     #[arg(long)]
     pub(super) no_trace: bool,
+    #[command(flatten)]
+    pub(super) stepping: VirtualTimeArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -217,7 +217,7 @@ fn wait_briefly_for_exit(child: &mut Child) -> Option<String> {
     None
 }
 
-fn last_lines(log: &mut File) -> io::Result<String> {
+pub(super) fn last_lines(log: &mut File) -> io::Result<String> {
     let length = log.metadata()?.len();
     log.seek(SeekFrom::Start(length.saturating_sub(LOG_BYTES_SHOWN)))?;
     let mut end = Vec::new();

@@ -134,12 +134,25 @@ impl Run {
     pub(super) fn send_at_rate(&mut self, now: Time) {
         let Some(interval) = self.clients.interval else { return };
         while self.clients.next <= now {
+            if let Some(next) = self.send_numbered(now, self.clients.next, interval) {
+                self.clients.next = next;
+                continue;
+            }
             let Some(place) = self.clients.free_slot(&self.nodes, &mut self.rng) else { return };
             self.begin(now, place, Asking::Usual);
             // If sending has fallen behind schedule, make up for at most `LATE_MAX` of the lag.
             let base = self.clients.next.max(now - LATE_MAX);
             self.clients.next = base + self.rng.duration(Duration::ZERO, interval * 2);
         }
+    }
+
+    /// Sends a request from a random client, or from a free one if that client is busy. The first choice does
+    /// not depend on the other requests. Returns whether a client was free.
+    pub(super) fn send_from_any_client(&mut self, now: Time) -> bool {
+        let (first, count) = (self.rng.index(self.clients.slots.len()), self.clients.slots.len());
+        let mut places = (0..count).map(|step| (first + step) % count);
+        let place = places.find(|&place| self.clients.slots[place].can_send(&self.nodes));
+        place.inspect(|&place| self.begin(now, place, Asking::Usual)).is_some()
     }
 
     pub(super) fn send_final_requests(&mut self, now: Time) {

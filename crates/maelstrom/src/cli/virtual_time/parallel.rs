@@ -1,0 +1,123 @@
+//! Runs cases on several threads, with a progress bar. The result never depends on the number of threads.
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
+use ovid_agent::time::Time;
+
+use super::recording::Recording;
+use super::{Case, Session, host};
+
+impl Session<'_> {
+    /// Runs the cases 0 to `count`, and returns the first one that `is_wanted`. At `deadline`, the unfinished
+    /// runs are abandoned.
+    pub(super) fn first_of(
+        &self,
+        count: usize,
+        case: impl Fn(usize) -> Case + Sync,
+        is_wanted: impl Fn(usize, &Recording) -> bool + Sync,
+        bar: &ProgressBar,
+        deadline: Option<Instant>,
+    ) -> anyhow::Result<Option<(usize, Recording)>> {
+        let found = Mutex::new(None);
+        let end = AtomicUsize::new(count);
+        self.in_parallel(&end, |place| {
+            let is_needed = || place < end.load(Ordering::Relaxed) && !is_past(deadline);
+            let recording = self.record(case(place), bar, is_needed)?;
+            if is_wanted(place, &recording) && end.fetch_min(place + 1, Ordering::Relaxed) > place {
+                let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
+                if found.as_ref().is_none_or(|&(other, _)| place < other) {
+                    *found = Some((place, recording));
+                }
+            }
+            Ok(())
+        })?;
+        Ok(found.into_inner().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs a case once more, unless the user has interrupted the command.
+    pub(super) fn repeat(&self, case: &Case) -> anyhow::Result<Option<Recording>> {
+        if self.is_stopped() {
+            return Ok(None);
+        }
+        let bar = progress_bar("checking that the run repeats", 1, case.time_limit_s);
+        Ok(self.first_of(1, |_| case.clone(), |_, _| true, &bar, None)?.map(|(_, recording)| recording))
+    }
+
+    /// Runs a case and its repetition at the same time.
+    pub(super) fn run_twice(&self, case: &Case) -> anyhow::Result<(Recording, Option<Recording>)> {
+        let bar = progress_bar("running the seed twice", 2, case.time_limit_s);
+        let runs = Mutex::new([None, None]);
+        self.in_parallel(&AtomicUsize::new(2), |place| {
+            let recording = self.record(case.clone(), &bar, || true)?;
+            runs.lock().unwrap_or_else(PoisonError::into_inner)[place] = Some(recording);
+            Ok(())
+        })?;
+        let [first, second] = runs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        Ok((first.expect("both runs have finished"), second))
+    }
+
+    /// Calls `work` with the numbers below `end`, which may fall meanwhile. An error stops the others.
+    fn in_parallel(
+        &self,
+        end: &AtomicUsize,
+        work: impl Fn(usize) -> anyhow::Result<()> + Sync,
+    ) -> anyhow::Result<()> {
+        let next = &AtomicUsize::new(0);
+        let worker = |number| {
+            ovid_stepper::pin_thread(number);
+            let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+            let result = places.take_while(|&place| place < end.load(Ordering::Relaxed)).try_for_each(&work);
+            result.inspect_err(|_| end.store(0, Ordering::Relaxed))
+        };
+        std::thread::scope(|scope| {
+            let (count, worker) = (self.jobs.min(end.load(Ordering::Relaxed)), &worker);
+            let workers: Vec<_> = (0..count).map(|number| scope.spawn(move || worker(number))).collect();
+            workers
+                .into_iter()
+                .try_for_each(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
+    }
+
+    fn record(
+        &self,
+        case: Case,
+        bar: &ProgressBar,
+        is_needed: impl Fn() -> bool,
+    ) -> anyhow::Result<Recording> {
+        static FOLDERS: AtomicU64 = AtomicU64::new(0);
+        let folder = self.scratch.join(FOLDERS.fetch_add(1, Ordering::Relaxed).to_string());
+        let (length_s, mut shown_s) = (case.time_limit_s, 0);
+        let recording = host::record(self, case, &folder, |now| {
+            let seconds = now.since(Time::ZERO).as_secs().min(length_s);
+            if seconds > shown_s {
+                bar.inc(seconds - std::mem::replace(&mut shown_s, seconds));
+            }
+            !self.is_stopped() && is_needed()
+        });
+        bar.inc(length_s - shown_s);
+        recording
+    }
+}
+
+/// A bar that counts the virtual seconds of `runs` runs. It disappears when it is dropped.
+pub(super) fn progress_bar(task: &'static str, runs: usize, time_limit_s: u64) -> ProgressBar {
+    let length = time_limit_s.saturating_mul(runs as u64);
+    let template = if runs == 0 {
+        "{spinner} {msg}"
+    } else {
+        "{spinner} {msg} {bar:30} {pos} of {len} virtual seconds, {eta} left"
+    };
+    let style = ProgressStyle::with_template(template).expect("the templates are valid");
+    let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr_with_hz(4));
+    let bar = bar.with_style(style).with_message(task).with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(250));
+    bar
+}
+
+#[expect(clippy::disallowed_methods, reason = "shrinking is limited in real time")]
+pub(super) fn is_past(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| deadline <= Instant::now())
+}

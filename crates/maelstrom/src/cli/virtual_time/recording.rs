@@ -1,0 +1,302 @@
+//! The recording of a run, and its *transcript*: every line that the nodes wrote, with its virtual time.
+
+use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::fs::{self, File};
+use std::io::{BufRead as _, BufReader, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context;
+use ovid_agent::time::Time;
+use ovid_sim::Digest;
+use ovid_trace::{Event, Trace, What};
+
+use super::Case;
+use crate::cli::args::TestArgs;
+use crate::cli::host::Observer as _;
+use crate::cli::process::{last_lines, show};
+use crate::cli::report::{Report, plural};
+use crate::cli::store::Store;
+use crate::history::Validity;
+use crate::run::{Happened, Input, Output, Run};
+
+pub(super) struct Recording {
+    pub(super) case: Case,
+    tape: Tape,
+    /// What the nodes did that virtual time does not cover.
+    notes: Vec<String>,
+    /// The parent of the nodes' working directories.
+    folder: PathBuf,
+    /// The hash of the transcript.
+    pub(super) hash: u64,
+    /// Whether the run reached its end, instead of being interrupted or given up.
+    pub(super) is_complete: bool,
+    pub(super) validity: Validity,
+    pub(super) symptom: Option<Symptom>,
+    pub(super) happened: Happened,
+    /// The start times of the operations that the first finding names.
+    pub(super) evidence: Vec<Time>,
+}
+
+/// The kind of failure that shrinking must preserve. A failure without one, such as too few successful
+/// requests, is not shrunk, because leaving out requests would cause it in a correct program too.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Symptom {
+    /// The checker found operations that contradict each other.
+    Violation,
+    /// The run was aborted. This holds the start of the reason, without its numbers.
+    Trouble(String),
+}
+
+/// The inputs of a run, in order.
+#[derive(Default)]
+pub(super) struct Tape {
+    entries: Vec<(Time, Entry)>,
+    bytes: usize,
+}
+
+pub(super) enum Entry {
+    Timeout,
+    /// A line of standard output.
+    Line {
+        node: u32,
+        line: Vec<u8>,
+    },
+    /// A line of standard error.
+    Log {
+        node: u32,
+        line: Vec<u8>,
+    },
+    Exit {
+        node: u32,
+        how: String,
+    },
+    /// A node broke a limit of the protocol.
+    Failed(String),
+    /// The run was given up for this reason, or interrupted.
+    Abandoned(Option<String>),
+}
+
+impl Entry {
+    pub(super) fn apply(&self, now: Time, run: &mut Run) -> Vec<Output> {
+        match *self {
+            Self::Timeout => return run.handle(now, Input::Timeout),
+            Self::Line { node, ref line } if !line.trim_ascii().is_empty() => {
+                return run.handle(now, Input::Line { node, line });
+            }
+            Self::Exit { node, ref how } => return run.handle(now, Input::Ended { node, how: how.clone() }),
+            Self::Line { .. } | Self::Log { .. } => {}
+            Self::Failed(ref what) => run.fail(what.clone()),
+            Self::Abandoned(ref why) => {
+                if let Some(why) = why {
+                    run.remark(why.clone());
+                }
+                run.interrupt();
+            }
+        }
+        Vec::new()
+    }
+
+    pub(super) fn node(&self) -> Option<u32> {
+        self.transcribed().map(|(node, _, _)| node)
+    }
+
+    fn transcribed(&self) -> Option<(u32, &'static str, &[u8])> {
+        match self {
+            Self::Line { node, line } => Some((*node, "out", line)),
+            Self::Log { node, line } => Some((*node, "err", line)),
+            Self::Exit { node, how } => Some((*node, "end", how.as_bytes())),
+            Self::Timeout | Self::Failed(_) | Self::Abandoned(_) => None,
+        }
+    }
+}
+
+impl Tape {
+    pub(super) fn push(&mut self, at: Time, entry: Entry) {
+        self.bytes += size_of::<(Time, Entry)>() + entry.transcribed().map_or(0, |(_, _, text)| text.len());
+        self.entries.push((at, entry));
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes > 512 << 20
+    }
+
+    fn transcribed(&self) -> impl Iterator<Item = (u64, (u32, &'static str, &[u8]))> {
+        self.entries.iter().filter_map(|(at, entry)| Some((at.as_nanos(), entry.transcribed()?)))
+    }
+}
+
+impl Recording {
+    /// Checks a run that has ended.
+    pub(super) fn new(
+        case: Case,
+        tape: Tape,
+        notes: Vec<String>,
+        folder: PathBuf,
+        run: &Run,
+        args: &TestArgs,
+    ) -> Self {
+        let mut digest = Digest::default();
+        for (at_ns, (node, stream, text)) in tape.transcribed() {
+            digest.word(at_ns);
+            digest.word(node.into());
+            digest.bytes(stream.as_bytes());
+            digest.bytes(text);
+        }
+        let Report { validity, findings, .. } = Report::of(run, args, Duration::ZERO);
+        let finding = findings.iter().find(|finding| !finding.operations.is_empty());
+        let times = run.load().times();
+        let operations = finding.iter().flat_map(|finding| &finding.operations);
+        let symptom = match run.trouble() {
+            Some(why) => Some(Symptom::Trouble(why.chars().filter(|it| !it.is_numeric()).take(24).collect())),
+            None => finding.map(|_| Symptom::Violation),
+        };
+        Self {
+            case,
+            tape,
+            notes,
+            folder,
+            hash: digest.value(),
+            is_complete: !run.is_interrupted(),
+            validity,
+            symptom: symptom.filter(|_| validity == Validity::Invalid),
+            happened: run.happened(),
+            evidence: operations.filter_map(|&operation| Some(times.get(operation)?.begun)).collect(),
+        }
+    }
+
+    /// Describes the size of the run.
+    pub(super) fn size(&self) -> String {
+        let Happened { requests, faults } = &self.happened;
+        let (requests, faults) = (plural(requests.len(), "request"), plural(faults.len(), "fault"));
+        format!("{requests} and {faults} in {} s", self.case.time_limit_s)
+    }
+
+    /// Repeats the inputs on a new run, and writes its events, the nodes' logs and their files to the store.
+    /// Returns the end of the trace, where a shrunk run has its failure.
+    pub(super) fn play(&self, run: &mut Run, store: &mut Store, args: &TestArgs) -> anyhow::Result<Trace> {
+        let logs = store.folder().join("node-logs");
+        let path = |node: u32| logs.join(format!("n{node}.log"));
+        let mut files: BTreeMap<u32, BufWriter<File>> = BTreeMap::new();
+        let mut last = VecDeque::new();
+        let mut observe = |event: Event| {
+            store.event(&event);
+            if last.len() == EVENTS_DRAWN {
+                last.pop_front();
+            }
+            last.push_back(event);
+        };
+        for &(at, ref entry) in &self.tape.entries {
+            let mut entry_with_log = None;
+            if let Entry::Log { node, ref line } = *entry {
+                let file = match files.entry(node) {
+                    btree_map::Entry::Occupied(file) => file.into_mut(),
+                    btree_map::Entry::Vacant(slot) => slot.insert(BufWriter::new(File::create(path(node))?)),
+                };
+                file.write_all(line).and_then(|()| file.write_all(b"\n"))?;
+                let text = String::from_utf8_lossy(line).into_owned();
+                if args.log_stderr {
+                    show(&format!("n{node}: {text}"));
+                }
+                observe(Event {
+                    at_ns: at.as_nanos(),
+                    server: format!("n{node}"),
+                    what: What::Note { text },
+                });
+            } else if let Entry::Exit { node, ref how } = *entry
+                && let Some(file) = files.get_mut(&node)
+            {
+                file.flush()?;
+                let lines = last_lines(&mut File::open(path(node))?)?;
+                let how = format!("{how}. The end of {}:\n{lines}", path(node).display());
+                entry_with_log = Some(Entry::Exit { node, how });
+            }
+            for output in entry_with_log.as_ref().unwrap_or(entry).apply(at, run) {
+                if let Output::Event(event) = output {
+                    observe(event);
+                }
+            }
+        }
+        files.values_mut().try_for_each(BufWriter::flush)?;
+        for node in run.present().into_iter().filter(|node| !files.contains_key(node)) {
+            File::create(path(node))?;
+        }
+        self.notes.iter().for_each(|note| run.remark(note.clone()));
+        fs::rename(&self.folder, store.folder().join("nodes")).context("cannot keep the nodes' files")?;
+        let mut trace = Trace::new(last.into());
+        if trace.events.len() == EVENTS_DRAWN {
+            trace.remarks.push(format!("These are the last {EVENTS_DRAWN} events. trace.jsonl has all."));
+        }
+        Ok(trace)
+    }
+
+    pub(super) fn transcript(&self) -> Vec<u8> {
+        let mut transcript = Vec::new();
+        for (at_ns, (node, stream, text)) in self.tape.transcribed() {
+            let (seconds, nanoseconds) = (at_ns / 1_000_000_000, at_ns % 1_000_000_000);
+            transcript.extend(format!("{seconds}.{nanoseconds:09} n{node} {stream} ").bytes());
+            transcript.extend(text);
+            transcript.push(b'\n');
+        }
+        transcript
+    }
+
+    /// Writes the transcript after a first line, which holds the command if the run is complete.
+    pub(super) fn write_transcript(&self, folder: &Path, command: &str) -> anyhow::Result<()> {
+        let header = header(if self.is_complete { command } else { "This run is incomplete." });
+        let text = [header.as_bytes(), &self.transcript()].concat();
+        fs::write(folder.join(TRANSCRIPT), text).with_context(|| format!("cannot write {TRANSCRIPT}"))
+    }
+
+    /// Describes the first line that differs from another run's transcript.
+    pub(super) fn difference_from(&self, other: &[u8]) -> Option<String> {
+        let own = self.transcript();
+        let common = own.iter().zip(other).take_while(|(own, other)| own == other).count();
+        if common == own.len() && common == other.len() {
+            return None;
+        }
+        let start = memchr::memrchr(b'\n', &own[..common]).map_or(0, |newline| newline + 1);
+        // In a long line, show the part around the difference.
+        let from = start.max(common.saturating_sub(LINE_BYTES_SHOWN / 2));
+        let excerpt = |text: &[u8]| {
+            let rest = text[from..].split(|&byte| byte == b'\n').next().unwrap_or_default();
+            let rest = String::from_utf8_lossy(&rest[..rest.len().min(LINE_BYTES_SHOWN)]);
+            let cut = if from > start { "…" } else { "" };
+            if from == text.len() { "(no more lines)".to_owned() } else { format!("{cut}{rest}") }
+        };
+        let number = memchr::memchr_iter(b'\n', &own[..start]).count() + 2;
+        Some(format!(
+            "The first difference is in line {number} of {TRANSCRIPT}:\n  this run:  {}\n  the other: {}",
+            excerpt(&own),
+            excerpt(other)
+        ))
+    }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}
+
+/// Finds the latest run of the same command beside the results folder, and returns its folder and transcript.
+pub(super) fn earlier_transcript(folder: &Path, command: &str) -> Option<(PathBuf, Vec<u8>)> {
+    let mut folders: Vec<PathBuf> =
+        fs::read_dir(folder.parent()?).ok()?.flatten().map(|it| it.path()).collect();
+    folders.sort();
+    let header = header(command);
+    folders.into_iter().rev().find_map(|folder| {
+        let (path, mut first_line) = (folder.join(TRANSCRIPT), String::new());
+        BufReader::new(File::open(&path).ok()?).read_line(&mut first_line).ok()?;
+        let text = (first_line == header).then(|| fs::read(path).ok())??;
+        Some((folder, text.get(header.len()..)?.to_vec()))
+    })
+}
+
+fn header(text: &str) -> String {
+    format!("# {}\n", text.replace('\n', " "))
+}
+
+const EVENTS_DRAWN: usize = 50_000;
+const TRANSCRIPT: &str = "transcript.txt";
+const LINE_BYTES_SHOWN: usize = 400;

@@ -1,0 +1,139 @@
+//! Shrinks a failing case with the simulator's shrinker: first its length, then its faults and requests.
+//!
+//! Runs are expensive, so the operations that the checker names are tried first, as a guess.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use ovid_agent::time::Time;
+
+use super::parallel::{is_past, progress_bar};
+use super::recording::Recording;
+use super::{Case, Session};
+use crate::run::Numbers;
+
+struct Search<'a> {
+    session: &'a Session<'a>,
+    original: &'a Recording,
+    shrunk: Option<Recording>,
+    deadline: Option<Instant>,
+    bar: ProgressBar,
+    error: Option<anyhow::Error>,
+}
+
+/// Returns the smallest run with the same symptom that was found within `limit`, if any is smaller.
+pub(super) fn shrink(
+    session: &Session<'_>,
+    original: &Recording,
+    limit: Duration,
+) -> anyhow::Result<Option<Recording>> {
+    if original.symptom.is_none() {
+        return Ok(None);
+    }
+    #[expect(clippy::disallowed_methods, reason = "shrinking is limited in real time")]
+    let deadline = Instant::now().checked_add(limit);
+    let bar = progress_bar("shrinking", 0, 0);
+    let mut search = Search { session, original, shrunk: None, deadline, bar, error: None };
+    search.end_after_evidence();
+    search.keep_evidence();
+    loop {
+        let before = search.best().size();
+        search.reduce(|run| &run.happened.faults, |case| &mut case.selection.faults);
+        search.reduce(|run| &run.happened.requests, |case| &mut case.selection.requests);
+        search.end_after_evidence();
+        if search.best().size() == before {
+            return search.error.map_or(Ok(search.shrunk), Err);
+        }
+    }
+}
+
+impl Search<'_> {
+    fn best(&self) -> &Recording {
+        self.shrunk.as_ref().unwrap_or(self.original)
+    }
+
+    /// Runs the cases and keeps the first that has the same symptom. Breaks when the search has to end.
+    fn try_cases(&mut self, cases: &[Case]) -> ControlFlow<(), Option<usize>> {
+        if is_past(self.deadline) || self.session.is_stopped() || self.error.is_some() {
+            return ControlFlow::Break(());
+        }
+        self.bar.set_message(format!("shrinking: {}", self.best().size()));
+        let symptom = &self.original.symptom;
+        let fails = |_, run: &Recording| run.symptom == *symptom;
+        match self.session.first_of(
+            cases.len(),
+            |place| cases[place].clone(),
+            fails,
+            &self.bar,
+            self.deadline,
+        ) {
+            Ok(Some((place, recording))) => {
+                self.shrunk = Some(recording);
+                return ControlFlow::Continue(Some(place));
+            }
+            Ok(None) => {}
+            Err(error) => self.error = Some(error),
+        }
+        ControlFlow::Continue(None)
+    }
+
+    /// The places in `Happened::requests` of the requests that the checker names. Final reads have none.
+    fn evidence(&self) -> BTreeSet<usize> {
+        let Recording { happened, evidence, .. } = self.best();
+        // The history's timestamps are a few nanoseconds later, where that is needed to order them strictly.
+        let place = |&begun: &Time| {
+            let place = happened.requests.partition_point(|&(_, at)| at <= begun).checked_sub(1)?;
+            (begun.since(happened.requests[place].1) < Duration::from_micros(1)).then_some(place)
+        };
+        evidence.iter().filter_map(place).collect()
+    }
+
+    /// Tries to end the run soon after the last request that the checker names, or else after the last
+    /// request or fault.
+    fn end_after_evidence(&mut self) {
+        let best = self.best();
+        let (requests, faults) = (&best.happened.requests, &best.happened.faults);
+        let named = self.evidence().last().map(|&place| requests[place].1);
+        let last = requests.last().into_iter().chain(faults.last()).map(|&(_, at)| at).max();
+        let times = named.into_iter().chain([last.unwrap_or(Time::ZERO)]);
+        let limits = times.flat_map(|at| [1, 3].map(|margin| at.since(Time::ZERO).as_secs() + margin));
+        let limits: BTreeSet<u64> = limits.filter(|&limit| limit < best.case.time_limit_s).collect();
+        let cases: Vec<Case> =
+            limits.into_iter().map(|time_limit_s| Case { time_limit_s, ..best.case.clone() }).collect();
+        let _ = self.try_cases(&cases);
+    }
+
+    /// Tries only the requests that the checker names, and then all from the first named one to the last.
+    fn keep_evidence(&mut self) {
+        let (best, named) = (self.best(), self.evidence());
+        let (Some(&first), Some(&last)) = (named.first(), named.last()) else { return };
+        let guesses: [Vec<usize>; 2] = [named.into_iter().collect(), (first..=last).collect()];
+        let cases = guesses.map(|places| {
+            let numbers: Vec<u64> = places.iter().map(|&place| best.happened.requests[place].0).collect();
+            let mut case = best.case.clone();
+            case.selection.requests = Some(Numbers::of(&numbers));
+            case
+        });
+        let _ = self.try_cases(&cases);
+    }
+
+    /// Leaves out as many as possible of the requests or of the faults.
+    fn reduce(
+        &mut self,
+        items: fn(&Recording) -> &Vec<(u64, Time)>,
+        flag: fn(&mut Case) -> &mut Option<Numbers>,
+    ) {
+        let numbers = items(self.best()).iter().map(|&(number, _)| number).collect();
+        ovid_sim::shrink_list(numbers, self.session.jobs, |candidates| {
+            let with = |numbers: &Vec<u64>| {
+                let mut case = self.best().case.clone();
+                *flag(&mut case) = Some(Numbers::of(numbers));
+                case
+            };
+            let cases: Vec<Case> = candidates.iter().map(with).collect();
+            self.try_cases(&cases)
+        });
+    }
+}

@@ -1,0 +1,167 @@
+//! Numbers the requests and faults of a run, so that a shrinker can leave some of them out.
+//!
+//! The time and the random choices of a numbered request depend only on the seed and on its number. Leaving
+//! out one request therefore changes the others as little as possible. In exchange, a request that is due
+//! while all clients are busy is dropped instead of delayed.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::str::FromStr;
+use std::time::Duration;
+
+use ovid_agent::rng::Rng;
+use ovid_agent::time::Time;
+
+use super::Run;
+use crate::nemesis::Step;
+
+/// The requests and faults to keep. `None` keeps all.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Selection {
+    pub(crate) requests: Option<Numbers>,
+    pub(crate) faults: Option<Numbers>,
+}
+
+/// A set of numbers, written as `3,7-9` or `none`. The ranges are sorted and disjoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Numbers(Vec<RangeInclusive<u64>>);
+
+/// The numbers and times of the requests that were sent and of the faults that began.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Happened {
+    pub(crate) requests: Vec<(u64, Time)>,
+    pub(crate) faults: Vec<(u64, Time)>,
+}
+
+pub(super) struct Numbering {
+    selection: Selection,
+    rng: Rng,
+    requests: u64,
+    faults: u64,
+    has_skipped_join: bool,
+    happened: Happened,
+}
+
+impl Run {
+    /// Numbers the requests and faults, and keeps only the selected ones. Call this before the first input.
+    pub(crate) fn select(&mut self, selection: Selection) {
+        let (rng, happened) = (self.rng.fork(), Happened::default());
+        self.numbering =
+            Some(Numbering { selection, rng, requests: 0, faults: 0, has_skipped_join: false, happened });
+    }
+
+    pub(crate) fn happened(&self) -> Happened {
+        self.numbering.as_ref().map(|numbering| numbering.happened.clone()).unwrap_or_default()
+    }
+
+    /// Adds a note from the host to the report.
+    pub(crate) fn remark(&mut self, text: String) {
+        self.remarks.insert(text);
+    }
+
+    /// Sends the numbered request that is `due`, if it is selected. Returns when the next one is due.
+    pub(super) fn send_numbered(&mut self, now: Time, due: Time, interval: Duration) -> Option<Time> {
+        let mut numbering = self.numbering.take()?;
+        numbering.requests += 1;
+        let (number, rng) = (numbering.requests, numbering.rng.fork());
+        if now.since(due) < LATE_MAX && keeps(numbering.selection.requests.as_ref(), number) {
+            let shared = std::mem::replace(&mut self.rng, rng);
+            if self.send_from_any_client(now) {
+                numbering.happened.requests.push((number, now));
+            }
+            self.rng = shared;
+        }
+        let next = due + numbering.rng.duration(Duration::ZERO, interval * 2);
+        self.numbering = Some(numbering);
+        Some(next)
+    }
+
+    /// Whether to carry out a step of the nemesis. Ending a fault that was left out has no effect, except
+    /// that a node must not leave if none has joined.
+    pub(super) fn is_selected(&mut self, now: Time, step: &Step) -> bool {
+        let Some(numbering) = &mut self.numbering else { return true };
+        match step {
+            Step::Heal | Step::Restart | Step::Resume => true,
+            Step::Leave(_) => !std::mem::take(&mut numbering.has_skipped_join),
+            Step::Cut(_) | Step::Kill(_) | Step::Pause(_) | Step::Join => {
+                numbering.faults += 1;
+                let is_kept = keeps(numbering.selection.faults.as_ref(), numbering.faults);
+                numbering.happened.faults.extend(is_kept.then_some((numbering.faults, now)));
+                numbering.has_skipped_join |= *step == Step::Join && !is_kept;
+                is_kept
+            }
+        }
+    }
+}
+
+fn keeps(numbers: Option<&Numbers>, number: u64) -> bool {
+    numbers.is_none_or(|Numbers(ranges)| {
+        let place = ranges.partition_point(|range| *range.end() < number);
+        ranges.get(place).is_some_and(|range| range.contains(&number))
+    })
+}
+
+impl Numbers {
+    pub(crate) fn of(numbers: &[u64]) -> Self {
+        Self::merged(numbers.iter().map(|&number| number..=number).collect())
+    }
+
+    fn merged(mut ranges: Vec<RangeInclusive<u64>>) -> Self {
+        ranges.sort_by_key(|range| *range.start());
+        ranges.dedup_by(|next, kept| {
+            let touches = *next.start() <= kept.end().saturating_add(1);
+            if touches {
+                *kept = *kept.start()..=*kept.end().max(next.end());
+            }
+            touches
+        });
+        Self(ranges)
+    }
+}
+
+impl FromStr for Numbers {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text == "none" {
+            return Ok(Self(Vec::new()));
+        }
+        let range = |part: &str| {
+            let (first, last) = part.split_once('-').unwrap_or((part, part));
+            Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+        };
+        let ranges: Option<_> = text.split(',').map(range).collect();
+        ranges.map(Self::merged).ok_or("expected numbers and ranges such as 3,7-9, or none")
+    }
+}
+
+impl fmt::Display for Numbers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let part = |range: &RangeInclusive<u64>| match (range.start(), range.end()) {
+            (first, last) if first == last => first.to_string(),
+            (first, last) => format!("{first}-{last}"),
+        };
+        let parts: Vec<String> = self.0.iter().map(part).collect();
+        f.write_str(&if parts.is_empty() { "none".to_owned() } else { parts.join(",") })
+    }
+}
+
+/// A request that is this late was due while no client was free.
+const LATE_MAX: Duration = Duration::from_micros(100);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_merged_into_ranges() {
+        let numbers: Numbers = "9,3,7-8,20-30,22".parse().unwrap();
+        assert_eq!(numbers.to_string(), "3,7-9,20-30");
+        let kept: Vec<u64> = (0..21).filter(|&number| keeps(Some(&numbers), number)).collect();
+        assert_eq!(kept, [3, 7, 8, 9, 20]);
+        assert_eq!("none".parse(), Ok(Numbers::of(&[])));
+        for wrong in ["", "1,", "5-3", "x", "-1"] {
+            assert!(wrong.parse::<Numbers>().is_err(), "{wrong}");
+        }
+    }
+}

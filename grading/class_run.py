@@ -30,6 +30,7 @@ from lab_folder import CHECKOUT, GradedLab
 from progress import Progress
 from sandbox import Sandboxes
 from shared import own_program
+from students import MOODLE
 from work_folder import WorkFolder
 
 ALL_GRADED, SOME_OPEN = 0, 1
@@ -100,6 +101,10 @@ class ClassRun:
             f"{options.export}: {export.system}, {len(students)} students; "
             f"lab {self.results.lab}, {len(self.cases)} tests"
         )
+        if export.system == MOODLE and options.roster is None:
+            self.progress.note(
+                "for a group assignment, pass --roster, or Moodle gives grades to the wrong students"
+            )
         if options.shard:
             students = students[options.shard[0] - 1 :: options.shard[1]]
         entries: list[Entry] = []

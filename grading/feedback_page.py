@@ -11,6 +11,8 @@ from html_page import Html, join, page, table, tag
 from reports import clean, number
 
 FOLDER = "feedback"
+# The chat room's handout has its tests without this folder.
+CHATROOM_FOLDER = "chatroom/"
 SCRIPT_LINES_MAX, LINE_CHARACTERS_MAX = 400, 160
 # A trace is unpacked when it is first opened, into a frame that cannot reach this page.
 OPEN_TRACE = """
@@ -102,14 +104,11 @@ def _tests(grade: Grade, cases: list[Case]) -> list[Html]:
 def _explained(case: Case, outcome: Outcome, is_open: bool) -> Html:
     score = number(case.points if outcome.is_correct else 0)
     name = tag("b", case.name, class_="good" if outcome.is_correct else "bad")
+    command = f"ovid grade -k {shlex.quote(case.name.removeprefix(CHATROOM_FOLDER))} --trace pages"
     parts = [
         tag("summary", name, tag("span", f" {score} of {number(case.points)} points", class_="soft")),
         tag("pre", outcome.explanation),
-        tag(
-            "p",
-            "To run this test in your handout: ",
-            tag("code", shlex.join(["ovid", "grade", "-k", case.name, "--trace", "pages"])),
-        ),
+        tag("p", "To run this test in your handout: ", tag("code", command)),
         tag("details", tag("summary", "The test's script"), tag("pre", _numbered(case.script))),
     ]
     if outcome.trace:

@@ -1,14 +1,7 @@
 #!/usr/bin/env python3
 """Grades a submission of a lab: builds it, runs every test in a sandbox, compares, explains, reports.
 
-The modules beside this file: `options` the command line, `cases` tests and points, `submission` copying and building,
-`cargo` what a build says of its progress, `isolation` and `cgroups` what this machine offers, `sandbox` one sandbox
-from outside, `jail`, `inside`, `view`, `census` and `linux` the same from inside, `order` the wire between both, `run`
-tests and results, `maelstrom_lab` and `maelstrom_run` the same for nodes of Maelstrom, `ports` for machines without
-network namespaces, `verdict` comparing and explaining, `reports` the teachers' systems, `report_files` what they read,
-`autograder` a zip for one of them, `trace_files` and `traces` the pages of wrong tests, `progress` the terminal,
-`concealment` what a sandbox must not see, `lab_model` and `history` a lab's promises, `failures` and `shrink` failed
-generated tests, `lab_choice` and `confined_model` handouts, `hidden_tests` what students must not read.
+ARCHITECTURE.md describes the modules beside this file.
 """
 
 from __future__ import annotations

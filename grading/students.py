@@ -7,7 +7,6 @@ import re
 import unicodedata
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any
 
 CANVAS, MOODLE, BLACKBOARD, GRADESCOPE = "Canvas", "Moodle", "Blackboard", "Gradescope"
 GITHUB, PLAIN = "GitHub Classroom", "plain"
@@ -40,16 +39,6 @@ class Student:
     attempts: list[Attempt] = field(default_factory=list)  # oldest first
     gradebook: str = PLAIN  # the system that will import the grade
     columns: dict[str, str] = field(default_factory=dict)  # the roster's grade columns -> their maximum
-
-    def to_json(self) -> dict[str, Any]:
-        """Everything but the attempts."""
-        return {name: getattr(self, name) for name in ("key", "name", "ids", "gradebook", "columns")}
-
-    @classmethod
-    def from_json(cls, value: dict[str, Any]) -> Student:
-        return cls(
-            value["key"], value["name"], dict(value["ids"]), [], value["gradebook"], dict(value["columns"])
-        )
 
 
 def key_with_id(name: str, number: str) -> str:

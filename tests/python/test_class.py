@@ -11,7 +11,8 @@ import subprocess
 import sys
 import unittest
 
-from grading_support import GRADER, SERVE, InSandbox, grade, wait_for, write_submission, write_tests
+import class_support
+from grading_support import EXAMPLES, GRADER, SERVE, InSandbox, grade, wait_for, write_submission, write_tests
 
 # Serves correctly, except that its log is always empty.
 FORGETFUL = """exec python3 -c '
@@ -67,14 +68,14 @@ class WithClass(InSandbox):
 class Verdicts(WithClass):
     def test_everyone_gets_a_row_and_only_real_results_get_a_score(self):
         write_tests(self.tests, ["get"])
-        self.submit("right")
+        self.submit("top-student")
         self.submit("forgetful", process=FORGETFUL)
         self.submit("broken", build="echo 'main.go:3: <undefined>'; exit 1")
         self.submit("two/first")
         self.submit("two/second", process=FORGETFUL)
         (self.export / "stray.txt").write_text("?")
         done = self.run_class(status=1)
-        self.assertEqual(self.scores(), {"right": "2", "forgetful": "1", "broken": "0", "two": ""})
+        self.assertEqual(self.scores(), {"top-student": "2", "forgetful": "1", "broken": "0", "two": ""})
         overview = (self.out / "index.html").read_text()
         for text in (done.stdout, overview):
             for concern in ("stray.txt", "build failed", "unusable"):
@@ -83,7 +84,7 @@ class Verdicts(WithClass):
         self.assertIn("main.go:3: &lt;undefined&gt;", self.page("broken"))
         page = self.page("forgetful")
         self.assertIn("expected: messages·a", page)
-        self.assertNotRegex(page, "ovid-grader-|right|broken<")
+        self.assertNotRegex(page, "ovid-grader-|top-student|broken<")
         trace = gzip.decompress(base64.b64decode(re.search(r'data-trace="(.*?)"', page)[1])).decode()
         self.assertIn("broadcast a", trace)
         self.assertEqual(self.out.stat().st_mode & 0o077, 0)
@@ -117,6 +118,20 @@ class Verdicts(WithClass):
         (self.tests / "slow.output").write_text("alive 0,1\n")
         self.submit("alice")
         self.assertIn("--no-relay", self.run_class("--isolation", "processes", status=2).stderr)
+
+
+class MessyExport(WithClass):
+    def test_thirty_submissions_give_thirty_correct_rows(self):
+        built = class_support.blackboard(EXAMPLES / "correct", self.folder, 30)
+        self.export = built.path
+        self.run_class(
+            "--roster", built.roster, "--jobs", "8", "--deadline", "2026-10-05", "--late-penalty", "25"
+        )
+        with open(self.out / "gradebook.csv", encoding="utf-8-sig", newline="") as file:
+            scores = {row["Username"]: row["chatroom"] for row in csv.DictReader(file)}
+        expected = {person.login: "0.75" if person.is_late else "1" for person in built.people}
+        self.assertEqual(scores, {**expected, class_support.ABSENT.login: ""})
+        self.assertEqual(len(list((self.out / "feedback").iterdir())), 31)
 
 
 class Reruns(WithClass):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import tempfile
@@ -89,9 +88,6 @@ class MessyExports(WithExport):
                 )
                 self.assertEqual([each.name for each in full if not each.attempts], [name(ABSENT)])
                 self.assertCountEqual([each.name for each in full if each.attempts], map(name, built.people))
-                for student in full:
-                    copy = class_export.Student.from_json(json.loads(json.dumps(student.to_json())))
-                    self.assertEqual({**vars(student), "attempts": []}, vars(copy))
 
     def test_keys_do_not_depend_on_the_other_students(self):
         solution = write_files(self.folder / "solution", SOLUTION)

@@ -26,6 +26,7 @@ OVID = Path(os.environ.get("OVID_BIN") or CHECKOUT / "target" / "debug" / "ovid"
 PAGES = [
     "README.md",
     "docs/install.md",
+    "docs/lab/course.md",
     "docs/lab/master.md",
     "docs/lab/glomers.md",
     "docs/run/grids.md",

@@ -159,7 +159,7 @@ def select(cases: list[Case], patterns: list[str]) -> list[Case]:
         return cases
     chosen: set[str] = set()
     for pattern in (_name(_from_system(typed)) for typed in patterns):
-        names = [case.name for case in cases if _matches(case.name, pattern)]
+        names = [case.name for case in cases if case.name == pattern or _matches(case.name, pattern)]
         if pattern in names:
             names = [pattern]
         if not names:

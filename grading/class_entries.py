@@ -35,6 +35,7 @@ class Entry:
     penalty_percent: float = 0.0
     # What the teacher should check, although the student gets a grade.
     warnings: list[str] = field(default_factory=list)
+    is_unmatched: bool = False
 
 
 @dataclass(frozen=True)
@@ -102,6 +103,8 @@ class Intake:
             entry.notes.append("the last attempt was too late to earn points, so an earlier one was graded")
         elif len(attempts) > 1:
             entry.notes.append(f"the last of {len(attempts)} attempts was graded")
+        entry.warnings += attempt.warnings
+        entry.is_unmatched = attempt.is_unmatched
         entry.days_late = self.deadlines.days_late(key, attempt.submitted_at)
         entry.penalty_percent = self.deadlines.penalty_percent(key, attempt.submitted_at)
         if attempt.submitted_at is None and attempt.is_marked_late:

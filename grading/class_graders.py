@@ -7,6 +7,7 @@ import contextlib
 import gzip
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -18,6 +19,7 @@ from typing import Any
 from cases import Case
 from class_records import Outcome, Record, hash_test
 from run import CORRECT, NOT_RUN, WRONG
+from submission import SANDBOX_FAILED, UNREADABLE
 from traces import Traces
 from work_folder import remove_tree
 
@@ -26,6 +28,7 @@ GRADER = os.path.join(os.path.dirname(os.path.realpath(__file__)), "grading.py")
 TRACE_BYTES_MAX = 8 << 20
 # These lines of an explanation name temporary files on the teacher's machine.
 LOCAL_LINES = ("trace: ", "trace of another run: ", "to repeat just this test: ", "saved as ")
+NOT_THE_STUDENTS_FAULT = re.compile(rf"{SANDBOX_FAILED}|{UNREADABLE}|build: .*\(--run-limit\)")
 PASSED_ON_RERUN = "failed at the ready pace, then passed at the lab's pace"
 
 
@@ -52,11 +55,16 @@ class Graders:
         words += [f"--trace={traces}", f"--failures={folder}", *(f"-k={case.name}" for case in cases)]
         try:
             status, said = self._run(words, report)
-            record = replace(base, graded_at=time.time(), outcomes=dict(base.outcomes))
+            # If a regrade fails, the old verdicts must not pass for its result.
+            names = {case.name for case in cases}
+            kept = {name: outcome for name, outcome in base.outcomes.items() if name not in names}
+            record = replace(base, graded_at=time.time(), outcomes=kept)
             values = _read(report)
             # Any other status means that the report is missing or unfinished.
             if status not in (0, 1, 3) or values is None:
                 record.problem = f"the grader ended with status {status}: {said}"
+            elif values["build_failed"] and NOT_THE_STUDENTS_FAULT.match(values["message"]):
+                record.problem = values["message"].partition("\n")[0]
             elif values["build_failed"]:
                 record.build_failure = values["message"]
             else:

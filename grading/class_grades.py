@@ -31,8 +31,8 @@ class Grade:
 
     @property
     def is_open(self) -> bool:
-        """Whether the student submitted something and still has no score."""
-        return self.status in (UNUSABLE, NOT_GRADED)
+        """Whether the student submitted something and still has no score that can be imported."""
+        return self.status in (UNUSABLE, NOT_GRADED) or self.entry.is_unmatched
 
     def concerns(self) -> list[str]:
         """Why the teacher should look at this student, one line each."""

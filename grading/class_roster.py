@@ -51,7 +51,7 @@ def apply(roster: Roster, submitters: list[Student], system: str) -> list[Studen
     for student in submitters:
         if student.key not in matched:
             note = "this submission matches no single student of the roster"
-            attempts = [replace(attempt, notes=[*attempt.notes, note]) for attempt in student.attempts]
+            attempts = [attempt.unmatched(note) for attempt in student.attempts]
             # Moodle would read a group's number as the number of some participant.
             ids = {} if has_groups else student.ids
             joined.append(Student(student.key, student.name, ids, attempts, roster.system, roster.columns))
@@ -147,8 +147,10 @@ def _student(
     )
     attempts = list(owner.attempts) if owner else []
     if len(claims) > 1:
-        problem = f"several submissions match this student: {', '.join(each.name for each in claims)}"
-        attempts = [Attempt("ambiguous", [], problem=problem)]
+        warning = f"the matching submissions are {', '.join(each.name for each in claims)}"
+        attempts = [
+            Attempt("ambiguous", [], problem="several submissions match this student", warnings=[warning])
+        ]
     elif attempts and (roster.system == system or roster.system == PLAIN):
         attempts[-1] = _with_time(attempts[-1], entry)
     elif roster.system == system and entry.get("status").startswith("Submitted"):
@@ -179,13 +181,13 @@ def _with_time(attempt: Attempt, entry: Entry) -> Attempt:
     status = entry.get("status") if "last modified (submission)" in entry.cells else ""
     text = entry.get("last modified (submission)", "datetime").strip("-")
     time = attempt.submitted_at or _time(text)
-    notes = [*attempt.notes]
+    warnings = [*attempt.warnings]
     if text and time is None:
-        notes.append(f"the roster's submission time {text!r} is in an unknown format")
+        warnings.append(f"the roster's submission time {text!r} is in an unknown format")
     if re.search("Draft|Extension|Reopened", status):
-        notes.append(f"status in Moodle: {status}")
+        warnings.append(f"status in Moodle: {status}")
     is_late = attempt.is_marked_late or entry.get("late") == "true" or bool(re.search(r"\blate\b", status))
-    return replace(attempt, submitted_at=time, is_marked_late=is_late, notes=notes)
+    return replace(attempt, submitted_at=time, is_marked_late=is_late, warnings=warnings)
 
 
 def _time(text: str) -> datetime | None:

@@ -36,17 +36,8 @@ from work_folder import WorkFolder
 ALL_GRADED, SOME_OPEN = 0, 1
 # The class sets these for each grader itself.
 OWN_OPTIONS = {*class_options.NAMES, *class_options.SINGLE, "jobs", "pattern", "failures", "lab"}
-# These cannot change a verdict, or differ between the machines of shards.
-NOT_IN_SETUP = {
-    "tests",
-    "seeds",
-    "hide",
-    "show",
-    "run_limit",
-    "shrink_seconds",
-    "autolab_problem",
-    "show_hidden",
-}
+# These cannot change the verdict of a test.
+NOT_IN_SETUP = {"tests", "seeds", "run_limit", "shrink_seconds", "autolab_problem", "show_hidden"}
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -158,7 +149,7 @@ class ClassRun:
         fresh = Record(self.records.lab, self.setup_hash, entry.submission_hash)
         stored = self.records.load(entry.student.key) or fresh
         is_valid = (stored.setup_hash, stored.submission_hash) == (fresh.setup_hash, fresh.submission_hash)
-        return replace(fresh, outcomes=stored.outcomes) if is_valid else fresh
+        return replace(fresh, outcomes=stored.outcomes) if is_valid and not stored.build_failure else fresh
 
     def _tasks(self, entries: list[Entry], chosen: set[str]) -> list[Task]:
         """What is left to do. A failed build is tried again, because this machine may have lacked a compiler."""
@@ -197,6 +188,10 @@ class ClassRun:
             )
         if found.side_by_side():
             return int(options.jobs)
+        if any(case.is_hidden for case in self.cases):
+            self.progress.note(
+                "warning: in this mode, a submission can save hidden scripts and reveal them later"
+            )
         if options.shard:
             self.progress.note(
                 "without namespaces, tests share this machine's ports: run only one shard on it"
@@ -205,7 +200,9 @@ class ClassRun:
             self.progress.note(
                 "warning: in this mode, a submission can read the other submissions and the results"
             )
-        for path in (options.export, options.out) if found.uid is not None else ():
+        for path in (
+            filter(None, (options.export, options.out, options.roster)) if found.uid is not None else ()
+        ):
             if isolation.readable_by_others(path):
                 self.progress.note(
                     f"warning: submissions can read {path}; to prevent that: chmod go-rwx {path}"
@@ -286,4 +283,6 @@ def _hash_setup(lab: GradedLab, words: list[str]) -> str:
     patterns = [os.path.join(glob.escape(CHECKOUT), folder, "*.py") for folder in ("grading", "master")]
     patterns.append(os.path.join(glob.escape(lab.home()), lab_model.FILES))
     code = [path for pattern in patterns for path in sorted(glob.glob(pattern))]
+    if not lab.has_master:  # The checkers are part of the ovid program.
+        code += filter(None, [own_program.find(CHECKOUT)])
     return hash_values(words, rules, hash_files(code))

@@ -43,7 +43,7 @@ class Deadlines:
         if due is None or submitted_at is None:
             return 0
         # Most exports without a time zone are in the course's zone, which is that of the deadline.
-        zone = due.tzinfo or (self.default.tzinfo if self.default else None)
+        zone = self.default.tzinfo if self.default else None
         late = _aware(submitted_at.replace(microsecond=0), zone) - _aware(due, zone)
         return max(0, math.ceil(late / DAY))
 

@@ -123,7 +123,7 @@ def owner(system: str, name: str) -> str:
 def _as_guest(student: Student, system: str) -> Student:
     """One system's ids would name somebody else in another system."""
     note = "the file name follows another naming scheme than the rest, so the gradebook has no id for this student"
-    attempts = [replace(attempt, notes=[*attempt.notes, note]) for attempt in student.attempts]
+    attempts = [attempt.unmatched(note) for attempt in student.attempts]
     return Student(student.key, student.name, {}, attempts, system if system in PATTERNS else PLAIN)
 
 

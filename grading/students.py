@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 CANVAS, MOODLE, BLACKBOARD, GRADESCOPE = "Canvas", "Moodle", "Blackboard", "Gradescope"
@@ -27,6 +27,12 @@ class Attempt:
     names: dict[str, str] = field(default_factory=dict)  # path -> file name without the system's prefix
     is_numbered: bool = False  # whether the system appends -1, -2, ... to a name that was uploaded before
     problem: str | None = None  # why it cannot be graded, if reading the export already showed that
+    warnings: list[str] = field(default_factory=list)  # only for the teacher, whereas students see the notes
+    is_unmatched: bool = False  # whether the gradebook's import may not find the student
+
+    def unmatched(self, warning: str) -> Attempt:
+        """This attempt, marked as one whose score may not reach its student."""
+        return replace(self, warnings=[*self.warnings, warning], is_unmatched=True)
 
 
 @dataclass(frozen=True)

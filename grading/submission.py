@@ -73,6 +73,7 @@ BUILD_TAIL_LINES = 60
 POLL_SECONDS = 0.1
 # In the output of a build that failed for want of a network.
 NETWORK_WORDS = ("network", "resolve", "connect", "download", "fetch", "lookup", "unreachable", "offline")
+SANDBOX_FAILED, UNREADABLE = "build: the sandbox failed", "the submission cannot be read"
 OVID_REMARK = (
     "this submission calls ovid, which only a lab's own submissions may do (--allow-ovid permits it)"
 )
@@ -255,7 +256,7 @@ class Submission:
                 "(--disk-limit-mib). Delete build outputs before submitting."
             ) from error
         except OSError as error:
-            raise BuildFailed(f"the submission cannot be read: {error}") from error
+            raise BuildFailed(f"{UNREADABLE}: {error}") from error
 
     def _check_script(self, tree: str, name: str) -> None:
         """The script is there and can start; otherwise its author is told why, and not what the kernel says."""
@@ -323,7 +324,7 @@ class Submission:
         outcome = finished.outcome
         output = _tail(finished.stdout + finished.stderr)
         if outcome.error is not None:
-            return f"build: the sandbox failed: {outcome.error}\n{output}"
+            return f"{SANDBOX_FAILED}: {outcome.error}\n{output}"
         if outcome.limit is not None:
             text = limit_text(outcome.limit, limits).replace("(--limit)", "(--build-limit)")
             return f"build: {text}\n{output}"

@@ -113,6 +113,12 @@ class Verdicts(WithClass):
         self.run_class("--show", visible)
         self.assertEqual(self.record("mallory")["build_failure"].split("\n")[1:], ["canary-bait"])
 
+    def test_a_submission_that_matches_no_roster_row_needs_attention(self):
+        self.submit("alice", "bobb")
+        (self.folder / "roster.csv").write_text("name,username\nAlice A,alice\nBob B,bob\n")
+        done = self.run_class("--roster", self.folder / "roster.csv", status=1)
+        self.assertIn("bobb: this submission matches no single student", done.stdout)
+
     def test_tests_that_cannot_run_are_refused_instead_of_scoring_nothing(self):
         (self.tests / "slow.input").write_text("0 start 2 10000\n1 start 2 10001\ndelay * * 50\n0 alive\n")
         (self.tests / "slow.output").write_text("alive 0,1\n")
@@ -177,6 +183,27 @@ class Reruns(WithClass):
         self.assertEqual(self.graded(self.run_class("--student", "bob")), ["bob"])
         self.assertEqual(self.scores(), {"alice": "1", "bob": "1"})
         self.assertIn("was wrong when the same submission", (self.out / "index.html").read_text())
+
+    def test_a_regrade_that_fails_keeps_no_old_verdict_and_is_repeated(self):
+        gate = self.folder_outside_tmp()
+        (gate / "open").touch()
+        self.submit("alice", "bob", build=f"test -e {gate}/open")
+        (self.tests / "alive.input").rename(self.tests / "alive[1].input")
+        (self.tests / "alive.output").rename(self.tests / "alive[1].output")
+        self.run_class()
+        self.assertEqual(self.scores(), {"alice": "0", "bob": "0"})
+        self.run_class("--show", gate)
+        (gate / "open").unlink()
+        self.run_class("--show", gate, "--student", "bob")
+        self.assertEqual(self.scores(), {"alice": "1", "bob": "0"})
+        (gate / "open").touch()
+        self.assertEqual(self.graded(self.run_class("--show", gate)), ["bob"])
+        self.assertEqual(self.scores(), {"alice": "1", "bob": "1"})
+
+    def test_a_build_that_the_run_limit_cuts_off_is_not_a_zero(self):
+        self.submit("alice", "bob", build="sleep 100")
+        self.run_class("--run-limit", "1", status=1)
+        self.assertEqual(self.scores(), {"alice": "", "bob": ""})
 
     def test_an_override_replaces_an_ambiguous_upload(self):
         self.submit("alice", "bob/second")

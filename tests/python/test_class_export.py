@@ -218,7 +218,7 @@ submission_2:
         self.assertEqual([name for name, _ in export.unassigned], ["notes.txt"])
         self.assertEqual([each.ids for each in export.students], [{"ID": "1"}, {"ID": "2"}, {}, {}])
         self.assertEqual([self.graded(each) for each in export.students], [SOLUTION] * 4)
-        self.assertIn("no id for this student", export.students[2].attempts[0].notes[0])
+        self.assertIn("no id for this student", export.students[2].attempts[0].warnings[0])
 
     def test_a_class_of_one(self):
         for pack in (zip_of, tar_of, None):

@@ -130,10 +130,11 @@ class Rosters(WithGradebook):
         by_id = {each.ids.get("ID"): each for each in students}
         self.assertEqual([self.graded(by_id["12"]), self.graded(by_id["13"])], [SOLUTION, OTHER])
         self.assertEqual([by_id["15"].attempts, by_id["16"].attempts], [[], []])
-        self.assertEqual(self.graded(by_id["17"]), "several submissions match this student: 009, di")
+        self.assertEqual(self.graded(by_id["17"]), "several submissions match this student")
+        self.assertEqual(by_id["17"].attempts[0].warnings, ["the matching submissions are 009, di"])
         unmatched = [each for each in students if "ID" not in each.ids]
         self.assertEqual([each.name for each in unmatched], ["009", "Cy Twin", "di"])
-        self.assertIn("matches no single student", unmatched[1].attempts[0].notes[0])
+        self.assertIn("matches no single student", unmatched[1].attempts[0].warnings[0])
         self.assertEqual({each.gradebook for each in students}, {"Canvas"})
 
     def test_a_moodle_groups_number_is_not_a_participants(self):

@@ -4,6 +4,7 @@ import base64
 import csv
 import gzip
 import json
+import os
 import re
 import shutil
 import signal
@@ -14,6 +15,8 @@ import unittest
 import class_support
 from grading_support import EXAMPLES, GRADER, SERVE, InSandbox, grade, wait_for, write_submission, write_tests
 
+# Renders the traces.
+OVID = os.environ.get("OVID_BIN") or GRADER.parents[1] / "target" / "debug" / "ovid"
 # Serves correctly, except that its log is always empty.
 FORGETFUL = """exec python3 -c '
 import socket, sys
@@ -35,7 +38,7 @@ class WithClass(InSandbox):
         return [*base, "--out", out or self.out, *more]
 
     def run_class(self, *more, status=0, out=None):
-        done = grade(*self.words(*more, out=out))
+        done = grade(*self.words(*more, out=out), env={**os.environ, "OVID_BIN": str(OVID)})
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         return done
 

@@ -144,12 +144,12 @@ class Build(InSandbox):
         self.assertEqual(done.returncode, 3)
         self.assertIn("stopall: missing", done.stdout)
 
-    def test_windows_line_ends_are_named(self) -> None:
+    def test_windows_line_ends_are_repaired_and_named(self) -> None:
         submission = write_submission(self.folder / "submission", SERVE)
-        (submission / "process").write_bytes(b"#!/bin/sh\r\nexit 0\r\n")
+        (submission / "process").write_bytes(f"#!/bin/sh\r\n{SERVE}\r\n".encode())
         done = self.grade_one(submission, "alive")
-        self.assertEqual(done.returncode, 3)
-        self.assertIn("Windows line endings", done.stdout)
+        self.assertEqual(done.returncode, 0, done.stdout)
+        self.assertIn("Windows line endings", done.stderr)
 
     def test_lost_executable_bit_is_given_back(self) -> None:
         submission = write_submission(self.folder / "submission", SERVE)

@@ -144,7 +144,11 @@ class Page(WithFolder):
         ovid = f"""ovid() {{ case $1 in
 master) shift; {sys.executable} {CHECKOUT}/master/master.py "$@" ;;
 grade) shift; {sys.executable} {CHECKOUT}/grading/grading.py "$@" ;;
-lab) [ "$2" = check ] && {sys.executable} {CHECKOUT}/grading/grading.py --check --lab "$3" ;;
+lab) case $2 in
+    check) {sys.executable} {CHECKOUT}/grading/grading.py --check --lab "$3" ;;
+    init) shift 2; {sys.executable} {CHECKOUT}/grading/handout.py "$@" ;;
+    *) false ;;
+    esac ;;
 esac; }}"""
         script = "\n".join(["set -e", ovid, *commands])
         done = subprocess.run(
@@ -158,7 +162,10 @@ esac; }}"""
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertIn("total 7\ntotal 7\n", done.stdout)
         self.assertIn("2 of 2 submissions behave as expected", done.stdout)
-        self.assertTrue(done.stdout.endswith("s)\n"), done.stdout)
+        self.assertIn("2 of 2 correct; 2 of 2 points", done.stdout)
+        self.assertEqual(
+            [path.name for path in self.folder.glob("handout/tests/*.input")], ["all-count.input"]
+        )
         why = self.folder / "counter" / "wrong" / "keeps-quiet" / "WHY.md"
         why.write_text("Why?\n\nCaught by: one-dies\n")
         done = grade("--lab", self.folder / "counter", "--check", "--one-pace")

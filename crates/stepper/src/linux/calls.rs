@@ -59,7 +59,10 @@ impl Call {
 
 impl Stepper {
     pub(super) fn dispatch(&mut self, call: &Call) -> Result<Action, Errno> {
-        #[expect(clippy::wildcard_imports, reason = "the match names a hundred system calls")]
+        #[cfg_attr(
+            not(test),
+            expect(clippy::wildcard_imports, reason = "the match names a hundred system calls")
+        )]
         use libc::*;
         #[expect(non_upper_case_globals, reason = "the constants have their C names")]
         match call.number() {

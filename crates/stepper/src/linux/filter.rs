@@ -1,7 +1,7 @@
 //! The seccomp filter. It lets the listed calls through and stops the thread at all others, so a call that
 //! nobody thought of is reported instead of leaking silently.
 
-#[expect(clippy::wildcard_imports, reason = "the lists name most system calls")]
+#[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name most system calls"))]
 use libc::*;
 
 pub(super) fn program() -> Vec<sock_filter> {

@@ -49,7 +49,7 @@ class Unusable(Exception):
 class Member:
     """One entry of an archive or folder. `open` works only until the next member is read."""
 
-    parts: tuple[str, ...]  # may contain "..", which whoever writes the member must refuse
+    parts: tuple[str, ...]  # may contain "..", which the code that unpacks the member must refuse
     kind: str
     is_executable: bool = False
     modified_at: float = 0.0

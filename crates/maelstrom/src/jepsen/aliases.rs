@@ -1,4 +1,4 @@
-//! Numbers that stand in for what the checkers cannot represent. Checkers need integer keys and values, and a
+//! Numeric aliases for values the checkers cannot represent. Checkers need integer keys and values, and a
 //! node for each operation. A Jepsen history may have any keys and values, and usually names no nodes.
 //!
 //! Aliases come from reserved ranges of numbers, so that they can be replaced again in the text of a finding.

@@ -11,6 +11,8 @@ mod chat_tls;
 mod disks;
 mod gen_hypar;
 mod gossip;
+#[cfg(target_os = "linux")]
+mod gossip_lan;
 mod gossip_page;
 pub(crate) mod grid;
 #[cfg(target_os = "linux")]

@@ -75,3 +75,31 @@ fn a_host_with_a_duplicate_name_exits() {
     second.process.wait_for_exit();
     assert!(first.run(&["members"]).contains("alive"));
 }
+
+#[test]
+fn a_wrong_key_and_a_skipped_file_are_reported() {
+    let (network, folder) = (loopback_network(), temp_dir());
+    let (first, _) = Daemon::start(network, 21, folder.path(), &[]);
+    let services = folder.path().join("services");
+    std::fs::create_dir(&services).expect("created");
+    std::fs::write(services.join("web.hcl"), "service {}").expect("written");
+    let log = folder.path().join("log");
+    let [a, b, c] = network;
+    let ip = format!("{a}.{b}.{c}.22");
+    let mut command = ovid(&["gossip", "serve", "--bind", &ip, "--http", &format!("{ip}:8080")]);
+    command.args([
+        "--dns",
+        &format!("{ip}:8600"),
+        "--join",
+        &first.ip,
+        "--key",
+        &format!("{}=", "A".repeat(43)),
+    ]);
+    command.arg("--services").arg(&services).arg("--data").arg(folder.path().join("second"));
+    let (process, _console) = Console::start(command.stderr(std::fs::File::create(&log).expect("created")));
+    let second = Daemon { process, ip };
+    let warning = format!("cannot join through {}:7946: it accepts connections but rejects", first.ip);
+    second.wait_for(&["members"], |output| output.contains(&warning));
+    let log = std::fs::read_to_string(log).expect("readable");
+    assert!(log.contains(&warning) && log.contains("web.hcl is skipped"), "{log}");
+}

@@ -12,8 +12,9 @@
 //! - [`overlay`] connects these components for one cluster. A daemon can belong to several clusters (called
 //!   overlays in flags and settings), each with its own port and key.
 //!
-//! **This module** manages the state that survives a restart ([`storage`]). A service registration is
-//! acknowledged only after it is on disk. [`requests`] serves the client ports.
+//! **This module** manages the state that survives a restart ([`storage`]). A service registration or a
+//! TTL report is acknowledged only after it is on disk. [`requests`] serves the client ports, and queues
+//! expensive requests in [`reads`].
 
 mod api;
 mod bridge;
@@ -27,19 +28,23 @@ mod events;
 pub mod files;
 pub mod gossiperl;
 pub mod handlers;
+mod known_members;
 pub mod model;
 mod overlay;
 pub mod page;
+mod problems;
 pub mod prometheus;
+mod reads;
 mod registrations;
 mod requests;
 mod settings;
 mod storage;
 mod streams;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,8 +64,9 @@ use self::dns::{Dns, Questions};
 use self::gossiperl::Protocol;
 use self::model::Command;
 use self::overlay::{Overlay, OverlayContext, Ports};
+use self::reads::Reads;
+use self::settings::Settings;
 pub use self::settings::check_overlay_name;
-use self::settings::{OverlaySettings, Settings};
 use self::storage::Storage;
 
 /// The gossip daemon as an agent. Its type in configuration files is `gossip`.
@@ -79,11 +85,15 @@ pub struct Gossip {
     /// The client requests that are waiting for their change to be persisted, keyed by the change's token.
     waiting: BTreeMap<u64, Pending>,
     changes: u64,
+    /// The number of proposed changes that are neither committed nor refused yet.
+    changes_in_flight: usize,
+    reads: Reads,
     /// The next time at which member addresses are persisted.
     persist_members_at: Time,
 }
 
-/// A command to execute, and the response to send, once the change is persisted.
+/// A command to execute, and the response to send, once the change is persisted. A TTL report is the
+/// exception: it has already been executed, so that a slow or full disk cannot make a healthy service expire.
 struct Pending {
     exchange: Exchange,
     overlay: usize,
@@ -102,9 +112,8 @@ const HTTP_PORTS_MAX: usize = 12;
 const HTTP_TIME_MAX: Duration = Duration::from_secs(11 * 60);
 /// The limit is high because each Consul blocking query holds a connection open.
 const HTTP_CONNECTIONS_MAX: usize = 4096;
-const PERSIST_MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
-/// How many member addresses are persisted for the next start.
-const PERSISTED_MEMBERS_MAX: usize = 8;
+/// How often the stored member addresses are compared with the live members.
+const PERSIST_MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
 impl fmt::Debug for Gossip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -115,7 +124,7 @@ impl fmt::Debug for Gossip {
 impl Configure for Gossip {
     fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
         let settings = Settings::read(setup)?;
-        if settings.http.len() > HTTP_PORTS_MAX {
+        if settings.http_ports().count() > HTTP_PORTS_MAX {
             return Err(Mistake::in_attr("http", format!("expected at most {HTTP_PORTS_MAX} addresses")));
         }
         let mut rng = setup.rng();
@@ -134,6 +143,8 @@ impl Configure for Gossip {
             bridge: None,
             waiting: BTreeMap::new(),
             changes: 0,
+            changes_in_flight: 0,
+            reads: Reads::default(),
             persist_members_at: Time::ZERO,
         })
     }
@@ -160,7 +171,8 @@ impl Agent for Gossip {
             _ => {}
         }
         self.flush_bridge(now, out);
-        self.persist_changes(out);
+        self.persist_changes(now, out);
+        self.wake_blocking_queries(now);
         if let Some(by) = self.overlays.iter_mut().find_map(|overlay| overlay.name_taken.take()) {
             error!(
                 "gossip: the member at {by} already has the name {:?}: choose another name",
@@ -175,6 +187,7 @@ impl Agent for Gossip {
         overlays
             .chain(self.bridge.as_ref().and_then(GossiperlBridge::deadline))
             .chain(self.bridge.is_some().then_some(self.persist_members_at))
+            .chain(self.reads.deadline())
             .min()
     }
 
@@ -191,6 +204,7 @@ impl Agent for Gossip {
         let packets = overlay.cluster.counters();
         vec![
             ("members_alive", overlay.cluster.alive() as u64),
+            ("problems", overlay.directory.problems().len() as u64),
             ("packets_sent", packets.sent),
             ("packet_bytes_sent", packets.bytes_sent),
             ("packets_received", packets.received),
@@ -242,15 +256,15 @@ impl Gossip {
             for command in registrations::commands(&self.storage, overlay.name(), &from_files, scripts) {
                 report(overlay.command(now, command));
             }
+            overlay.restore_reports(now, &self.storage);
             overlay.start(now, out);
             self.overlays.push(overlay);
         }
         self.start_bridge(now);
-        self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL / 4;
-        for (port, at) in (HTTP.0..).zip(self.settings.http.clone()) {
+        self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL;
+        for (port, (at, tls)) in (HTTP.0..).zip(self.settings.http_ports()) {
             let http = HttpSettings {
-                // Loopback addresses never use TLS, because local `ovid gossip` commands use plain HTTP.
-                tls: self.settings.tls && !at.ip().is_loopback(),
+                tls,
                 time_max: HTTP_TIME_MAX,
                 connections_max: HTTP_CONNECTIONS_MAX,
                 ..HttpSettings::default()
@@ -273,6 +287,7 @@ impl Gossip {
             self.persist_members_at = now + PERSIST_MEMBERS_INTERVAL;
             self.persist_members(out);
         }
+        self.answer_read(now, out);
     }
 
     fn each_overlay(&mut self, act: impl FnMut(&mut Overlay)) {
@@ -287,66 +302,60 @@ impl Gossip {
         }
         // Flush now, because the caller may call `out.stop()` next, and nothing is sent after that.
         self.flush_bridge(now, out);
-        self.persist_changes(out);
-    }
-
-    /// Persists the addresses of a few members, so that this member can rejoin after a restart.
-    fn persist_members(&mut self, out: &mut Outbox<NoMessage>) {
-        let mut values = Vec::new();
-        for OverlaySettings { name, .. } in &self.settings.overlays {
-            let former = self.known_members(name);
-            let own = self.overlays.iter().find(|overlay| overlay.name() == name);
-            let bridge = || self.bridge.as_ref().map(|bridge| bridge.live_members(name));
-            let others = own.map(Overlay::live_members).or_else(bridge).unwrap_or_default();
-            // Keep the stored members that are still alive, so that nothing is written while membership is
-            // stable.
-            let mut known: Vec<SocketAddr> =
-                former.iter().copied().filter(|at| others.contains(at)).collect();
-            known.extend(others.iter().filter(|at| !former.contains(at)));
-            known.truncate(PERSISTED_MEMBERS_MAX);
-            if known != former && !known.is_empty() {
-                values.push((members_key(name), Some(serde_json::to_vec(&known).expect("addresses").into())));
-            }
-        }
-        self.propose(0, values, out);
-    }
-
-    /// The persisted member addresses of a cluster.
-    fn known_members(&self, overlay: &str) -> Vec<SocketAddr> {
-        let known = self.storage.get(&members_key(overlay));
-        known.and_then(|known| serde_json::from_slice(known).ok()).unwrap_or_default()
+        self.persist_changes(now, out);
     }
 
     /// Persists the changes that the clusters made without a client request.
-    fn persist_changes(&mut self, out: &mut Outbox<NoMessage>) {
-        let mut values = Vec::new();
+    fn persist_changes(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        let mut values = self.bridge.as_mut().map(GossiperlBridge::take_subscribers).unwrap_or_default();
+        let mut has_first_peer = false;
         for overlay in &mut self.overlays {
+            has_first_peer |= overlay.take_first_peer();
             values.append(&mut overlay.to_persist);
+            values.extend(overlay.take_reports(now));
             for command in std::mem::take(&mut overlay.executed) {
                 values.extend(registrations::changes(&self.storage, overlay.name(), &command));
             }
         }
         self.propose(0, values, out);
+        if has_first_peer {
+            self.persist_members(out);
+        }
     }
 
     /// Proposes `values` for persistence. `token` identifies the waiting request, and is 0 if there is none.
-    fn propose(&self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
-        let is_new = |(key, value): &(String, Option<Bytes>)| self.storage.get(key) != value.as_ref();
+    fn propose(&mut self, token: u64, values: Vec<(String, Option<Bytes>)>, out: &mut Outbox<NoMessage>) {
+        // A change in flight may overwrite a value that is stored now.
+        let is_new = |(key, value): &(String, Option<Bytes>)| {
+            self.changes_in_flight > 0 || self.storage.get(key) != value.as_ref()
+        };
         if self.has_log && (token > 0 || values.iter().any(is_new)) {
+            self.changes_in_flight += 1;
             out.propose(Change { token, values }.to_record());
         }
     }
 
     fn committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<NoMessage>) {
         let Some(change) = self.storage.apply(record) else { return };
-        if let Some(pending) = self.waiting.remove(&change.token) {
-            self.execute(now, pending, out);
+        self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
+        match self.waiting.remove(&change.token) {
+            Some(Pending { command: Command::Report { .. }, exchange, response, .. }) => {
+                out.respond(exchange, response);
+            }
+            Some(pending) => self.execute(now, pending, out),
+            None => {}
         }
     }
 
     fn not_committed(&mut self, record: &[u8], why: &Refusal, out: &mut Outbox<NoMessage>) {
         let token = Change::token_of(record);
+        self.changes_in_flight = self.changes_in_flight.saturating_sub(1);
         match token.and_then(|token| self.waiting.remove(&token)) {
+            Some(Pending { command: Command::Report { .. }, exchange, .. }) => {
+                let why =
+                    format!("the status is set, but a restart may lose it, because it was not stored: {why}");
+                out.respond(exchange, refused(500, why));
+            }
             Some(pending) => out.respond(pending.exchange, why),
             None => error!("gossip: cannot persist a change why=\"{why}\""),
         }
@@ -367,11 +376,19 @@ impl Gossip {
 
     /// Executes a command. A command whose effect must survive a restart is persisted first.
     fn command(&mut self, now: Time, pending: Pending, out: &mut Outbox<NoMessage>) {
-        let overlay = &self.overlays[pending.overlay];
+        let overlay = &mut self.overlays[pending.overlay];
         if let Err(why) = overlay.validate(&pending.command) {
             return out.respond(pending.exchange, consul::refusal(&why));
         }
-        let values = registrations::changes(&self.storage, overlay.name(), &pending.command);
+        let values = if self.has_log && matches!(pending.command, Command::Report { .. }) {
+            if let Err(why) = overlay.command(now, pending.command.clone()) {
+                return out.respond(pending.exchange, consul::refusal(&why));
+            }
+            overlay.flush(now, out);
+            overlay.take_reports(now)
+        } else {
+            registrations::changes(&self.storage, overlay.name(), &pending.command)
+        };
         if values.is_empty() || !self.has_log {
             return self.execute(now, pending, out);
         }
@@ -403,6 +420,7 @@ impl Gossip {
         {
             bridge.restore(now, saved);
         }
+        bridge.restore_subscribers(now, &self.storage);
         self.bridge = Some(bridge);
     }
 
@@ -441,11 +459,6 @@ impl Gossip {
         }
         self.propose(0, values, out);
     }
-}
-
-/// The storage key for a cluster's member addresses.
-fn members_key(overlay: &str) -> String {
-    format!("members/{overlay}")
 }
 
 fn refused(status: u16, why: impl Into<String>) -> HttpResponse {

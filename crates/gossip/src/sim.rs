@@ -5,7 +5,8 @@
 //! - *once*: between a start and the next crash, a daemon runs its event handler at most once per event.
 //! - *agree*: within 60 s of simulated time after the last fault, all daemons list the same members, all
 //!   alive, and the same services.
-//! - *kept*: an acknowledged service registration persists until a program deregisters the service.
+//! - *kept*: an acknowledged service registration persists until a program deregisters the service, and an
+//!   acknowledged report of a TTL check until the next report.
 
 pub(crate) mod experiments;
 
@@ -23,6 +24,7 @@ use ovid_sim::{Carrier, Checker, Delay, FailureModel, Fault, Outcome, Plan, Scen
 use ovid_trace::Event;
 use serde_json::{Value, json};
 
+use crate::daemon::model::Probe;
 use crate::daemon::{Gossip, Key};
 
 /// The port for gossip between daemons, and the HTTP port for clients.
@@ -30,6 +32,8 @@ const PORT: u16 = 7946;
 const HTTP: u16 = 8080;
 /// The number of distinct service names. It is small so that programs often change the same service.
 const NAMES: u64 = 3;
+/// The id of a TTL check that every daemon has. Its TTL is longer than any run.
+const JOB: &str = "job";
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GossipDaemon;
@@ -92,6 +96,12 @@ impl Service for Daemons {
             "rack": (peer.0 % 2).to_string(),
             "http": [format!("127.0.0.1:{HTTP}")],
             "handlers": ["user=handle"],
+            "checks": [{
+                "id": JOB,
+                "name": JOB,
+                "status": "warning",
+                "probe": Probe::Ttl { ttl: Duration::from_secs(24 * 3600) },
+            }],
             "overlays": [{
                 "at": at(peer),
                 "key": key,
@@ -132,7 +142,7 @@ impl Service for Daemons {
     fn act(&mut self, world: &mut World<Gossip>, _: u64, rng: &mut Rng) {
         let peer = Peer(u32::try_from(rng.below(u64::from(self.members))).expect("few"));
         let name = format!("service{}", rng.below(NAMES));
-        let request = match rng.below(10) {
+        let request = match rng.below(12) {
             0..4 => {
                 self.events += 1;
                 let target = format!("/api/event/{peer}?coalesce=false");
@@ -145,6 +155,8 @@ impl Service for Daemons {
                 HttpRequest::new("PUT", "/v1/agent/service/register").with_json(&service)
             }
             7 => HttpRequest::new("PUT", &format!("/v1/agent/service/deregister/{name}")),
+            8 => HttpRequest::new("PUT", &format!("/v1/agent/check/pass/{JOB}")),
+            9 => HttpRequest::new("PUT", &format!("/v1/agent/check/fail/{JOB}")),
             _ => HttpRequest::new("GET", &format!("/v1/health/service/{name}?passing")),
         };
         world.request(peer, HTTP, request);
@@ -200,16 +212,16 @@ struct Kept {
     services: BTreeMap<(Peer, String), Registration>,
 }
 
-/// What the client programs know about one service.
+/// What the client programs know about one service, or about the check [`JOB`].
 #[derive(Default)]
 struct Registration {
     /// The number of changes that have no response yet.
     open: usize,
     /// Whether changes overlapped, so that their order is unknown.
     ambiguous: bool,
-    /// The service's port after the last change, which is null after a deregistration. `None` if it is
-    /// unknown.
-    port: Option<Value>,
+    /// The check's status or the service's port after the last change. It is null after a deregistration, and
+    /// `None` if it is unknown.
+    value: Option<Value>,
 }
 
 impl Checker<Gossip> for Kept {
@@ -223,37 +235,45 @@ impl Checker<Gossip> for Kept {
             let service = self.services.entry((sent.to, name)).or_default();
             service.ambiguous = service.open > 0;
             service.open += 1;
-            service.port = None;
+            service.value = None;
         }
         for reply in &world.happened().replies {
-            let Some((name, port)) = change_of(&reply.to.request) else { continue };
+            let Some((name, value)) = change_of(&reply.to.request) else { continue };
             let service = self.services.entry((reply.to.to, name)).or_default();
             service.open = service.open.saturating_sub(1);
             let is_done = reply.response().is_some_and(|response| response.status == 200);
             // A request that got no success response may nevertheless have taken effect.
             service.ambiguous |= !is_done;
-            service.port = (is_done && service.open == 0 && !service.ambiguous).then_some(port);
+            service.value = (is_done && service.open == 0 && !service.ambiguous).then_some(value);
         }
         Ok(())
     }
 
     fn settled(&mut self, world: &World<Gossip>) -> Result<(), String> {
         for ((peer, name), service) in &self.services {
-            let Some(port) = &service.port else { continue };
-            let Some(daemon) = world.agent(*peer) else { continue };
-            let known = daemon
-                .directory()
-                .and_then(|known| known.service(&peer.to_string(), name).map(|it| it.service.port));
-            if known.map_or(Value::Null, Value::from) != *port {
-                return Err(format!("{name} of daemon {peer} has the port {known:?} instead of {port}"));
+            let Some(value) = &service.value else { continue };
+            let Some(directory) = world.agent(*peer).and_then(Gossip::directory) else { continue };
+            let known = if name == JOB {
+                json!(directory.check(directory.own(), JOB).map(|check| check.status))
+            } else {
+                json!(directory.service(directory.own(), name).map(|found| found.service.port))
+            };
+            if known != *value {
+                return Err(format!("{name} of daemon {peer} has the value {known} instead of {value}"));
             }
         }
         Ok(())
     }
 }
 
-/// The name of the service that a request changes, and its new port, which is null for a deregistration.
+/// The name of the service or check that a request changes, and its new [`Registration::value`].
 fn change_of(request: &HttpRequest) -> Option<(String, Value)> {
+    if let Some(report) = request.path.strip_prefix("/v1/agent/check/") {
+        return Some((
+            JOB.to_owned(),
+            json!(if report.starts_with("pass") { "passing" } else { "critical" }),
+        ));
+    }
     if let Some(name) = request.path.strip_prefix("/v1/agent/service/deregister/") {
         return Some((name.to_owned(), Value::Null));
     }

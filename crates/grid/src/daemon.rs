@@ -1,7 +1,9 @@
 //! Helpers for daemons. A daemon runs a single agent in a box of its own.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use if_addrs::Interface;
+use log::warn;
 use ovid_agent::grid::BoxAddress;
 
 /// The offset from the agent's port to the box's port, large enough to avoid the ports of other daemons on
@@ -24,15 +26,74 @@ pub fn box_address(at: SocketAddr) -> BoxAddress {
     BoxAddress::new((ip, port).into())
 }
 
-/// The source address of the packets that a socket bound to `bind` sends to other hosts.
-pub fn own_ip(bind: IpAddr) -> IpAddr {
+/// The address at which other hosts reach a daemon that listens on `bind`. For a wildcard address, it is the
+/// first that exists of:
+/// 1. the source address of the route to one of `contacts`;
+/// 2. the source address of the default route;
+/// 3. the address of a network interface that is up;
+/// 4. the loopback address.
+///
+/// Logs a warning if the result is a guess, or is of no use to other hosts.
+pub fn own_ip(bind: IpAddr, contacts: impl IntoIterator<Item = IpAddr>) -> IpAddr {
     if !bind.is_unspecified() {
         return bind;
     }
-    // Connecting a UDP socket selects a source address without sending a packet. The target addresses are
-    // reserved for documentation (RFC 5737, RFC 3849).
-    let target = if bind.is_ipv4() { "192.0.2.1:9" } else { "[2001:db8::1]:9" };
-    let socket = UdpSocket::bind((bind, 0)).and_then(|socket| socket.connect(target).map(|()| socket));
-    let ip = socket.and_then(|socket| socket.local_addr()).map(|address| address.ip());
-    ip.ok().filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into())
+    let routed = contacts.into_iter().find_map(|contact| source_ip(bind, contact));
+    if let Some(ip) = routed.or_else(|| default_source_ip(bind)) {
+        return ip;
+    }
+    let usable = |interface: &Interface| {
+        let ip = interface.ip();
+        // Other hosts cannot use a link-local IPv6 address without the name of one of their own interfaces.
+        let is_scoped = ip.is_ipv6() && interface.is_link_local();
+        interface.is_oper_up() && !ip.is_loopback() && ip.is_ipv4() == bind.is_ipv4() && !is_scoped
+    };
+    let mut interfaces: Vec<Interface> = interfaces().filter(usable).collect();
+    interfaces.sort_by_key(|interface| (interface.is_link_local(), interface.is_p2p(), interface.index));
+    let Some(first) = interfaces.first() else {
+        warn!(
+            "this host has no network address, so it advertises 127.0.0.1, which other hosts cannot reach; \
+             start it after the network is up, or set --advertise"
+        );
+        return Ipv4Addr::LOCALHOST.into();
+    };
+    if interfaces.len() > 1 {
+        let all: Vec<String> = interfaces.iter().map(|it| format!("{} on {}", it.ip(), it.name)).collect();
+        warn!(
+            "this host has no default route and several addresses ({}), and advertises the first; choose \
+             another with --advertise",
+            all.join(", ")
+        );
+    }
+    first.ip()
+}
+
+/// The index of the network interface on which a daemon that advertises `ip` should multicast. It is 0, which
+/// selects the default route, if that route has this address or if no interface has it.
+pub fn multicast_interface(ip: IpAddr) -> u32 {
+    let any = if ip.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+    if ip.is_loopback() || default_source_ip(any) == Some(ip) {
+        return 0;
+    }
+    interfaces().find(|interface| interface.ip() == ip).and_then(|interface| interface.index).unwrap_or(0)
+}
+
+fn interfaces() -> impl Iterator<Item = Interface> {
+    let interfaces = if_addrs::get_if_addrs();
+    interfaces.inspect_err(|error| warn!("cannot list the network interfaces: {error}")).into_iter().flatten()
+}
+
+fn default_source_ip(bind: IpAddr) -> Option<IpAddr> {
+    // These addresses are reserved for documentation (RFC 5737, RFC 3849), so only a default route has them.
+    let target = if bind.is_ipv4() { "192.0.2.1" } else { "2001:db8::1" };
+    source_ip(bind, target.parse().expect("an address"))
+}
+
+/// The source address of the route to `target`, unless there is no route or it stays on loopback.
+fn source_ip(bind: IpAddr, target: IpAddr) -> Option<IpAddr> {
+    // Connecting a UDP socket selects a source address without sending a packet.
+    let socket = UdpSocket::bind((bind, 0)).ok()?;
+    socket.connect((target, 9)).ok()?;
+    let ip = socket.local_addr().ok()?.ip().to_canonical();
+    (!ip.is_unspecified() && !ip.is_loopback()).then_some(ip)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use ovid_agent::text::{printable, stdout};
+use ovid_agent::text::{print_note, printable, stdout};
 use ovid_grid::grid::table;
 use serde_json::Value;
 
@@ -135,6 +135,7 @@ pub struct ForceLeaveArgs {
 
 pub(super) fn members(args: &MembersArgs) -> anyhow::Result<()> {
     let members: Vec<Value> = args.daemon.get(Target::new(&["api", "members"]))?;
+    warn_of_problems(&args.daemon);
     if args.json {
         return print_json(&members);
     }
@@ -150,6 +151,7 @@ pub(super) fn members(args: &MembersArgs) -> anyhow::Result<()> {
 
 pub(super) fn services(args: &ServicesArgs) -> anyhow::Result<()> {
     let services: Vec<Value> = args.daemon.get(Target::new(&["api", "services"]))?;
+    warn_of_problems(&args.daemon);
     let is_wanted = |service: &&Value| args.name.as_ref().is_none_or(|name| service["name"] == **name);
     let services: Vec<&Value> = services.iter().filter(is_wanted).collect();
     if args.json {
@@ -162,6 +164,15 @@ pub(super) fn services(args: &ServicesArgs) -> anyhow::Result<()> {
         rows.push(cells.into_iter().chain([tags.join(",")]).collect());
     }
     print_table(&rows)
+}
+
+/// Prints the reasons why the daemon's lists may be incomplete.
+fn warn_of_problems(daemon: &DaemonArgs) {
+    // Daemons of earlier versions lack this endpoint.
+    let problems: Vec<Value> = daemon.get(Target::new(&["api", "problems"])).unwrap_or_default();
+    for problem in &problems {
+        print_note(&format!("ovid: {}", text(&problem["text"])));
+    }
 }
 
 pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {

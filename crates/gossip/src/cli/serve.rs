@@ -47,7 +47,8 @@ pub struct ServeArgs {
     /// The address to listen on for other members
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     bind: IpAddr,
-    /// The address that other members use to reach this one [default: this host's outbound address]
+    /// The address that other members use to reach this one [default: this host's address on the route to
+    /// --join, on the default route, or on a network interface]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
     /// The name of the cluster, which Consul clients see as the datacenter
@@ -88,6 +89,9 @@ pub struct ServeArgs {
     /// 127.0.0.1:8500, and 127.0.0.1:8080 if it is free]
     #[arg(long, value_name = "ADDRESS", help_heading = "Clients")]
     http: Vec<SocketAddr>,
+    /// An address like --http that uses TLS even on loopback, as gossiperl's clients expect; can be repeated
+    #[arg(long, value_name = "ADDRESS", requires = "tls_certificate", help_heading = "Clients")]
+    https: Vec<SocketAddr>,
     /// The DNS address (UDP and TCP)
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:8600", help_heading = "Clients")]
     dns: SocketAddr,
@@ -103,19 +107,13 @@ pub struct ServeArgs {
         help_heading = "Clients"
     )]
     token: Option<String>,
-    /// Serve TLS with this certificate on non-loopback HTTP addresses; requires --tls-key and --tls-authority
-    #[arg(
-        long,
-        value_name = "FILE",
-        requires = "tls_key",
-        requires = "tls_authority",
-        help_heading = "Clients"
-    )]
+    /// Serve TLS with this certificate on --https and on non-loopback --http addresses; requires --tls-key
+    #[arg(long, value_name = "FILE", requires = "tls_key", help_heading = "Clients")]
     tls_certificate: Option<PathBuf>,
     /// The certificate's private key
     #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
     tls_key: Option<PathBuf>,
-    /// The certificate of the issuing CA
+    /// The certificate of the issuing CA [default: the certificate itself]
     #[arg(long, value_name = "FILE", requires = "tls_certificate", help_heading = "Clients")]
     tls_authority: Option<PathBuf>,
     /// Allow unencrypted HTTP on non-loopback addresses
@@ -164,7 +162,9 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     check_ports(args, &overlays)?;
     let args = &args.with_default_http();
     let keys = find_keys(&overlays, &args.data)?;
-    let advertised = args.advertise.unwrap_or_else(|| own_ip(args.bind));
+    let advertised =
+        |overlay: &OverlayOptions| args.advertise.unwrap_or_else(|| own_ip(args.bind, overlay.contact_ips()));
+    let advertised: &[IpAddr] = &overlays.iter().map(advertised).collect::<Vec<_>>();
     let on = box_address((args.bind, args.port).into());
     let json = configuration(args, (&overlays, &keys), advertised, on)?;
     let configuration = read(&json.to_string(), Format::Json, registry).map_err(|findings| {
@@ -189,6 +189,7 @@ impl ServeArgs {
         if args.http.is_empty() {
             args.http.extend(TcpListener::bind(HTTP).is_ok().then_some(HTTP));
             args.http.push(HTTP_CONSUL);
+            args.http.retain(|at| self.https.iter().all(|https| https.port() != at.port()));
         }
         args
     }
@@ -211,7 +212,7 @@ impl ServeArgs {
 fn configuration(
     args: &ServeArgs,
     (overlays, keys): (&[OverlayOptions], &[FoundKey]),
-    advertised: IpAddr,
+    advertised: &[IpAddr],
     on: BoxAddress,
 ) -> anyhow::Result<Value> {
     let name = args
@@ -220,11 +221,11 @@ fn configuration(
         .unwrap_or_else(|| rustix::system::uname().nodename().to_str().unwrap_or("unnamed").to_owned());
     // Whether the advertised address follows the host's address when that changes.
     let moves = args.advertise.is_none() && args.bind.is_unspecified();
-    let overlay = |(overlay, key): (&OverlayOptions, &FoundKey)| {
+    let overlay = |((overlay, key), advertised): ((&OverlayOptions, &FoundKey), &IpAddr)| {
         let at = |ip| SocketAddr::new(ip, overlay.port);
-        overlay.to_json(&key.text, at(args.bind), at(advertised), moves)
+        overlay.to_json(&key.text, at(args.bind), at(*advertised), moves)
     };
-    let overlays: Vec<Value> = overlays.iter().zip(keys).map(overlay).collect();
+    let overlays: Vec<Value> = overlays.iter().zip(keys).zip(advertised).map(overlay).collect();
     let tags: serde_json::Map<String, Value> =
         args.tag.iter().map(|(name, value)| (name.clone(), value.as_str().into())).collect();
     let (services, checks) = registered(args)?;
@@ -234,6 +235,7 @@ fn configuration(
         "rack": args.rack,
         "tags": tags,
         "http": args.http,
+        "https": args.https,
         "tls": args.tls_certificate.is_some(),
         "plain": args.plain,
         "dns": args.dns,
@@ -253,9 +255,9 @@ fn configuration(
         attrs["token"] = token.as_str().into();
     }
     let mut settings = json!({ "control": false, "name": "gossip", "data": args.data, "plain": true });
-    if let (Some(certificate), Some(key), Some(authority)) =
-        (&args.tls_certificate, &args.tls_key, &args.tls_authority)
-    {
+    if let (Some(certificate), Some(key)) = (&args.tls_certificate, &args.tls_key) {
+        // A box needs an authority, but the daemon's clients present no certificates to verify with it.
+        let authority = args.tls_authority.as_ref().unwrap_or(certificate);
         settings["tls"] = json!({ "certificate": certificate, "key": key, "authority": authority });
     }
     Ok(json!({
@@ -286,6 +288,12 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
     for at in if args.http.is_empty() { &[HTTP_CONSUL] } else { &args.http[..] } {
         TcpListener::bind(at).with_context(|| in_use(*at, "--http"))?;
     }
+    for at in &args.https {
+        if args.http.contains(at) {
+            bail!("{at} is given for both --http and --https");
+        }
+        TcpListener::bind(at).with_context(|| in_use(*at, "--https"))?;
+    }
     TcpListener::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
     UdpSocket::bind(args.dns).with_context(|| in_use(args.dns, "--dns"))?;
     for (index, overlay) in overlays.iter().enumerate() {
@@ -305,7 +313,7 @@ fn check_ports(args: &ServeArgs, overlays: &[OverlayOptions]) -> anyhow::Result<
 fn print_next_steps(
     args: &ServeArgs,
     (overlays, keys): (&[OverlayOptions], &[FoundKey]),
-    advertised: IpAddr,
+    advertised: &[IpAddr],
 ) {
     let mut out = std::io::stdout().lock();
     let is_terminal = out.is_terminal();
@@ -314,7 +322,7 @@ fn print_next_steps(
         // service manager's logs.
         let is_shown = (key.is_new || is_terminal) && is_shell_safe(&key.text);
         let text = if is_shown { key.text.clone() } else { format!("$(cat {})", key.file.display()) };
-        overlay.join_line(SocketAddr::new(advertised, overlay.port), &text, index == 0)
+        overlay.join_line(SocketAddr::new(advertised[index], overlay.port), &text, index == 0)
     });
     let options: Vec<String> = options.collect();
     let _ = writeln!(out, "on the next host: ovid gossip serve {}", options.join(" "));

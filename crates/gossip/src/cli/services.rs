@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use ovid_agent::text::print_note;
 use ovid_grid::grid::read_as;
 
 use crate::daemon::files::ServiceFiles;
@@ -13,7 +14,14 @@ use crate::daemon::model::Command;
 /// every file, with its position.
 pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
     let (mut files, mut errors) = (ServiceFiles::default(), Vec::new());
-    for file in files_in(path).with_context(|| format!("cannot read {}", path.display()))? {
+    let (readable, skipped) = files_in(path).with_context(|| format!("cannot read {}", path.display()))?;
+    for file in skipped {
+        print_note(&format!(
+            "ovid: {} is skipped: services are read only from .json and .toml files",
+            file.display()
+        ));
+    }
+    for file in readable {
         let name = file.display().to_string();
         if let Err(error) = read_as(&file, |text, format| files.add(&name, text, format)) {
             errors.push(error.to_string());
@@ -26,21 +34,25 @@ pub(crate) fn read_services(path: &Path) -> anyhow::Result<Vec<Command>> {
 }
 
 /// Returns `path` itself if it is a file, otherwise the folder's `.json` and `.toml` files sorted by name.
-fn files_in(path: &Path) -> std::io::Result<Vec<PathBuf>> {
+/// Also returns the folder's other entries, except hidden ones.
+fn files_in(path: &Path) -> std::io::Result<(Vec<PathBuf>, Vec<PathBuf>)> {
     if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
+        return Ok((vec![path.to_owned()], Vec::new()));
     }
-    let mut files = Vec::new();
+    let (mut files, mut skipped) = (Vec::new(), Vec::new());
     for entry in fs::read_dir(path)? {
         let file = entry?.path();
         let end = file.extension().unwrap_or_default().to_ascii_lowercase();
         // Checking the extension also skips the backup files that editors and package managers leave behind.
         if (end == "json" || end == "toml") && file.is_file() {
             files.push(file);
+        } else if !file.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".") {
+            skipped.push(file);
         }
     }
     files.sort();
-    Ok(files)
+    skipped.sort();
+    Ok((files, skipped))
 }
 
 #[cfg(test)]

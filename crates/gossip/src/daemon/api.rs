@@ -37,8 +37,7 @@ impl Gossip {
         }
         let overlay = &mut self.overlays[index];
         let response = match (&*request.method, path) {
-            ("GET", ["members"]) => HttpResponse::json(&overlay.member_list(now)),
-            ("GET", ["services"]) => HttpResponse::json(&overlay.service_list()),
+            ("GET", ["problems"]) => HttpResponse::json(&overlay.directory.problems()),
             ("GET", ["keys"]) => HttpResponse::json(&overlay.key_status()),
             ("POST", ["keys", "rotate"]) => {
                 let new = key_of(self.secret, self.rng.number(), now);

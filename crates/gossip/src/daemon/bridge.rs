@@ -8,6 +8,7 @@
 //!   configured that way or added through gossiperl's REST API. [`view`] makes such overlays available
 //!   through DNS, the HTTP APIs and the web page.
 
+mod subscribers;
 mod view;
 
 use std::collections::BTreeMap;
@@ -21,6 +22,7 @@ use ovid_agent::{
     PortId,
 };
 
+use self::subscribers::StoredSubscribers;
 use self::view::{UNSUPPORTED, View, ViewContext};
 use super::consul::Outcome;
 use super::directory::Directory;
@@ -38,6 +40,7 @@ pub(super) struct GossiperlBridge {
     ports_opened: u32,
     /// For each gossiperl overlay, the view that is served through DNS, the HTTP APIs and the web page.
     views: BTreeMap<String, View>,
+    subscribers: StoredSubscribers,
     calendar: Calendar,
     rng: Rng,
     own_ip: IpAddr,
@@ -85,6 +88,7 @@ impl GossiperlBridge {
             ports: BTreeMap::new(),
             ports_opened: 0,
             views: BTreeMap::new(),
+            subscribers: StoredSubscribers::default(),
             own_ip,
             handlers,
             next_token: FIRST_TOKEN,
@@ -255,6 +259,7 @@ impl GossiperlBridge {
     }
 
     fn close(&mut self, overlay: &str, out: &mut Outbox<NoMessage>) {
+        self.subscribers.may_have_orphans = true;
         if let Some(mut view) = self.views.remove(overlay) {
             view.end(out);
         }

@@ -76,6 +76,17 @@ pub enum CheckError {
     Field { field: &'static str, why: String },
 }
 
+/// The state of a TTL check that must survive a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct LastReport {
+    /// The id of the checked service.
+    pub(super) service: String,
+    pub(super) status: Status,
+    pub(super) output: String,
+    /// The time since the TTL last started.
+    pub(super) age: Duration,
+}
+
 #[derive(Debug)]
 struct Entry {
     definition: CheckDefinition,
@@ -202,6 +213,44 @@ impl Checks {
         Ok(())
     }
 
+    /// The state of a TTL check, or `None` if there is no TTL check with this id.
+    pub(super) fn last_report(&self, now: Time, id: &str) -> Option<LastReport> {
+        let Entry { plan, check, due, .. } = self.checks.get(id)?;
+        let age = plan.ttl()?.saturating_sub(due.since(now));
+        Some(LastReport {
+            service: check.service.clone(),
+            status: check.status,
+            output: check.output.clone(),
+            age,
+        })
+    }
+
+    /// Gives newly registered TTL checks the state that they had before a restart. Their initial status is
+    /// not announced, provided that no output has been taken yet.
+    pub(super) fn restore(&mut self, now: Time, reports: impl IntoIterator<Item = (String, LastReport)>) {
+        for (id, LastReport { service, status, output, age }) in reports {
+            let Some(entry) = self.checks.get_mut(&id).filter(|entry| entry.check.service == service) else {
+                continue;
+            };
+            let Some(ttl) = entry.plan.ttl() else { continue };
+            (entry.check.status, entry.check.output) = (status, output);
+            entry.due = now + ttl.saturating_sub(age);
+            if age >= ttl && status != Status::Critical {
+                (entry.check.status, entry.check.output) = (Status::Critical, entry.expiry_output(ttl));
+            }
+            entry.announced = (entry.check.clone(), now);
+            entry.watch_critical(now);
+            self.change(&id, |_| ());
+        }
+        for output in &mut self.outputs {
+            if let CheckOutput::Changed { id, check: Some(check) } = output
+                && let Some(entry) = self.checks.get(id)
+            {
+                check.clone_from(&entry.announced.0);
+            }
+        }
+    }
+
     /// Takes the next action for the daemon to perform.
     pub fn next_output(&mut self) -> Option<CheckOutput> {
         self.outputs.pop_front()
@@ -232,10 +281,7 @@ impl Checks {
                 Some(ttl) => {
                     entry.due = now + ttl;
                     if entry.check.status != Status::Critical {
-                        let last = &entry.check.output;
-                        let last =
-                            if last.is_empty() { String::new() } else { format!("; last output: {last}") };
-                        let output = format!("no report within {ttl:?}{last}");
+                        let output = entry.expiry_output(ttl);
                         self.set_result(now, id, Status::Critical, output);
                     }
                 }
@@ -292,6 +338,12 @@ impl Checks {
 }
 
 impl Entry {
+    fn expiry_output(&self, ttl: Duration) -> String {
+        let last = &self.check.output;
+        let last = if last.is_empty() { String::new() } else { format!("; last output: {last}") };
+        format!("no report within {ttl:?}{last}")
+    }
+
     /// The time at which a pending output-only change will be announced.
     fn announce_at(&self) -> Option<Time> {
         let (known, quiet_until) = &self.announced;

@@ -22,6 +22,7 @@
 //!   cannot be kept out.
 //! - Changes to one member's items arrive in order. A value that is quickly overwritten may be skipped.
 //! - A member that hears from nobody assumes that it is isolated, and holds off declaring the others dead.
+//!   The larger the cluster, the longer it waits.
 //!
 //! **Sources.** Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group
 //! Membership Protocol", DSN 2002; for Lifeguard, see [`probes`]. This implementation differs from SWIM in
@@ -37,6 +38,7 @@ pub mod keys;
 mod members;
 mod packet;
 mod probes;
+mod problems;
 mod rumours;
 mod suspicions;
 #[cfg(test)]
@@ -63,6 +65,7 @@ use self::members::{Entry, Items, Members};
 pub use self::packet::Record;
 use self::packet::{MemberUpdate, Part, UpdateKind};
 use self::probes::Probes;
+use self::problems::Faults;
 use self::rumours::Rumours;
 use self::suspicions::Suspicions;
 use self::transport::Transport;
@@ -175,6 +178,9 @@ pub struct Cluster {
     suspicions: Suspicions,
     rumours: Rumours,
     contacts: Contacts,
+    faults: Faults,
+    /// Whether any probe has been answered, which proves that UDP works in both directions.
+    has_ack: bool,
     position: Position,
     coordinates: BTreeMap<MemberId, Coordinate>,
     /// The time at which the last packet from any other member arrived.
@@ -239,6 +245,8 @@ impl Cluster {
             suspicions: Suspicions::new(own),
             rumours: Rumours::default(),
             contacts: Contacts::new(now, &settings.contacts, settings.multicast),
+            faults: Faults::default(),
+            has_ack: false,
             position: Position::default(),
             coordinates: BTreeMap::new(),
             heard_at: now,
@@ -361,6 +369,11 @@ impl Cluster {
     /// Joins through the member at `contact`, retrying until it responds.
     pub fn join(&mut self, now: Time, contact: SocketAddr) {
         self.contacts.add(now, contact);
+    }
+
+    /// Like [`Cluster::join`], for a member known from before a restart, which may be gone for good.
+    pub(super) fn rejoin(&mut self, contact: SocketAddr) {
+        self.contacts.remember(contact);
     }
 
     /// Leaves gracefully, so that the others do not treat this member as failed. This member then stops

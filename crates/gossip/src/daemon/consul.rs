@@ -13,6 +13,7 @@
 //!   clients read their own writes.
 //! - Call [`Consul::due`] after every directory change and at [`Consul::deadline`]. It returns the responses
 //!   to finished blocking queries.
+//! - A caller that wants to spread the work over time uses `hold`, `take_due` and `read` instead.
 //! - The port's [`time_max`](ovid_agent::HttpSettings::time_max) must exceed [`WAIT_MAX`].
 //!
 //! **Invariants.**
@@ -45,8 +46,9 @@ use serde_json::Value;
 
 use self::blocking_queries::BlockingQueries;
 pub use self::blocking_queries::{WAIT_MAX, WAITING_MAX};
-use super::directory::Directory;
+use super::directory::{Directory, Topic};
 use super::model::Command;
+use super::reads::Reads;
 
 /// The API of one cluster, which clients see as a datacenter. The daemon routes requests by their `dc`
 /// parameter.
@@ -95,8 +97,34 @@ impl Consul {
 
     /// Returns the responses to the blocking queries that have timed out, or whose watched data has changed.
     pub fn due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpResponse)> {
-        let due = self.waiting.due(now, directory);
-        due.into_iter().map(|(exchange, request)| (exchange, read(directory, &request))).collect()
+        let (mut reads, mut responses) = (Reads::default(), Vec::new());
+        for (exchange, request) in self.take_due(now, directory) {
+            reads.push(now, exchange, &request);
+        }
+        while let Some((request, exchanges)) = reads.pop(now) {
+            let response = read(directory, &request);
+            responses.extend(exchanges.into_iter().map(|exchange| (exchange, response.clone())));
+        }
+        responses
+    }
+
+    /// Removes the blocking queries that [`Consul::due`] would answer, without computing the responses.
+    pub(super) fn take_due(&mut self, now: Time, directory: &Directory) -> Vec<(Exchange, HttpRequest)> {
+        self.waiting.due(now, directory)
+    }
+
+    /// Holds a `GET` request if it is a blocking query whose result has not changed. Returns whether it did.
+    pub(super) fn hold(
+        &mut self,
+        now: Time,
+        directory: &Directory,
+        exchange: Exchange,
+        request: &HttpRequest,
+    ) -> Result<bool, HttpResponse> {
+        let segments = request.segments();
+        let Some(topic) = segments.strip_prefix(&["v1"]).and_then(catalog::topic) else { return Ok(false) };
+        let Some(wait) = blocking(request, index_of(directory, &topic, request))? else { return Ok(false) };
+        self.waiting.add(now + wait, topic, directory, exchange, request).map(|()| true)
     }
 
     /// The time at which the next blocking query times out. Call [`Consul::due`] then, even if nothing has
@@ -123,15 +151,8 @@ impl Consul {
             return Err(refused(501, why));
         }
         match &*request.method {
-            "GET" => {
-                let topic = catalog::topic(path);
-                if let Some(topic) = topic
-                    && let Some(wait) = blocking(request, directory.index_of(&topic))?
-                {
-                    return self.waiting.add(now + wait, topic, directory, exchange, request);
-                }
-                Ok(Outcome::Respond(read(directory, request)))
-            }
+            "GET" if self.hold(now, directory, exchange, request)? => Ok(Outcome::Wait),
+            "GET" => Ok(Outcome::Respond(read(directory, request))),
             "PUT" => {
                 let outcome = match path {
                     ["agent", path @ ..] => agent::change(&self.settings, directory, request, path),
@@ -163,9 +184,12 @@ pub fn refusal(why: &impl fmt::Display) -> HttpResponse {
 }
 
 /// Handles a read request without blocking.
-fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
+pub(super) fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     let segments = request.segments();
     let path = segments.strip_prefix(&["v1"]).unwrap_or_default();
+    if let Some(why) = unsupported(path) {
+        return refused(501, why);
+    }
     let answer = match path {
         ["status", "leader"] => Some(Ok(HttpResponse::json(&leader(directory)))),
         ["status", "peers"] => Some(Ok(HttpResponse::json(&peers(directory)))),
@@ -179,9 +203,14 @@ fn read(directory: &Directory, request: &HttpRequest) -> HttpResponse {
         return response;
     };
     response
-        .with_header("x-consul-index", directory.index_of(&topic).to_string())
+        .with_header("x-consul-index", index_of(directory, &topic, request).to_string())
         .with_header("x-consul-knownleader", "true")
         .with_header("x-consul-lastcontact", "0")
+}
+
+/// The `X-Consul-Index` of the response to a request that reads `topic`.
+fn index_of(directory: &Directory, topic: &Topic, request: &HttpRequest) -> u64 {
+    if *topic == Topic::Events { events::index(directory, request) } else { directory.index_of(topic) }
 }
 
 /// The address to report as Consul's Raft leader, which is this member's own. A gossip cluster has no leader,

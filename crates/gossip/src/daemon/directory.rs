@@ -8,6 +8,9 @@
 //! the index of the last change to a [`Topic`] (a part of the directory), so that a client can block until
 //! the next change. An index never decreases, even when a service disappears and comes back.
 //!
+//! **Members that have left** stay in the member list, but are not in the catalog: clients see neither them
+//! as nodes, nor their services and checks. A failed member stays in the catalog, as critical.
+//!
 //! **Limits.** The last [`EVENTS_MAX`] events are kept. Members and their data need no limit here, because
 //! the membership layer has already limited them.
 
@@ -16,6 +19,8 @@ mod names;
 mod properties;
 #[cfg(test)]
 pub(super) mod sample;
+#[cfg(test)]
+mod tests;
 mod views;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,7 +29,7 @@ use regex_lite::Regex;
 
 use self::names::Names;
 pub use self::views::{Host, Instance, Name, ip, liveness, metadata};
-use super::model::{Check, Event, Member, MemberState, Service};
+use super::model::{Check, Event, Member, MemberState, Problem, Service};
 
 /// This member's view of one cluster's members, services, checks and events.
 #[derive(Debug)]
@@ -36,6 +41,7 @@ pub struct Directory {
     entries: BTreeMap<String, Entry>,
     names: Names,
     events: VecDeque<KnownEvent>,
+    problems: Vec<Problem>,
 }
 
 /// A part of the directory that a blocking query can watch.
@@ -83,7 +89,7 @@ struct Entry {
 #[derive(Debug)]
 struct KnownEvent {
     event: Event,
-    /// Whether the event's filters match the local member.
+    /// Whether the event's filters match the local member, and the event was published during this run.
     matches_own: bool,
 }
 
@@ -107,6 +113,7 @@ impl Directory {
             entries: BTreeMap::new(),
             names: Names::new(index),
             events: VecDeque::new(),
+            problems: Vec::new(),
         }
     }
 
@@ -114,6 +121,7 @@ impl Directory {
     pub fn set_member(&mut self, member: Member) {
         let entry = self.entries.entry(member.name.clone()).or_default();
         let name = member.name.clone();
+        let was_listed = entry.listed().is_some();
         let former = entry.member.replace(member);
         let member = entry.member.as_ref().expect("it was just set");
         if former.as_ref().is_some_and(|former| is_same_to_clients(former, member)) {
@@ -123,13 +131,18 @@ impl Directory {
         entry.index = self.index;
         self.changed.members = self.index;
         self.changed.checks = self.index;
-        if former.is_none() && !entry.services.is_empty() {
+        let is_listed = entry.listed().is_some();
+        // Clients can filter the list of services by the properties of their members.
+        let is_same_node = former.is_some_and(|former| is_same_node(&former, member));
+        if !entry.services.is_empty() && (was_listed != is_listed || !is_same_node) {
             self.changed.services = self.index;
         }
         for service in entry.services.values() {
-            match former {
-                Some(_) => self.names.touch(&service.name, self.index),
-                None => self.names.add(&name, service, self.index),
+            match (was_listed, is_listed) {
+                (true, true) => self.names.touch(&service.name, self.index),
+                (false, true) => self.names.add(&name, service, self.index),
+                (true, false) => self.names.remove(&name, service, self.index),
+                (false, false) => {}
             }
         }
     }
@@ -145,7 +158,7 @@ impl Directory {
         self.index += 1;
         self.changed.members = self.index;
         self.changed.checks = self.index;
-        for service in entry.services.values() {
+        for service in entry.services.values().filter(|_| entry.listed().is_some()) {
             self.changed.services = self.index;
             self.names.remove(member, service, self.index);
         }
@@ -164,7 +177,7 @@ impl Directory {
             Some(service) => entry.services.insert(id.to_owned(), service.clone()),
             None => entry.services.remove(id),
         };
-        if entry.member.is_none() {
+        if entry.listed().is_none() {
             return self.drop_if_empty(member);
         }
         self.index += 1;
@@ -195,7 +208,7 @@ impl Directory {
         };
         let former = former.map(|check| check.service);
         entry.assign_check(id, former.as_deref(), new.as_deref());
-        if entry.member.is_none() {
+        if entry.listed().is_none() {
             return self.drop_if_empty(member);
         }
         self.index += 1;
@@ -212,10 +225,24 @@ impl Directory {
 
     /// Stores an event. Returns true if the event is new and its filters match this member.
     pub fn add_event(&mut self, event: Event) -> bool {
+        let matches_own = self.matches_own(&event);
+        self.store_event(event, matches_own)
+    }
+
+    /// Stores an event that was published before this daemon started. It is not listed for clients, because
+    /// a watcher that outlived a restart of the daemon would handle it a second time.
+    pub(super) fn add_old_event(&mut self, event: Event) {
+        self.store_event(event, false);
+    }
+
+    pub(super) fn set_problems(&mut self, problems: Vec<Problem>) {
+        self.problems = problems;
+    }
+
+    fn store_event(&mut self, event: Event, matches_own: bool) -> bool {
         if self.events.iter().any(|known| known.event.id == event.id) {
             return false;
         }
-        let matches_own = self.matches_own(&event);
         self.index += 1;
         if matches_own {
             self.changed.events = self.index;
@@ -272,6 +299,11 @@ impl Directory {
 }
 
 impl Entry {
+    /// The member, if it is in the catalog.
+    fn listed(&self) -> Option<&Member> {
+        self.member.as_ref().filter(|member| member.state != MemberState::Left)
+    }
+
     /// Reassigns the check `id` from the service `former` to the service `new`.
     fn assign_check(&mut self, id: &str, former: Option<&str>, new: Option<&str>) {
         if former == new {
@@ -307,144 +339,9 @@ fn is_same_to_clients(one: &Member, other: &Member) -> bool {
         MemberState::Suspected => MemberState::Alive,
         state => state,
     };
-    one.id == other.id
-        && one.address == other.address
-        && one.rack == other.rack
-        && one.tags == other.tags
-        && state(one) == state(other)
+    one.id == other.id && is_same_node(one, other) && state(one) == state(other)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::super::model::Status;
-    use super::sample::{check, event, member, service};
-    use super::*;
-
-    fn statuses(directory: &Directory, name: &str) -> Vec<(String, Status)> {
-        let instances = directory.instances(name);
-        instances.map(|instance| (instance.member.name.clone(), instance.status())).collect()
-    }
-
-    #[test]
-    fn a_service_is_as_healthy_as_the_worst_of_its_checks_and_its_member() {
-        let mut directory = Directory::new("a", "dc1");
-        directory.set_member(member("a"));
-        directory.set_service("a", "web-1", Some(service("web")));
-        let status = |directory: &Directory| statuses(directory, "web")[0].1;
-        assert_eq!(status(&directory), Status::Passing);
-        directory.set_check("a", "one", Some(check("web-1", Status::Warning)));
-        assert_eq!(status(&directory), Status::Warning);
-        directory.set_check("a", "disk", Some(check("", Status::Critical)));
-        assert_eq!(status(&directory), Status::Critical);
-        directory.set_check("a", "disk", None);
-        directory.set_check("a", "other", Some(check("db", Status::Critical)));
-        assert_eq!(status(&directory), Status::Warning);
-        for state in [MemberState::Failed, MemberState::Left] {
-            directory.set_member(Member { state, ..member("a") });
-            assert_eq!(status(&directory), Status::Critical);
-        }
-        directory.forget("a");
-        assert_eq!(statuses(&directory, "web"), []);
-    }
-
-    #[test]
-    fn items_that_arrive_before_their_member_are_seen_with_it() {
-        let mut directory = Directory::new("a", "dc1");
-        directory.set_service("b", "web-1", Some(service("web")));
-        directory.set_check("b", "one", Some(check("web-1", Status::Warning)));
-        assert_eq!(directory.index(), 1);
-        assert_eq!(statuses(&directory, "web"), []);
-        directory.set_member(member("b"));
-        assert_eq!(statuses(&directory, "web"), [("b".to_owned(), Status::Warning)]);
-        // When the last service of a member without a record is removed, so is the member's entry.
-        directory.set_service("c", "web-1", Some(service("web")));
-        directory.set_service("c", "web-1", None);
-        assert!(!directory.entries.contains_key("c"));
-    }
-
-    #[test]
-    fn an_index_grows_with_each_change_to_its_topic_and_never_decreases() {
-        let mut directory = Directory::starting_at(40, "a", "dc1");
-        let web = Topic::Service("web".into());
-        let mut former = directory.index_of(&web);
-        assert_eq!(former, 40);
-        let mut is_changed = |directory: &Directory| {
-            let index = directory.index_of(&web);
-            assert!(index >= former, "{index} after {former}");
-            std::mem::replace(&mut former, index) < index
-        };
-        directory.set_member(member("a"));
-        directory.set_service("a", "web-1", Some(service("web")));
-        assert!(is_changed(&directory), "registered");
-        directory.set_service("a", "db-1", Some(service("db")));
-        assert!(!is_changed(&directory), "another service");
-        directory.set_service("a", "web-1", Some(service("web")));
-        directory.set_member(Member { state: MemberState::Suspected, ..member("a") });
-        assert!(!is_changed(&directory), "nothing that clients see");
-        directory.set_check("a", "one", Some(check("web-1", Status::Passing)));
-        assert!(is_changed(&directory), "its check");
-        directory.set_check("a", "disk", Some(check("", Status::Passing)));
-        assert!(is_changed(&directory), "a check of its member");
-        directory.set_service("a", "web-1", Some(service("site")));
-        assert!(is_changed(&directory), "renamed");
-        directory.set_service("a", "web-2", Some(service("WEB")));
-        assert!(is_changed(&directory), "the service is registered again in upper case");
-        directory.forget("a");
-        assert!(is_changed(&directory), "forgotten");
-    }
-
-    #[test]
-    fn the_tags_of_a_name_are_those_of_its_instances() {
-        let mut directory = Directory::new("a", "dc1");
-        directory.set_member(member("a"));
-        let tagged = |tags: &[&str]| {
-            Some(Service { tags: tags.iter().map(|&tag| tag.to_owned()).collect(), ..service("web") })
-        };
-        let tags = |directory: &Directory| {
-            let names = directory.names().flat_map(|name| name.tags().map(str::to_owned).collect::<Vec<_>>());
-            names.collect::<Vec<_>>()
-        };
-        directory.set_service("a", "1", tagged(&["v1", "x", "x"]));
-        directory.set_service("a", "2", tagged(&["v2", "x"]));
-        assert_eq!(tags(&directory), ["v1", "v2", "x"]);
-        directory.set_service("a", "1", tagged(&["v3"]));
-        assert_eq!(tags(&directory), ["v2", "v3", "x"]);
-        directory.set_service("a", "2", None);
-        assert_eq!(tags(&directory), ["v3"]);
-    }
-
-    #[test]
-    fn events_are_deduplicated_and_only_recent_ones_kept() {
-        let mut directory = Directory::new("a", "dc1");
-        assert!(directory.add_event(event(1, "deploy")));
-        assert!(!directory.add_event(event(1, "deploy")));
-        for id in 2..=EVENTS_MAX as u128 + 1 {
-            assert!(directory.add_event(event(id, "deploy")));
-        }
-        let ids: Vec<u128> = directory.events().map(|event| event.id).collect();
-        assert_eq!((ids.len(), ids[0]), (EVENTS_MAX, 2));
-    }
-
-    #[test]
-    fn event_filters_select_members() {
-        let mut directory = Directory::new("web-a", "dc1");
-        directory.set_member(member("web-a"));
-        directory.set_service("web-a", "1", Some(Service { tags: vec!["v1".into()], ..service("shop") }));
-        let filters = [
-            (["", "", ""], true),
-            (["^web-", "", ""], true),
-            (["^db-", "", ""], false),
-            (["", "shop", ""], true),
-            (["", "shop", "v1$"], true),
-            (["", "shop", "v2"], false),
-            (["", "bank", ""], false),
-            (["(", "", ""], false),
-        ];
-        for (id, (filters, expected)) in (1..).zip(filters) {
-            let [node_filter, service_filter, tag_filter] = filters.map(str::to_owned);
-            let event = Event { node_filter, service_filter, tag_filter, ..event(id, "deploy") };
-            assert_eq!(directory.add_event(event), expected, "{filters:?}");
-        }
-        assert_eq!(directory.own_events().count(), 4);
-    }
+fn is_same_node(one: &Member, other: &Member) -> bool {
+    one.address == other.address && one.rack == other.rack && one.tags == other.tags
 }

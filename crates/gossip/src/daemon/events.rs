@@ -2,8 +2,8 @@
 //!
 //! **Events** are delivered to each member once, in order per publisher. An event is stored as an item (a
 //! replicated key-value pair) of its publisher, so it spreads by gossip and anti-entropy like any other item.
-//! Each publisher keeps its latest events in a fixed number of slots, so late joiners still receive recent
-//! events.
+//! Each publisher keeps its latest events in a fixed number of slots, so a member that was briefly cut off
+//! still receives them.
 //!
 //! **Queries** spread in the same way. Members respond directly to the originator until the query's deadline.
 
@@ -107,7 +107,7 @@ encoded! { struct WireResponse { id, payload } }
 /// The key prefixes of the items that hold events and queries.
 pub(super) const EVENT: &str = "event/";
 pub(super) const QUERY: &str = "query/";
-/// How many events each member retains for late joiners.
+/// How many events each member retains for members that have missed them.
 const SLOTS: usize = 256;
 const EVENT_BYTES_MAX: usize = 64 << 10;
 /// An event is retained for at least this long, so that all members have time to receive it.
@@ -293,7 +293,7 @@ fn event_of(published: WireEvent, from: &str) -> Event {
     }
 }
 
-fn halves(id: u128) -> (u64, u64) {
+pub(super) fn halves(id: u128) -> (u64, u64) {
     let half = |part: u128| u64::try_from(part & u128::from(u64::MAX)).expect("64 bits");
     (half(id >> 64), half(id))
 }

@@ -275,3 +275,22 @@ pub(super) enum ClientNotification {
     /// The member with this name has been removed from the member list.
     Forgotten(String),
 }
+
+/// A reason why this member may not see the whole cluster, or the cluster may not see this member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Problem {
+    pub(super) kind: ProblemKind,
+    /// What fails, the likely cause and the remedy. It does not change while the problem lasts.
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum ProblemKind {
+    /// This member cannot join through one of its contacts.
+    Join,
+    /// Other members have data that does not reach this member.
+    IncompleteTable,
+    /// This member cannot open TCP connections to a live member.
+    Connect,
+}

@@ -6,17 +6,20 @@
 
 mod commands;
 mod keys;
+mod lists;
+mod network;
 mod queries;
+mod reports;
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
 use log::{error, info};
 use ovid_agent::rng::Rng;
 use ovid_agent::time::{Calendar, Time};
-use ovid_agent::{Carries, Done, Exchange, NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, PortId};
+use ovid_agent::{Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
 use serde_json::{Value, json};
 
 use self::keys::KeyGeneration;
@@ -26,12 +29,13 @@ use super::cluster::keys::Key;
 use super::cluster::{Cluster, ClusterEvent, ClusterSettings, MemberId, Record, Transmission};
 use super::consul::Consul;
 use super::coordinate::Coordinate;
-use super::directory::{Directory, Instance};
+use super::directory::Directory;
 use super::events::{self, Events};
 use super::gossiperl;
 use super::handlers::{HandlerOutput, Handlers, MemberChange};
 use super::model::{Check, ClientNotification, Command, Member, Service};
 use super::page::Page;
+use super::problems;
 use super::settings::{OverlaySettings, Settings};
 use super::streams::Streams;
 
@@ -56,6 +60,12 @@ pub(super) struct Overlay {
     /// The originator and deadline of each query that this member may respond to.
     query_origins: BTreeMap<u128, (MemberId, Time)>,
     keys: KeyGeneration,
+    calendar: Calendar,
+    /// The checks whose stored report may be out of date.
+    unsaved_reports: BTreeSet<String>,
+    rejected_joins: u64,
+    /// Whether this member has had a live peer since it started.
+    has_had_peer: bool,
     /// Loopback datagrams that could not be decrypted. They may come from gossiperl clients.
     pub(super) unopened: Vec<(SocketAddr, Bytes)>,
     pub(super) client_notifications: Vec<ClientNotification>,
@@ -107,6 +117,10 @@ impl Ports {
         PortId(self.0 + 2)
     }
 
+    fn greetings(self) -> PortId {
+        PortId(self.0 + 3)
+    }
+
     fn first_token(self) -> u64 {
         u64::from(self.0) << 40
     }
@@ -138,12 +152,14 @@ impl Overlay {
             .and_then(|kept| KeyGeneration::read(&kept))
             .unwrap_or_else(|| KeyGeneration::first(configured));
         let mut cluster = ClusterSettings::new(record, keys.keyring(configured));
-        cluster.contacts =
-            settings.join.iter().filter_map(|contact| settings.contact(contact)).chain(contacts).collect();
+        cluster.contacts = settings.join.iter().filter_map(|contact| settings.contact(contact)).collect();
         cluster.multicast = settings.discovery.is_some();
         cluster.moves = settings.moves;
         let unix_ms = calendar.unix_ms(now);
-        let cluster = Cluster::new(cluster, unix_ms, rng.fork(), now);
+        let mut cluster = Cluster::new(cluster, unix_ms, rng.fork(), now);
+        for contact in contacts {
+            cluster.rejoin(contact);
+        }
         let consul = super::consul::Settings { allows_scripts: daemon.remote_scripts };
         let first = ports.first_token();
         Self {
@@ -161,6 +177,10 @@ impl Overlay {
             own_queries: BTreeMap::new(),
             query_origins: BTreeMap::new(),
             keys,
+            calendar,
+            unsaved_reports: BTreeSet::new(),
+            rejected_joins: 0,
+            has_had_peer: false,
             unopened: Vec::new(),
             client_notifications: Vec::new(),
             to_persist: Vec::new(),
@@ -177,26 +197,9 @@ impl Overlay {
 
     /// Opens the ports and publishes this member's initial items.
     pub(super) fn start(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
-        let Self { settings, ports, .. } = self;
-        out.outside(NetworkRequest::Listen {
-            port: ports.datagrams(),
-            at: settings.at,
-            carries: Carries::Datagrams,
-        });
-        let stream = Carries::Stream(Streams::stream());
-        out.outside(NetworkRequest::Listen { port: ports.streams(), at: settings.at, carries: stream });
-        if let Some(group) = settings.discovery {
-            let any = if group.is_ipv4() {
-                IpAddr::from(Ipv4Addr::UNSPECIFIED)
-            } else {
-                Ipv6Addr::UNSPECIFIED.into()
-            };
-            let carries = Carries::Multicast { group: group.ip(), interface: 0, ttl: 1 };
-            let at = SocketAddr::new(any, group.port());
-            out.outside(NetworkRequest::Listen { port: ports.discovery(), at, carries });
-        }
+        self.open_ports(out);
         self.handlers.set_own(self.directory.own(), &self.tags);
-        self.handlers.set_overlay(&settings.name);
+        self.handlers.set_overlay(&self.settings.name);
         let tags = serde_json::to_vec(&self.tags).expect("a map of texts");
         report(self.publish_item(now, TAGS, Some(tags)));
         self.publish_keys(now);
@@ -222,37 +225,9 @@ impl Overlay {
         others.map(|view| view.record.address).collect()
     }
 
-    pub(super) fn member_list(&self, now: Time) -> Vec<Value> {
-        let view = |member: &Member| {
-            let known = self.cluster.member(MemberId(member.id));
-            json!({
-                "name": member.name,
-                "address": member.address,
-                "state": member.state,
-                "rack": member.rack,
-                "tags": member.tags,
-                "state_ms": known.map(|known| u64::try_from(now.since(known.since).as_millis()).unwrap_or(u64::MAX)),
-                "false_alarms": known.map(|known| known.false_alarms),
-            })
-        };
-        self.directory.members().map(view).collect()
-    }
-
-    pub(super) fn service_list(&self) -> Vec<Value> {
-        let names = self.directory.names();
-        let instances = names.flat_map(|name| self.directory.instances_of_name(name));
-        let view = |instance: Instance<'_>| {
-            json!({
-                "name": instance.service.name,
-                "id": instance.service.id,
-                "member": instance.member.name,
-                "address": instance.target(),
-                "health": instance.status(),
-                "tags": instance.service.tags,
-                "meta": instance.service.meta,
-            })
-        };
-        instances.map(view).collect()
+    /// Returns `true` once, when this member has found its first peer.
+    pub(super) fn take_first_peer(&mut self) -> bool {
+        self.cluster.alive() > 1 && !std::mem::replace(&mut self.has_had_peer, true)
     }
 
     /// Sends a datagram from this cluster's port.
@@ -295,56 +270,6 @@ impl Overlay {
         }
     }
 
-    /// Handles a network event. Returns `false` if it is not for this cluster.
-    pub(super) fn network(
-        &mut self,
-        now: Time,
-        event: &NetworkEvent<'_>,
-        out: &mut Outbox<NoMessage>,
-    ) -> bool {
-        let is_own = |port: PortId| port.0 / Ports::PER_OVERLAY == self.ports.0 / Ports::PER_OVERLAY;
-        match *event {
-            NetworkEvent::Datagram { port, from, bytes } if is_own(port) => {
-                let is_local = from.ip().to_canonical().is_loopback();
-                if !self.cluster.received(now, from, &mut bytes.to_vec()) && is_local {
-                    self.unopened.push((from, Bytes::copy_from_slice(bytes)));
-                }
-            }
-            NetworkEvent::Listening { port, .. } if is_own(port) => {}
-            NetworkEvent::NotListening { port, why } if is_own(port) => {
-                error!(
-                    "gossip: port not open overlay={} at={} why=\"{why}\"",
-                    self.settings.name, self.settings.at
-                );
-            }
-            NetworkEvent::Opened { conn, by: Opening::Accepted(port), peer } if is_own(port) => {
-                self.streams.accepted(now, conn, peer);
-            }
-            NetworkEvent::Opened { conn, by: Opening::Dialled(token), .. }
-                if self.streams.opened(token, conn) => {}
-            NetworkEvent::Unreachable { token, .. } if self.streams.unreachable(token) => {}
-            NetworkEvent::Closed { conn, .. } if self.streams.closed(conn) => {}
-            NetworkEvent::Frames { conn, ref frames } => {
-                if let Some(peer) = self.streams.peer(now, conn) {
-                    if !frames.clone().all(|frame| self.cluster.received(now, peer, &mut frame.to_vec())) {
-                        // A frame could not be decrypted. Members send only packets encrypted with the
-                        // cluster key, so this peer is not a member.
-                        self.streams.hang_up(conn);
-                    }
-                } else if !self.checks.network(now, event) {
-                    return false;
-                }
-            }
-            _ => {
-                if !self.checks.network(now, event) {
-                    return false;
-                }
-            }
-        }
-        self.flush(now, out);
-        true
-    }
-
     /// Handles the result of a command or HTTP request. Returns `false` if it was not started by this
     /// cluster's checks or event handlers.
     pub(super) fn computed(
@@ -381,6 +306,7 @@ impl Overlay {
         self.handlers.timeout(now);
         self.streams.timeout(now);
         self.publish_coordinate(now);
+        problems::show(now, self.cluster.problems(now), &mut self.directory, &mut self.page);
         for request in self.page.timeout(now) {
             out.outside(request);
         }
@@ -393,7 +319,7 @@ impl Overlay {
         self.flush(now, out);
     }
 
-    /// Routes the components' outputs until none are left, then sends the queued packets and responses.
+    /// Routes the components' outputs until none are left, then sends the queued packets.
     pub(super) fn flush(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
         loop {
             let mut is_quiet = true;
@@ -422,15 +348,12 @@ impl Overlay {
                 Transmission::Stream { to, bytes } => self.streams.send(now, to, &bytes),
                 Transmission::Multicast { bytes } => {
                     if let Some(to) = self.settings.discovery {
-                        self.send_datagram(to, bytes, out);
+                        out.outside(NetworkRequest::Datagram { port: self.multicast_port(), to, bytes });
                     }
                 }
             }
         }
         self.streams.take_requests().into_iter().for_each(|request| out.outside(request));
-        for (exchange, response) in self.consul.due(now, &self.directory) {
-            out.respond(exchange, response);
-        }
     }
 }
 
@@ -498,8 +421,9 @@ impl Overlay {
             self.directory.set_check(&name, check, value);
         } else if key.starts_with(events::EVENT) {
             if let Some(event) = value.and_then(|value| self.events.read(&name, &value)) {
-                let is_ours = self.directory.add_event(event.clone());
-                if is_ours && !is_old {
+                if is_old {
+                    self.directory.add_old_event(event);
+                } else if self.directory.add_event(event.clone()) {
                     info!("gossip: event name={} from={name}", event.name);
                     self.handlers.event(now, &event);
                     self.page.event(now, &event);
@@ -523,6 +447,9 @@ impl Overlay {
             CheckOutput::Network(request) => out.outside(request),
             CheckOutput::Changed { id, check } => {
                 let key = format!("{CHECK}{id}");
+                if check.is_none() {
+                    self.unsaved_reports.insert(id);
+                }
                 let json = |check: &Check| serde_json::to_vec(check).expect("texts");
                 if self.publish_item(now, &key, check.as_ref().map(json)).is_err() {
                     // The item is too large. The status matters most, so retry without the check's output.

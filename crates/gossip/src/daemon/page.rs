@@ -40,7 +40,7 @@ use serde::Serialize;
 use self::log::{Activity, Entry, Log};
 use self::members::{Change, MemberRecord, MemberView, NoChange};
 use super::directory::Directory;
-use super::model::{Check, Event, Member, MemberState, Service, Status};
+use super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
 
 /// The web page of one cluster.
 #[derive(Debug)]
@@ -58,6 +58,7 @@ pub struct Page {
     number: u64,
     /// Whether data was dropped because a table is full.
     incomplete: bool,
+    problems: Vec<ShownProblem>,
     distances_at: Time,
     streams: BTreeSet<Exchange>,
     /// The changes not yet sent to the open streams.
@@ -75,6 +76,13 @@ struct Unsent {
     members: BTreeSet<String>,
 }
 
+#[derive(Debug, Serialize)]
+struct ShownProblem {
+    #[serde(flatten)]
+    problem: Problem,
+    since_ms: u64,
+}
+
 #[derive(Serialize)]
 struct State<'a> {
     overlay: &'a str,
@@ -85,6 +93,7 @@ struct State<'a> {
     number: u64,
     now_ms: u64,
     incomplete: bool,
+    problems: &'a [ShownProblem],
     members: Vec<MemberView<'a>>,
     log: Vec<&'a Entry>,
 }
@@ -96,6 +105,7 @@ struct Changes<'a> {
     now_ms: u64,
     members: Vec<MemberView<'a>>,
     gone: Vec<&'a String>,
+    problems: &'a [ShownProblem],
     log: Vec<&'a Entry>,
 }
 
@@ -127,6 +137,7 @@ impl Page {
             log: Log::default(),
             number: 0,
             incomplete: false,
+            problems: Vec::new(),
             distances_at: Time::ZERO,
             streams: BTreeSet::new(),
             unsent: Unsent::default(),
@@ -170,6 +181,16 @@ impl Page {
     pub fn event(&mut self, now: Time, event: &Event) {
         self.number += 1;
         self.write(now, &event.from, Activity::event(event));
+    }
+
+    /// Records a new list of this daemon's own problems.
+    pub(super) fn problems_changed(&mut self, now: Time, problems: &[Problem]) {
+        let shown = |problem: &Problem| {
+            let known = self.problems.iter().find(|known| known.problem == *problem);
+            ShownProblem { problem: problem.clone(), since_ms: known.map_or(ms(now), |known| known.since_ms) }
+        };
+        self.problems = problems.iter().map(shown).collect();
+        self.number += 1;
     }
 
     fn item_changed(
@@ -302,12 +323,13 @@ impl Page {
             now_ms: ms(now),
             members: members.iter().filter_map(view).collect(),
             gone: members.iter().filter(|name| view(name).is_none()).collect(),
+            problems: &self.problems,
             log: self.log.after(after),
         };
         event_of("changes", &changes)
     }
 
-    fn state(&mut self, now: Time) -> HttpResponse {
+    pub(super) fn state(&mut self, now: Time) -> HttpResponse {
         self.update_distances(now);
         let state = State {
             overlay: &self.overlay,
@@ -318,6 +340,7 @@ impl Page {
             number: self.number,
             now_ms: ms(now),
             incomplete: self.incomplete,
+            problems: &self.problems,
             members: self.members.values().filter_map(MemberRecord::view).collect(),
             log: self.log.after(0),
         };
@@ -369,19 +392,20 @@ impl Page {
 #[derive(Serialize)]
 struct Choice<'a> {
     name: &'a str,
-    /// The worst status among the cluster's members and checks.
+    /// The worst status among the cluster's members and checks. At least `warning` if this daemon has a
+    /// problem.
     status: Status,
 }
 
 /// The response to `/ui/overlays`: the daemon's clusters, starting with the default.
 pub fn choices(overlays: &[&Directory]) -> HttpResponse {
     let choice = |overlay: &&'_ Directory| {
-        let here = overlay.members().filter(|member| member.state != MemberState::Left);
-        let status = here.map(|member| match member.state {
+        let status = overlay.nodes().map(|member| match member.state {
             MemberState::Failed => Status::Critical,
             _ => overlay.checks_of(&member.name).map(|check| check.status).max().unwrap_or(Status::Passing),
         });
-        status.max().unwrap_or(Status::Passing)
+        let own = if overlay.problems().is_empty() { Status::Passing } else { Status::Warning };
+        status.fold(own, Status::max)
     };
     let choices = overlays.iter().map(|overlay| Choice { name: overlay.overlay(), status: choice(overlay) });
     HttpResponse::json(&choices.collect::<Vec<_>>()).with_header("cache-control", "no-store")

@@ -7,12 +7,12 @@ use ovid_agent::text::metrics::{CONTENT_TYPE, Kind, Page};
 use ovid_agent::{HttpRequest, HttpResponse};
 
 use super::directory::{Directory, Instance, metadata};
-use super::model::{MemberState, Status};
+use super::model::{ProblemKind, Status};
 
 /// The prefix of meta labels. Prometheus drops such labels after relabelling.
 const META: &str = "__meta_ovid_";
 
-/// How many members, services or checks are in one particular state.
+/// How many members, services, checks or problems are in one particular state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
     /// The name of the metric.
@@ -36,10 +36,7 @@ pub fn targets(directory: &Directory, request: &HttpRequest) -> HttpResponse {
     let (names, tags) = (params("service"), params("tag"));
     let mut targets = Targets::default();
     let mut add = |instance: Instance<'_>| {
-        if instance.service.port != 0
-            && instance.member.state != MemberState::Left
-            && tags.iter().all(|tag| instance.has_tag(tag))
-        {
+        if instance.service.port != 0 && tags.iter().all(|tag| instance.has_tag(tag)) {
             targets.add(directory, instance);
         }
     };
@@ -162,7 +159,7 @@ pub(crate) fn add_counts(page: &mut Page, directories: &[&Directory]) {
     }
 }
 
-/// Counts the members, services and checks in each state, including states with a count of zero.
+/// Counts the members, services, checks and problems in each state, including states with a count of zero.
 pub fn counts(directory: &Directory) -> Vec<Count> {
     let mut members = [0; 4];
     let (mut services, mut checks) = ([0; 3], [0; 3]);
@@ -188,7 +185,18 @@ pub fn counts(directory: &Directory) -> Vec<Count> {
         services,
     );
     let checks = of_status("ovid_gossip_checks", "Checks of all members, by state.", checks);
-    members.chain(services).chain(checks).collect()
+    let kinds = [
+        (ProblemKind::Join, "join"),
+        (ProblemKind::IncompleteTable, "incomplete_table"),
+        (ProblemKind::Connect, "connect"),
+    ];
+    let problems = kinds.map(|(kind, state)| Count {
+        name: "ovid_gossip_problems",
+        help: "Reasons why this member may not see the whole cluster, by kind.",
+        state,
+        value: directory.problems().iter().filter(|problem| problem.kind == kind).count(),
+    });
+    members.chain(services).chain(checks).chain(problems).collect()
 }
 
 fn status_name(status: Status) -> &'static str {
@@ -204,7 +212,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::directory::sample::{directory, member, service};
-    use super::super::model::{Member, Service};
+    use super::super::model::{Member, MemberState, Service};
     use super::*;
 
     fn targets_of(directory: &Directory, query: &str) -> Vec<String> {

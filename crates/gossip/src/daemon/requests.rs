@@ -20,6 +20,11 @@ use super::overlay::Overlay;
 use super::settings::Settings;
 use super::{DNS_DATAGRAMS, DNS_STREAMS, Gossip, HTTP, Pending, overlay, page, prometheus, refused};
 
+/// The paths that concern all clusters at once.
+const DAEMON_WIDE: [&str; 3] = ["/metrics", "/ui/overlays", "/v1/catalog/datacenters"];
+/// The paths outside Consul's API whose responses grow with the cluster.
+const LISTS: [&str; 4] = ["/sd/prometheus", "/api/members", "/api/services", "/ui/state"];
+
 /// The cluster that a request addresses.
 enum Addressee {
     /// The index of a cluster that uses the native protocol.
@@ -35,6 +40,7 @@ impl Gossip {
                 self.http(now, port, exchange, request, out);
             }
             NetworkEvent::HttpClosed { exchange } => {
+                self.reads.forget(exchange);
                 let is_handled =
                     self.bridge.as_mut().is_some_and(|bridge| bridge.client_disconnected(exchange));
                 if !is_handled {
@@ -118,8 +124,9 @@ impl Gossip {
                 refused(403, "changes need the token of this daemon: Authorization: Bearer TOKEN"),
             );
         }
-        if let Some(response) = self.daemon_wide_response(request) {
-            return out.respond(exchange, response);
+        let is_read = request.method == "GET";
+        if is_read && DAEMON_WIDE.contains(&&*request.path) {
+            return self.reads.push(now, exchange, request);
         }
         let index = match self.overlay_of(request) {
             Ok(Addressee::Own(index)) => index,
@@ -129,6 +136,13 @@ impl Gossip {
             Err(response) => return out.respond(exchange, response),
         };
         let overlay = &mut self.overlays[index];
+        if is_read && (request.path.starts_with("/v1/") || LISTS.contains(&&*request.path)) {
+            return match overlay.consul.hold(now, &overlay.directory, exchange, request) {
+                Ok(true) => {}
+                Ok(false) => self.reads.push(now, exchange, request),
+                Err(response) => out.respond(exchange, response),
+            };
+        }
         if let Some(response) = overlay.page.request(now, exchange, request) {
             return out.respond(exchange, response);
         }
@@ -140,17 +154,41 @@ impl Gossip {
                     self.command(now, Pending { exchange, overlay: index, command: *command, response }, out);
                 }
             },
-            ["sd", "prometheus"] => out.respond(exchange, prometheus::targets(&overlay.directory, request)),
             ["api", ref path @ ..] => self.api(now, index, exchange, (path, request), out),
             _ => out.respond(exchange, refused(404, "not found; the web page is at /")),
         }
     }
 
+    /// Queues the blocking queries whose result has changed or whose time is up.
+    pub(super) fn wake_blocking_queries(&mut self, now: Time) {
+        for overlay in &mut self.overlays {
+            for (exchange, request) in overlay.consul.take_due(now, &overlay.directory) {
+                self.reads.push(now, exchange, &request);
+            }
+        }
+    }
+
+    /// Computes one response, and sends it to all clients that wait for it.
+    pub(super) fn answer_read(&mut self, now: Time, out: &mut Outbox<NoMessage>) {
+        let Some((request, exchanges)) = self.reads.pop(now) else { return };
+        let response = self.daemon_wide_response(&request).unwrap_or_else(|| {
+            let Ok(Addressee::Own(index)) = self.overlay_of(&request) else { return consul::no_datacenter() };
+            let overlay = &mut self.overlays[index];
+            match &*request.path {
+                "/sd/prometheus" => prometheus::targets(&overlay.directory, &request),
+                "/api/members" => HttpResponse::json(&overlay.member_list(now)),
+                "/api/services" => HttpResponse::json(&overlay.service_list()),
+                "/ui/state" => overlay.page.state(now),
+                _ => consul::read(&overlay.directory, &request),
+            }
+        });
+        for exchange in exchanges {
+            out.respond(exchange, response.clone());
+        }
+    }
+
     /// Handles a request that concerns all clusters at once. Returns `None` for any other request.
     fn daemon_wide_response(&self, request: &HttpRequest) -> Option<HttpResponse> {
-        if request.method != "GET" {
-            return None;
-        }
         Some(match request.segments()[..] {
             ["metrics"] => prometheus::metrics(&self.directories()),
             ["ui", "overlays"] => page::choices(&self.directories()),
@@ -190,7 +228,7 @@ impl Gossip {
     /// Whether a request may change state. A request to a loopback address always may; any other needs the
     /// token.
     fn may_change(&self, port: PortId, request: &HttpRequest) -> bool {
-        let at = self.settings.http.get((port.0 - HTTP.0) as usize);
+        let at = self.settings.http_ports().nth((port.0 - HTTP.0) as usize).map(|(at, _)| at);
         let Some(token) = self.settings.token.as_deref() else {
             return at.is_some_and(|at| at.ip().is_loopback());
         };

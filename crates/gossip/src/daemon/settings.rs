@@ -22,7 +22,10 @@ pub(super) struct Settings {
     pub(super) tags: BTreeMap<String, String>,
     /// The HTTP addresses, which serve the web page, the native API and Consul's API.
     pub(super) http: Vec<SocketAddr>,
+    /// Whether the non-loopback addresses in `http` use TLS.
     pub(super) tls: bool,
+    /// Further HTTP addresses, which use TLS even on loopback.
+    pub(super) https: Vec<SocketAddr>,
     /// Allows unencrypted HTTP on non-loopback addresses.
     pub(super) plain: bool,
     /// The token that clients need to make changes through a non-loopback HTTP port.
@@ -73,6 +76,9 @@ pub(super) struct OverlaySettings {
     /// The multicast group in which members discover each other.
     #[serde(default)]
     pub(super) discovery: Option<SocketAddr>,
+    /// The index of the network interface for `discovery`, or 0 for the one with the default route.
+    #[serde(default)]
+    pub(super) discovery_interface: u32,
 }
 
 fn default_overlay() -> String {
@@ -108,6 +114,13 @@ pub(super) struct User {
 }
 
 impl Settings {
+    /// All HTTP addresses, each with whether it uses TLS. A loopback address in `http` never does, because
+    /// the `ovid gossip` commands use plain HTTP.
+    pub(super) fn http_ports(&self) -> impl Iterator<Item = (SocketAddr, bool)> {
+        let http = self.http.iter().map(|at| (*at, self.tls && !at.ip().is_loopback()));
+        http.chain(self.https.iter().map(|at| (*at, true)))
+    }
+
     /// The credentials for gossiperl's REST API.
     pub(super) fn access(&self) -> Access {
         let pair = |user: &User| (user.name.clone(), user.password.clone());
@@ -135,6 +148,7 @@ impl Settings {
             tags: setup.attr_or("tags", BTreeMap::new())?,
             http: setup.attr_or("http", Vec::new())?,
             tls: setup.attr_or("tls", false)?,
+            https: setup.attr_or("https", Vec::new())?,
             plain: setup.attr_or("plain", false)?,
             token: setup.attr("token")?,
             dns: setup.attr("dns")?,
@@ -160,8 +174,8 @@ impl Settings {
         if self.token.as_deref() == Some("") {
             return Err(Mistake::in_attr("token", "the token must not be empty"));
         }
-        for at in self.http.iter().filter(|at| !at.ip().is_loopback()) {
-            if !self.tls && !self.plain {
+        for (at, tls) in self.http_ports().filter(|(at, _)| !at.ip().is_loopback()) {
+            if !tls && !self.plain {
                 let what = format!(
                     "{at} is open to other hosts: it needs a certificate, or \"plain\" if its network can \
                      be trusted"

@@ -108,10 +108,11 @@ impl Streams {
         true
     }
 
-    /// Handles a failed connection attempt. Returns `false` if the token is not ours.
-    pub(super) fn unreachable(&mut self, token: u64) -> bool {
-        let to = self.tokens.remove(&token);
-        to.is_some_and(|to| self.connections.remove(&to).is_some())
+    /// Handles a failed connection attempt. Returns its destination, or `None` if the token is not ours.
+    pub(super) fn unreachable(&mut self, token: u64) -> Option<SocketAddr> {
+        let to = self.tokens.remove(&token)?;
+        self.connections.remove(&to);
+        Some(to)
     }
 
     /// Marks a connection as used and returns its peer, or `None` if the connection is not ours.
@@ -123,12 +124,13 @@ impl Streams {
         Some(peer)
     }
 
-    pub(super) fn closed(&mut self, conn: Conn) -> bool {
-        let Some(peer) = self.conns.remove(&conn) else { return false };
+    /// Handles a closed connection. Returns its peer, or `None` if the connection is not ours.
+    pub(super) fn closed(&mut self, conn: Conn) -> Option<SocketAddr> {
+        let peer = self.conns.remove(&conn)?;
         if self.connections.get(&peer).is_some_and(|connection| connection.conn == Some(conn)) {
             self.connections.remove(&peer);
         }
-        true
+        Some(peer)
     }
 
     pub(super) fn take_requests(&mut self) -> Vec<NetworkRequest> {
@@ -169,7 +171,7 @@ mod tests {
         assert_eq!(streams.take_requests(), [frame("\0\0\0\u{3}one"), frame("\0\0\0\u{3}two")]);
         streams.timeout(now + IDLE_TIMEOUT);
         assert_eq!(streams.take_requests(), [NetworkRequest::HangUp { conn: Conn(7) }]);
-        assert!(streams.closed(Conn(7)));
+        assert_eq!(streams.closed(Conn(7)), Some(to));
         let peer = "10.0.0.2:50000".parse().expect("valid");
         streams.accepted(now, Conn(9), peer);
         streams.send(now, peer, &Bytes::from_static(b"x"));

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use ovid_agent::Registry;
-use ovid_grid::daemon::{box_address, own_ip};
+use ovid_grid::daemon::{box_address, multicast_interface, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_server::config::{Format, read};
 use serde_json::json;
@@ -32,7 +32,8 @@ pub(super) struct ServeArgs {
     /// addresses with --lan, or if --join names another machine]
     #[arg(long, value_name = "ADDRESS")]
     listen: Option<String>,
-    /// The address at which other nodes reach this node [default: the source address of outgoing packets]
+    /// The address at which other nodes reach this node [default: this host's address on the route to --join,
+    /// on the default route, or on a network interface]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
     /// Your initial nickname; change it with `/nick` in a client [default: the nickname of your first IRC
@@ -103,7 +104,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     let http =
         args.http.unwrap_or_else(|| Port(Some(TcpListener::bind(HTTP).map_or(HTTP_FALLBACK, |_| HTTP))));
     check_ports(args, at)?;
-    let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip()));
+    let advertised = args.advertise.unwrap_or_else(|| own_ip(at.ip(), join.iter().map(SocketAddr::ip)));
     if args.lan && advertised.is_loopback() {
         bail!("--lan: this machine has no network address yet; set one with --advertise");
     }
@@ -117,6 +118,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         "advertise": SocketAddr::new(advertised, at.port()),
         "join": join.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "lan": args.lan,
+        "lan_interface": if args.lan { multicast_interface(advertised) } else { 0 },
         "follow": args.follow,
     });
     if let Some(control) = args.control {

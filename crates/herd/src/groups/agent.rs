@@ -116,13 +116,15 @@ impl Configure for Herd {
             has_log: setup.log() != LogKeeper::Nothing,
             log_keeps_rows: setup.log_keeps_rows(),
         };
+        let mut node = Node::new(settings, setup_of_node);
+        node.lan_interface = setup.attr_or("lan_interface", 0)?;
         Ok(Self {
             settings: Settings {
                 http: setup.attr("http")?,
                 http_fallback: setup.attr("http_fallback")?,
                 follow,
             },
-            node: Node::new(settings, setup_of_node),
+            node,
             clients: Clients::configure(setup)?,
             original: Original::configure(setup)?,
             rng: setup.rng(),

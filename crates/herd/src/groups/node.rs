@@ -86,6 +86,8 @@ pub struct Node {
     members: Members,
     dht: Option<Dht>,
     lan: Option<Lan>,
+    /// The index of the network interface for multicast, or 0 for the one with the default route.
+    pub(super) lan_interface: u32,
     /// The DHT searches in progress, each with the group whose followers it looks for.
     searches: BTreeMap<Search, GroupId>,
     /// The directory reads in progress, with the names found so far.
@@ -210,6 +212,7 @@ impl Node {
             members: Members::default(),
             dht: None,
             lan: None,
+            lan_interface: 0,
             searches: BTreeMap::new(),
             lists: BTreeMap::new(),
             names: Names::default(),

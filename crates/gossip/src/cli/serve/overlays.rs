@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{Context as _, bail};
 use clap::ValueEnum;
+use ovid_grid::daemon::multicast_interface;
 use ovid_grid::grid::random_bytes;
 use serde_json::{Value, json};
 
@@ -51,8 +52,7 @@ pub(super) struct FoundKey {
 /// includes the cluster's name.
 const KEY_FILE: &str = "gossip.key";
 /// The multicast group for discovery on the local network.
-const DISCOVERY: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(239, 192, 79, 46)), 7947);
+const DISCOVERY: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(239, 192, 79, 46)), 7947);
 
 impl FromStr for OverlayOptions {
     type Err = String;
@@ -112,8 +112,17 @@ impl OverlayOptions {
         });
         if self.lan {
             overlay["discovery"] = DISCOVERY.to_string().into();
+            overlay["discovery_interface"] = multicast_interface(advertised.ip()).into();
         }
         overlay
+    }
+
+    /// The contacts that are given by address. Host names are not resolved, because that can take seconds.
+    pub(super) fn contact_ips(&self) -> impl Iterator<Item = IpAddr> {
+        self.join.iter().filter_map(|contact| {
+            let with_port = contact.parse().map(|at: SocketAddr| at.ip());
+            with_port.or_else(|_| contact.trim_matches(['[', ']']).parse()).ok()
+        })
     }
 
     /// The options with which another host joins this cluster: top-level flags if `is_first`, otherwise

@@ -21,9 +21,9 @@ use super::super::gossiperl::clients::is_client;
 use super::super::gossiperl::liveness::State;
 use super::super::gossiperl::{self, Row};
 use super::super::handlers::{HandlerOutput, Handlers, MemberChange};
-use super::super::model::{Event, Member, MemberState};
+use super::super::model::{Event, Member, MemberState, Problem, ProblemKind};
 use super::super::page::Page;
-use super::super::{prometheus, refused};
+use super::super::{problems, prometheus, refused};
 
 #[derive(Debug)]
 pub(super) struct View {
@@ -35,6 +35,8 @@ pub(super) struct View {
     /// wildcard address.
     own_ip: IpAddr,
     refreshed_at: Time,
+    /// The time at which the overlay was opened. `None` once another daemon has been seen.
+    joining_since: Option<Time>,
 }
 
 /// The error message for API calls that gossiperl's protocol cannot support.
@@ -42,6 +44,8 @@ pub(super) const UNSUPPORTED: &str = "this overlay uses gossiperl's protocol, wh
     services, checks, queries or key rotation";
 /// How often the view is refreshed from the overlay.
 const REFRESH_PERIOD: Duration = Duration::from_secs(1);
+/// How long the seeds may be silent before that is reported. Seeds are contacted every two seconds.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The approximate size limit of the `subscriptions` tag.
 const SUBSCRIPTIONS_BYTES_MAX: usize = 400;
 
@@ -66,6 +70,7 @@ impl View {
             handlers,
             own_ip,
             refreshed_at: now,
+            joining_since: Some(now),
         };
         view.refresh(now, overlay);
         view
@@ -103,6 +108,26 @@ impl View {
         for member in members.into_values() {
             self.set_member(now, member);
         }
+        let problem = self.join_problem(now, overlay.settings());
+        problems::show(now, problem.into_iter().collect(), &mut self.directory, &mut self.page);
+    }
+
+    /// gossiperl's protocol uses only UDP and ignores foreign packets, so all causes look the same.
+    fn join_problem(&mut self, now: Time, settings: &gossiperl::Settings) -> Option<Problem> {
+        let since = self.joining_since?;
+        if !self.live_members().is_empty() {
+            self.joining_since = None;
+            return None;
+        }
+        let seeds: Vec<String> = settings.seeds().iter().map(ToString::to_string).collect();
+        (!seeds.is_empty() && now.since(since) >= JOIN_TIMEOUT).then(|| Problem {
+            kind: ProblemKind::Join,
+            text: format!(
+                "cannot join through {}: no response. Check the key and the secret, and that no firewall \
+                 blocks UDP on this port",
+                seeds.join(", ")
+            ),
+        })
     }
 
     fn set_member(&mut self, now: Time, member: Member) {
@@ -155,6 +180,7 @@ impl View {
             (_, ["v1", ..]) => return self.consul.request(now, &self.directory, exchange, request),
             (_, ["sd", "prometheus"]) => prometheus::targets(&self.directory, request),
             ("GET", ["api", "members"]) => HttpResponse::json(&self.member_list()),
+            ("GET", ["api", "problems"]) => HttpResponse::json(&self.directory.problems()),
             ("GET", ["api", "services"]) => HttpResponse::json(&json!([])),
             ("POST", ["api", path @ ..]) => {
                 let Some(command) = command_of(path, request) else {

@@ -12,6 +12,7 @@ use ovid_agent::time::Time;
 
 use super::digest::bucket_of;
 use super::packet::{BUCKETS, Item, Part, SummaryEntry};
+use super::problems::Missing;
 use super::{Cluster, ClusterEvent, MemberId};
 
 /// How long digests must differ before a sync starts. They differ briefly after every change, while the
@@ -27,11 +28,13 @@ impl Cluster {
     pub(super) fn compare(&mut self, now: Time, peer: MemberId, digest: u32) {
         if digest == self.members.digests.whole() {
             self.differs_since = None;
+            self.faults.tables_agree();
             return;
         }
         let since = *self.differs_since.get_or_insert(now);
         if now.since(since) >= GRACE && now.since(self.synced_at) >= INTERVAL {
             self.synced_at = now;
+            self.requested(now, peer, Missing::Summary, 0);
             self.start_sync(peer);
         }
     }
@@ -59,10 +62,16 @@ impl Cluster {
     /// Compares a peer's summary with our table. Pushes the entries that are newer here, and requests those
     /// that are newer at the peer.
     pub(super) fn reconcile(&mut self, now: Time, peer: MemberId, buckets: u64, theirs: Vec<SummaryEntry>) {
+        self.faults.summary_arrived();
         let (mut parts, mut wanted) = (Vec::new(), Vec::new());
         let mut known: Vec<MemberId> = Vec::with_capacity(theirs.len());
         for remote in theirs {
             known.push(remote.member);
+            let version = self.members.get(remote.member).map(|entry| entry.items.version);
+            // A dead member is no gap, because this member does not add one that is about to be removed.
+            if remote.is_alive() && version < Some(remote.version) {
+                self.requested(now, peer, Missing::Member(remote.member), remote.version);
+            }
             let Some(entry) = self.members.get(remote.member) else {
                 wanted.push((remote.member, 0));
                 continue;

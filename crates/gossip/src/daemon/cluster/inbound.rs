@@ -9,7 +9,7 @@ use ovid_agent::time::Time;
 
 use super::anti_entropy::INTERVAL as SYNC_INTERVAL;
 use super::contacts::MULTICAST;
-use super::keys::{Receiver, Way};
+use super::keys::{Receiver, SEAL_BYTES, Way};
 use super::packet::Part;
 use super::{Cluster, ClusterEvent, MemberId};
 use crate::daemon::model::MemberState;
@@ -47,6 +47,10 @@ impl Cluster {
         };
         if receiver == Receiver::Anyone {
             if let [Part::Hello { greeting }] = parts[..] {
+                if peer == self.own {
+                    self.contacts.reached_self(greeting);
+                    return true;
+                }
                 // A `Hello` may be a replay, so store nothing from it. Only a few random members reply to a
                 // multicast `Hello`.
                 let answers =
@@ -72,6 +76,13 @@ impl Cluster {
         true
     }
 
+    /// Whether a packet has the size of a `Hello`. If such a packet cannot be opened, its sender has another
+    /// key. Any other packet may just be addressed to an earlier run of this member.
+    pub(in crate::daemon) fn may_be_hello(packet: &[u8]) -> bool {
+        let lengths = [0, MULTICAST].map(|greeting| SEAL_BYTES + Part::Hello { greeting }.encoded().len());
+        (lengths[0]..=lengths[1]).contains(&packet.len())
+    }
+
     fn heard_from(&mut self, now: Time, peer: MemberId) {
         self.heard_at = now;
         for requester in self.probes.take_requesters(peer) {
@@ -79,7 +90,7 @@ impl Cluster {
                 self.transport.send(requester, at, &[Part::IndirectAck { member: peer }]);
             }
         }
-        self.end_isolation(now);
+        self.end_isolation(now, peer);
     }
 
     fn handle(&mut self, now: Time, arrival: Arrival, part: Part) {
@@ -87,7 +98,7 @@ impl Cluster {
         match part {
             Part::Hello { .. } => {}
             Part::Welcome { greeting } => {
-                self.contacts.answered(greeting, peer);
+                self.contacts.answered(greeting, peer, way);
                 let mut contents = self.own_update(now).encoded();
                 // Several members may reply at the same time. Sync the full state from only one of them.
                 if self.synced_at == self.started_at || now.since(self.synced_at) >= SYNC_INTERVAL {
@@ -107,6 +118,7 @@ impl Cluster {
                 self.compare(now, peer, digest);
             }
             Part::Ack { ping, digest, coordinate } => {
+                self.has_ack = true;
                 let time = self.probes.measure_rtt(now, peer, ping);
                 if let Some(coordinate) = coordinate {
                     if let Some(time) = time {
@@ -153,14 +165,15 @@ impl Cluster {
 
     /// Handles a report that this member's packets come from `address`. One report does not prove that the
     /// host's address has changed, because the host may have several addresses. This member therefore adopts
-    /// the address only after two members have reported it.
+    /// the address only after two members have reported it, or the only other member has done so twice.
     fn observed_address(&mut self, now: Time, peer: MemberId, address: SocketAddr) {
         let own = self.members.get(self.own).expect("the local member is in the table").record.clone();
         if !self.settings.moves || own.address == address || address.ip().is_loopback() {
             return;
         }
         let (previous, by, at) = std::mem::replace(&mut self.seen_at, (Some(address), peer, now));
-        if previous != Some(address) || by == peer || now.since(at) > Duration::from_secs(10) {
+        let needs_witness = by == peer && self.members.alive() > 2;
+        if previous != Some(address) || needs_witness || now.since(at) > Duration::from_secs(10) {
             return;
         }
         warn!("gossip: this host has moved from={} to={address}", own.address);

@@ -168,6 +168,12 @@ encoded! {
     }
 }
 
+impl SummaryEntry {
+    pub(super) fn is_alive(self) -> bool {
+        self.state == 0
+    }
+}
+
 impl Part {
     /// The parts of a packet.
     pub(super) fn read_all(contents: &[u8]) -> Result<Vec<Self>, WireError> {

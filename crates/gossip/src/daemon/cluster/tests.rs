@@ -214,3 +214,52 @@ fn keys_are_rotated_without_losing_a_member() {
     assert!(network.agree_on(6));
     assert_eq!(network.false_deaths, 0);
 }
+
+#[test]
+fn a_failed_connection_is_reported_only_if_the_member_still_answers_probes() {
+    let mut network = Network::joined(14, 3);
+    let address = |network: &mut Network, member| network.member(member).record().address;
+    let (blocked, crashed) = (address(&mut network, 1), address(&mut network, 2));
+    network.sim.kill(2);
+    for _ in 0..8 {
+        let now = network.sim.now;
+        network.member(0).stream_failed(now, blocked, "timed out");
+        network.member(0).stream_failed(now, crashed, "refused");
+        assert!(network.member(0).problems(now).iter().all(|problem| !problem.text.contains("refused")));
+        network.run(seconds(0.5));
+    }
+    let now = network.sim.now;
+    let problems = network.member(0).problems(now);
+    assert!(matches!(&problems[..], [one] if one.text.contains(&blocked.to_string())), "{problems:?}");
+    network.member(0).stream_opened(blocked);
+    assert_eq!(network.member(0).problems(now), []);
+}
+
+#[test]
+fn an_isolated_member_of_a_large_cluster_holds_off_declaring_the_others_dead() {
+    let mut network = Network::joined(15, 20);
+    network.sim.partition(|member| member == 0);
+    network.run(seconds(25.0));
+    assert_eq!(network.alive_for(0), 20);
+}
+
+#[test]
+fn an_isolated_member_of_three_causes_no_false_positives_in_the_others() {
+    for seed in 0..20 {
+        for time in [3.0, 6.0, 20.0] {
+            let mut network = Network::joined(seed, 3);
+            network.sim.partition(|member| member == 2);
+            network.run(seconds(time));
+            network.sim.heal();
+            let pair_splits = |network: &Network| {
+                let state = |one: usize, other: &str| {
+                    let cluster = network.sim.node(one);
+                    cluster.member_named(other).and_then(|id| cluster.member(id)).map(|view| view.state)
+                };
+                [state(0, "1"), state(1, "0")].contains(&Some(MemberState::Failed))
+            };
+            assert_eq!(network.time_until(seconds(20.0), pair_splits), None, "seed {seed}, {time} s");
+            assert!(network.agree_on(3), "seed {seed}, {time} s: {network:?}");
+        }
+    }
+}

@@ -24,8 +24,12 @@ const FANOUT: usize = 3;
 const INDIRECT_CHECKS: usize = 3;
 /// If a timer fires more than this long after its deadline, the local process must have stalled.
 const STALL_THRESHOLD: Duration = Duration::from_millis(150);
-/// A member that hears from nobody waits this long before it declares others dead.
-const ISOLATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// A member that hears from nobody cannot tell whether the others have all failed or its own network has. The
+/// more others there are, the less likely the former is. In a cluster of up to `SMALL_CLUSTER` members it is
+/// likely enough to act on at once. Each further member adds `ISOLATION_STEP` to the wait.
+const SMALL_CLUSTER: usize = 3;
+const ISOLATION_STEP: Duration = Duration::from_secs(2);
+const ISOLATION_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Roughly how many packets carry a rumour out of a rack, regardless of the rack's size.
 const CROSS_RACK_PACKETS: usize = 10;
 
@@ -105,11 +109,11 @@ impl Cluster {
         if self.members.get(member).is_none_or(|entry| entry.state != MemberState::Suspected) {
             return;
         }
-        // In a cluster of two, silence does not imply isolation: there is nobody else to hear from.
         let silence = now.since(self.heard_at);
-        let has_others = self.members.alive() > 2 || !self.failed_while_isolated.is_empty();
-        let is_isolated = has_others && silence > self.settings.probe_interval * 3 / 2;
-        if is_isolated && silence < ISOLATION_TIMEOUT {
+        let steps = (self.members.alive() + self.failed_while_isolated.len()).saturating_sub(SMALL_CLUSTER);
+        let timeout = (ISOLATION_STEP * u32::try_from(steps).unwrap_or(u32::MAX)).min(ISOLATION_TIMEOUT_MAX);
+        let is_isolated = steps > 0 && silence > self.settings.probe_interval * 3 / 2;
+        if is_isolated && silence < timeout {
             let others = self.members.alive().saturating_sub(2);
             self.suspicions.add(now, member, &[self.own], self.settings.suspicion, others);
             return;
@@ -121,9 +125,14 @@ impl Cluster {
     }
 
     /// Revives the members that were declared dead while this member was isolated, since they may be alive.
-    /// Called whenever a packet arrives.
-    pub(super) fn end_isolation(&mut self, now: Time) {
+    /// Called whenever a packet arrives from `peer`.
+    pub(super) fn end_isolation(&mut self, now: Time, peer: MemberId) {
         for member in std::mem::take(&mut self.failed_while_isolated) {
+            // A packet from a new or restarted member is no sign that the others have survived.
+            if self.members.get(peer).is_none() {
+                self.rumours.forget(member);
+                continue;
+            }
             let was_failed = self.members.change(member, |entry| {
                 let was_failed = entry.state == MemberState::Failed;
                 if was_failed {
@@ -284,9 +293,9 @@ impl Cluster {
 
     fn greet(&mut self, now: Time) {
         let is_alone = self.members.alive() == 1;
-        let members = &self.members;
-        let is_alive = |member| members.get(member).is_some_and(|entry| entry.state.is_alive());
-        for Greeting { to, way, number } in self.contacts.due(now, &mut self.rng, is_alone, is_alive) {
+        let joined: Vec<MemberId> =
+            self.contacts.members().filter(|member| self.has_joined(*member)).collect();
+        for Greeting { to, way, number } in self.contacts.due(now, &mut self.rng, is_alone, &joined) {
             self.transport.greet(to, way, number);
         }
     }
@@ -303,6 +312,7 @@ impl Cluster {
             }
         }
         self.transport.forget_silent(now, self.settings.keep_left);
+        self.faults.prune(now, &self.members);
         self.wanted.retain(|_, at| now.since(*at) < REAP_INTERVAL);
         let failed = self.members.iter().filter(|(_, entry)| entry.state == MemberState::Failed);
         let failed: Vec<SocketAddr> = failed.map(|(_, entry)| entry.record.address).collect();

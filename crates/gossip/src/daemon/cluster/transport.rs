@@ -123,7 +123,8 @@ impl Transport {
             return None;
         };
         if opened.sender == self.own {
-            return None;
+            // A member's own `Hello` shows it that a contact is the member itself.
+            return (opened.receiver == Receiver::Anyone).then_some(opened);
         }
         self.counters.received += 1;
         if opened.receiver == Receiver::Anyone {

@@ -1,7 +1,7 @@
 //! Consul's blocking queries: requests that are held until their result changes.
 //!
 //! Each query watches a topic, which is one part of the service directory. A topic's index increases whenever
-//! the topic changes.
+//! the topic changes. Clients see that index, except with events ([`index_of`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Exchange, HttpRequest, HttpResponse};
 
 use super::super::directory::{Directory, Topic};
-use super::{Outcome, refused};
+use super::{index_of, refused};
 
 /// The maximum wait time of a blocking query.
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -27,6 +27,8 @@ pub(super) struct BlockingQueries {
     /// The pending queries, each with the index that its client has seen. They are sorted by topic, so that
     /// each topic's current index is looked up only once.
     by_topic: BTreeSet<(Topic, u64, Exchange)>,
+    /// The index of [`Topic::Events`] at the time when the queries were last checked.
+    events_seen: u64,
     /// The directory's index at the time when the queries were last checked.
     seen: u64,
 }
@@ -48,18 +50,18 @@ impl BlockingQueries {
         directory: &Directory,
         exchange: Exchange,
         request: &HttpRequest,
-    ) -> Result<Outcome, HttpResponse> {
+    ) -> Result<(), HttpResponse> {
         if self.requests.len() >= WAITING_MAX {
             let why = format!("too many blocking queries: the limit is {WAITING_MAX}");
             return Err(refused(429, why).with_header("retry-after", "1"));
         }
-        let index = directory.index_of(&topic);
+        let index = index_of(directory, &topic, request);
         // Only the URL is needed to compute the response.
         let request = HttpRequest { headers: Vec::new(), body: Bytes::new(), ..request.clone() };
         self.by_time.insert((until, exchange));
         self.by_topic.insert((topic.clone(), index, exchange));
         self.requests.insert(exchange, BlockingQuery { until, topic, index, request });
-        Ok(Outcome::Wait)
+        Ok(())
     }
 
     /// Removes and returns the requests that have timed out or whose topic has changed.
@@ -68,7 +70,18 @@ impl BlockingQueries {
         if directory.index() != self.seen {
             self.seen = directory.index();
             let mut current: Option<(&Topic, u64)> = None;
+            let events = directory.index_of(&Topic::Events);
+            let has_new_events = std::mem::replace(&mut self.events_seen, events) != events;
             for (topic, index, exchange) in &self.by_topic {
+                if *topic == Topic::Events {
+                    // This index depends on which events the request selects.
+                    if has_new_events
+                        && *index != index_of(directory, topic, &self.requests[exchange].request)
+                    {
+                        due.push(*exchange);
+                    }
+                    continue;
+                }
                 let known = current.filter(|(known, _)| *known == topic).map(|(_, index)| index);
                 let latest = known.unwrap_or_else(|| directory.index_of(topic));
                 current = Some((topic, latest));

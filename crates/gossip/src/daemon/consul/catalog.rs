@@ -49,7 +49,7 @@ pub(super) fn answer(
         ["catalog", "node", ..] => node(directory, request, &name, false),
         ["catalog", "node-services", ..] => node(directory, request, &name, true),
         ["health", "node", ..] => {
-            let members = directory.member(&name).into_iter();
+            let members = directory.node(&name).into_iter();
             list(request, members.flat_map(|member| checks_of(directory, member, None)))
         }
         ["health", "checks", ..] => checks_of_service(directory, request, &name),
@@ -60,21 +60,26 @@ pub(super) fn answer(
 
 fn nodes(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
     let wanted = NodeMeta::of(request)?;
-    let mut members: Vec<&Member> = directory.members().filter(|member| wanted.allows(member)).collect();
+    let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
     sort_by_distance(directory, request, &mut members, |member| member);
     list(request, members.into_iter().map(|member| Node::of(directory, member)))
 }
 
-/// Lists the service names with their tags.
+/// Lists the service names with their tags. A `filter` selects instances by the fields of `catalog/service`.
 fn names(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
     let wanted = NodeMeta::of(request)?;
-    if wanted.0.is_empty() {
+    let filter = filter(request)?;
+    if wanted.0.is_empty() && filter.is_none() {
         let names = directory.names().map(|name| (name.text(), name.tags().collect::<Vec<_>>()));
         return Ok(HttpResponse::json(&names.collect::<BTreeMap<_, _>>()));
     }
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for name in directory.names() {
         for instance in directory.instances_of_name(name).filter(|found| wanted.allows(found.member)) {
+            if filter.is_some() && !allows(filter.as_ref(), &value_of(&FlatService::of(directory, instance)))?
+            {
+                continue;
+            }
             names.entry(name.text()).or_default().extend(instance.service.tags.iter().map(String::as_str));
         }
     }
@@ -112,7 +117,7 @@ fn node(
     name: &str,
     as_list: bool,
 ) -> Result<HttpResponse, HttpResponse> {
-    let Some(member) = directory.member(name) else {
+    let Some(member) = directory.node(name) else {
         return Ok(HttpResponse::json(&Value::Null));
     };
     let filter = filter(request)?;
@@ -158,7 +163,7 @@ fn state(directory: &Directory, request: &HttpRequest, state: &str) -> Result<Ht
         }
     };
     let wanted = NodeMeta::of(request)?;
-    let mut members: Vec<&Member> = directory.members().filter(|member| wanted.allows(member)).collect();
+    let mut members: Vec<&Member> = directory.nodes().filter(|member| wanted.allows(member)).collect();
     sort_by_distance(directory, request, &mut members, |member| member);
     list(request, members.into_iter().flat_map(|member| checks_of(directory, member, state)))
 }

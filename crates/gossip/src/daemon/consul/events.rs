@@ -5,6 +5,7 @@ use ovid_agent::{HttpRequest, HttpResponse};
 use regex_lite::Regex;
 
 use super::super::directory::Directory;
+use super::super::events::halves;
 use super::super::model::{Command, Event};
 use super::{Outcome, refused, responses};
 
@@ -29,14 +30,26 @@ pub(super) fn fire(rng: &mut Rng, request: &HttpRequest, name: String) -> Result
 
 /// Lists the recent events whose filters match this member, oldest first.
 pub(super) fn list(directory: &Directory, request: &HttpRequest) -> Result<HttpResponse, HttpResponse> {
-    let name = request.param("name").filter(|name| !name.is_empty());
-    let filters = filters(request)?;
-    let wanted = directory.own_events().filter(|event| {
-        let known = [&event.node_filter, &event.service_filter, &event.tag_filter];
-        name.as_ref().is_none_or(|name| *name == event.name)
-            && filters.iter().zip(known).all(|(wanted, known)| wanted.is_empty() || wanted == known)
-    });
-    super::catalog::list(request, wanted.map(responses::Event::of))
+    filters(request)?;
+    super::catalog::list(request, listed(directory, request).map(responses::Event::of))
+}
+
+/// The `X-Consul-Index` of a list of events. It is not a counter: as in Consul, it is the XOR of the two
+/// halves of the newest event's id. Watchers compute the same for each listed event, to find the last one
+/// that they have handled.
+pub(super) fn index(directory: &Directory, request: &HttpRequest) -> u64 {
+    listed(directory, request).last().map_or(1, |event| {
+        let (high, low) = halves(event.id);
+        high ^ low
+    })
+}
+
+fn listed<'d>(directory: &'d Directory, request: &HttpRequest) -> impl Iterator<Item = &'d Event> {
+    let wanted = ["name", "node", "service", "tag"].map(|name| request.param(name).unwrap_or_default());
+    directory.own_events().filter(move |event| {
+        let known = [&event.name, &event.node_filter, &event.service_filter, &event.tag_filter];
+        wanted.iter().zip(known).all(|(wanted, known)| wanted.is_empty() || wanted == known)
+    })
 }
 
 /// Parses the `node`, `service` and `tag` filters, which are regular expressions.

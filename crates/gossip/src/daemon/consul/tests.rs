@@ -326,6 +326,39 @@ fn events_are_published_and_listed_with_their_payload() {
 }
 
 #[test]
+fn the_index_of_events_identifies_the_newest_listed_one() {
+    let mut daemon = Daemon::new();
+    let watch = |index: u64| HttpRequest::new("GET", &format!("/v1/event/list?name=deploy&index={index}"));
+    let mut known = index(&daemon.ask(&watch(0)).expect("an immediate response"));
+    assert_eq!(known, 1);
+    for (id, expected) in [(0xf0_u128 << 64 | 0x0f, 0xff), (0x3 << 64 | 0x1, 0x2)] {
+        assert_eq!(daemon.ask(&watch(known)), None);
+        daemon.directory.add_event(event(id + 1, "other"));
+        assert_eq!(daemon.consul.due(daemon.now, &daemon.directory), []);
+        daemon.directory.add_event(event(id, "deploy"));
+        known = index(&daemon.consul.due(daemon.now, &daemon.directory)[0].1);
+        assert_eq!(known, expected);
+    }
+}
+
+#[test]
+fn the_list_of_services_is_filtered_by_the_fields_of_their_instances() {
+    let mut daemon = Daemon::new();
+    let target = |filter: &str| format!("/v1/catalog/services?filter={filter}");
+    assert_eq!(daemon.get(&target("ServiceName==db")), json!({"db": []}));
+    assert_eq!(daemon.get(&target("v1+in+ServiceTags+and+Node==c")), json!({"web": ["on-c", "v1"]}));
+    assert_eq!(daemon.refusal("GET", &target("Colour==red"), "").0, 400);
+    // A change to a member alone can change the result, so it ends a blocking query.
+    let target = target("NodeMeta.rack==r1");
+    let none = daemon.ask(&HttpRequest::new("GET", &target)).expect("an immediate response");
+    assert_eq!(&none.body[..], b"{}");
+    assert_eq!(daemon.ask(&HttpRequest::new("GET", &format!("{target}&index={}", index(&none)))), None);
+    daemon.directory.set_member(Member { rack: "r1".into(), ..member_near("b", "10.0.0.2:7946", 0.2) });
+    let due = daemon.consul.due(daemon.now, &daemon.directory);
+    assert_eq!(due[0].1.read::<Value>().expect("JSON"), json!({"db": [], "web": ["on-b", "v1"]}));
+}
+
+#[test]
 fn endpoints_that_need_a_quorum_return_501() {
     let mut daemon = Daemon::new();
     for (method, target) in

@@ -139,7 +139,7 @@ fn seen(directory: &Directory) -> Vec<(Topic, String)> {
     }
     for member in MEMBERS {
         let services = directory.services_of(member).map(|instance| instance.service).collect::<Vec<_>>();
-        let is_known = directory.member(member).map(clients_view);
+        let is_known = directory.node(member).map(clients_view);
         let checks = is_known.as_ref().map(|_| directory.checks_of(member).collect::<Vec<_>>());
         seen.push((Topic::Member(member.into()), format!("{is_known:?} {services:?} {checks:?}")));
     }

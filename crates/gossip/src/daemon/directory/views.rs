@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 
-use super::super::model::{Check, Event, Member, MemberState, Service, Status};
+use super::super::model::{Check, Event, Member, MemberState, Problem, Service, Status};
 use super::names::Named;
 use super::{Directory, Entry, LIVENESS};
 
@@ -39,6 +39,7 @@ impl Directory {
         &self.overlay
     }
 
+    /// All members, including those that have left.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.entries.values().filter_map(|entry| entry.member.as_ref())
     }
@@ -47,9 +48,23 @@ impl Directory {
         self.entries.get(name)?.member.as_ref()
     }
 
-    /// Looks up a member by name, ignoring case.
+    /// The members in the catalog, which are those that have not left.
+    pub(in crate::daemon) fn nodes(&self) -> impl Iterator<Item = &Member> {
+        self.entries.values().filter_map(Entry::listed)
+    }
+
+    pub(in crate::daemon) fn node(&self, name: &str) -> Option<&Member> {
+        self.entries.get(name)?.listed()
+    }
+
+    /// Looks up a member in the catalog by name, ignoring case.
     pub fn member_in_any_case(&self, name: &str) -> Option<&Member> {
-        self.member(name).or_else(|| self.members().find(|member| member.name.eq_ignore_ascii_case(name)))
+        self.node(name).or_else(|| self.nodes().find(|member| member.name.eq_ignore_ascii_case(name)))
+    }
+
+    /// The reasons why this directory may not show the whole cluster.
+    pub(in crate::daemon) fn problems(&self) -> &[Problem] {
+        &self.problems
     }
 
     /// All service names, sorted.
@@ -88,7 +103,8 @@ impl Directory {
 
     /// The checks of a member and its services, excluding the built-in [`liveness`] check.
     pub fn checks_of(&self, member: &str) -> impl Iterator<Item = &Check> {
-        self.entries.get(member).into_iter().flat_map(|entry| entry.checks.values())
+        let entry = self.entries.get(member).filter(|entry| entry.listed().is_some());
+        entry.into_iter().flat_map(|entry| entry.checks.values())
     }
 
     pub fn check(&self, member: &str, id: &str) -> Option<&Check> {
@@ -108,11 +124,11 @@ impl Directory {
 
 impl<'a> Instance<'a> {
     fn of(entry: &'a Entry, id: &str) -> Option<Self> {
-        Some(Self { member: entry.member.as_ref()?, service: entry.services.get(id)?, entry })
+        Some(Self { member: entry.listed()?, service: entry.services.get(id)?, entry })
     }
 
     fn all_of(entry: &'a Entry) -> impl Iterator<Item = Self> {
-        let member = entry.member.iter();
+        let member = entry.listed().into_iter();
         member.flat_map(move |member| {
             entry.services.values().map(move |service| Self { member, service, entry })
         })

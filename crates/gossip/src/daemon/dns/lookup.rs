@@ -225,7 +225,7 @@ fn addresses(instances: &[Instance<'_>], wanted: Rtype, records_max: usize) -> V
 
 fn node(directory: &Directory, name: &str, wanted: Rtype) -> LookupResult {
     let Some(member) = directory.member_in_any_case(name) else {
-        let has_descendants = directory.members().any(|member| is_below(&member.name, name));
+        let has_descendants = directory.nodes().any(|member| is_below(&member.name, name));
         return if has_descendants { LookupResult::empty() } else { LookupResult::missing() };
     };
     let ip = ip(member);

@@ -9,7 +9,8 @@
 //! **Invariants.**
 //! - A subscriber receives each published message once, however many copies reach this daemon. The message is
 //!   retransmitted only until the client acknowledges it.
-//! - A client's subscriptions are removed with the client.
+//! - A client's subscriptions are removed with the client, and survive a restart of the daemon. A client
+//!   subscribes again only after five seconds without an ack, so it does not notice a quicker restart.
 //! - No client learns the overlay's secret or another client's secret.
 
 mod replies;
@@ -21,6 +22,7 @@ use std::time::Duration;
 
 use ovid_agent::time::Time;
 
+pub(in crate::daemon) use self::subscriptions::Subscriber;
 use super::channel::{Channel, Datagram, Host, Received, hash_of};
 use super::cipher::{KeyId, Opened};
 use super::delivery::Deliveries;
@@ -60,6 +62,8 @@ pub struct LocalClients {
     /// For each address, the time at which the last error was sent to it.
     errors: BTreeMap<SocketAddr, Time>,
     checks: Checks,
+    /// Whether the result of `subscribers` may have changed since it was last persisted.
+    has_unsaved_subscribers: bool,
 }
 
 #[derive(Debug)]
@@ -71,6 +75,8 @@ struct Client {
     liveness: Liveness,
     subscriptions: BTreeSet<String>,
     deliveries: Deliveries,
+    /// Whether the client is known only from before a restart, and has sent nothing since.
+    is_restored: bool,
 }
 
 pub const CLIENTS_MAX: usize = 1_000;
@@ -95,6 +101,7 @@ impl LocalClients {
             happened: VecDeque::new(),
             errors: BTreeMap::new(),
             checks: Checks::default(),
+            has_unsaved_subscribers: false,
         }
     }
 
@@ -304,9 +311,10 @@ impl LocalClients {
             return refused(409, "a daemon already uses this name");
         }
         // A new client with a different secret may take over the name of an unreachable client, even though
-        // the old client is still listed.
-        let is_gone =
-            |client: &Client| client.secret != secret && client.liveness.state == State::Unreachable;
+        // the old client is still listed. A restored client may have ended while the daemon was down.
+        let is_gone = |client: &Client| {
+            client.secret != secret && (client.is_restored || client.liveness.state == State::Unreachable)
+        };
         if self.clients.get(name).is_some_and(is_gone) {
             self.changed(now, name, Change::Drop);
             self.remove(now, name);
@@ -315,7 +323,8 @@ impl LocalClients {
             if client.secret != secret {
                 return refused(401, "another client uses this name with a different secret");
             }
-            (client.address, client.key) = (address, key);
+            self.has_unsaved_subscribers |= client.address != address;
+            (client.address, client.key, client.is_restored) = (address, key, false);
             if let Some(change) = client.liveness.hear(now, now, &self.channel.settings) {
                 self.changed(now, name, change);
                 self.redeliver(now);
@@ -332,6 +341,7 @@ impl LocalClients {
             liveness: Liveness::new(now),
             subscriptions: BTreeSet::new(),
             deliveries: Deliveries::default(),
+            is_restored: false,
         };
         self.clients.insert(name.to_owned(), client);
         self.checks.start(now);
@@ -353,6 +363,7 @@ impl LocalClients {
 
     fn remove(&mut self, now: Time, name: &str) {
         if self.clients.remove(name).is_some() {
+            self.has_unsaved_subscribers = true;
             self.changed(now, name, Change::Out);
         }
     }

@@ -121,7 +121,7 @@ impl Overlay {
         subscriptions
     }
 
-    pub(super) fn clients(&mut self) -> &mut LocalClients {
+    pub(in crate::daemon) fn clients(&mut self) -> &mut LocalClients {
         &mut self.clients
     }
 

@@ -33,15 +33,15 @@ impl Overlay {
                 self.checks.deregister_service(&service, &[]);
                 self.publish_item(now, &format!("{SERVICE}{service}"), None)
             }
-            Command::RegisterCheck { check } => {
-                self.checks.register(now, check).map_err(|error| error.to_string())
-            }
+            Command::RegisterCheck { check } => self.register_check(now, check),
             Command::DeregisterCheck { check } => {
                 self.checks.deregister(&check);
                 Ok(())
             }
             Command::Report { check, status, output } => {
-                self.checks.report(now, &check, status, &output).map_err(|error| error.to_string())
+                self.checks.report(now, &check, status, &output).map_err(|error| error.to_string())?;
+                self.unsaved_reports.insert(check);
+                Ok(())
             }
             Command::Join { contact } => {
                 let address = self
@@ -65,6 +65,11 @@ impl Overlay {
         }
     }
 
+    fn register_check(&mut self, now: Time, check: CheckDefinition) -> Result<(), String> {
+        self.unsaved_reports.insert(check.id.clone());
+        self.checks.register(now, check).map_err(|error| error.to_string())
+    }
+
     fn register(
         &mut self,
         now: Time,
@@ -77,7 +82,7 @@ impl Overlay {
             self.checks.deregister_service(&service.id, &kept);
         }
         for check in checks {
-            self.checks.register(now, check).map_err(|error| error.to_string())?;
+            self.register_check(now, check)?;
         }
         let value = serde_json::to_vec(service).expect("texts and numbers");
         self.publish_item(now, &format!("{SERVICE}{}", service.id), Some(value))

@@ -7,6 +7,13 @@ const LOG_MAX = 100;
 const RELOAD_MS = 2000;
 const LOAD_MS_MAX = 30_000;
 
+/** The title of each kind of problem that the daemon reports about itself. */
+const DAEMON_PROBLEMS = {
+  join: "cannot join",
+  incomplete_table: "incomplete table",
+  connect: "cannot connect",
+};
+
 /** The colour and label for each member state and check status. */
 const MEMBER_STATES = { alive: ["good", "alive"], suspected: ["warn", "suspected"], failed: ["bad", "failed"], left: ["gone", "left"] };
 const CHECK_STATES = { passing: ["good", "passing"], warning: ["warn", "warning"], critical: ["bad", "critical"] };
@@ -15,7 +22,7 @@ const CHECK_STATES = { passing: ["good", "passing"], warning: ["warn", "warning"
 const CHOSEN = new URLSearchParams(location.search).get("overlay");
 
 /** The members by name, the log (newest first), and the number of the last applied change. */
-const overlay = { run: null, number: 0, members: new Map(), log: [] };
+const overlay = { run: null, number: 0, members: new Map(), log: [], problems: [] };
 /** The members in display order: by rack, then by name. */
 let sorted = [];
 /** Identifies the daemon's current run. It is needed because change numbers restart from 0 in each run. */
@@ -84,6 +91,7 @@ function apply(changes) {
   let [events, others] = [0, 0];
   overlay.log = [...entries, ...overlay.log].filter((entry) => (entry.what === "event" ? events++ : others++) < LOG_MAX);
   overlay.number = changes.number;
+  overlay.problems = changes.problems;
   return entries;
 }
 
@@ -135,7 +143,11 @@ function findServices() {
 
 /** Lists the problems by severity, then newest first, as {key, level, what, why, since_ms, to}. */
 function findProblems(services) {
-  const found = [];
+  // The daemon's own problems come first, because they put everything else on the page in doubt.
+  const found = overlay.problems.map(({ kind, text, since_ms }) => ({
+    rank: -1, what: DAEMON_PROBLEMS[kind], why: text, since_ms,
+    to: linkTo("member", overlay.member), check: text,
+  }));
   const down = services.filter((service) => service.status === "critical");
   for (const { name, instances } of down) {
     const last = instances.reduce((one, other) => (other.since_ms > one.since_ms ? other : one));

@@ -47,7 +47,8 @@ impl Node {
         });
         if self.settings.lan {
             let at = SocketAddr::from(([0, 0, 0, 0], GROUP.port()));
-            let carries = Carries::Multicast { group: (*GROUP.ip()).into(), interface: 0, ttl: 1 };
+            let carries =
+                Carries::Multicast { group: (*GROUP.ip()).into(), interface: self.lan_interface, ttl: 1 };
             self.requests.push_back(NetworkRequest::Listen { port: LAN, at, carries });
             self.lan = Some(Lan::new(self.address(), self.rng.fork(), now));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use ovid_agent::time::Time;
+use serde::{Deserialize, Serialize};
 
 use super::replies::PACKET_BYTES_MAX;
 use super::{LocalClients, Rejection, TEXT_BYTES_MAX};
@@ -16,7 +17,42 @@ use crate::daemon::gossiperl::message::{
 /// The maximum number of message types per client.
 const SUBSCRIPTIONS_MAX: usize = 1_000;
 
+/// What is persisted about a client with subscriptions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::daemon) struct Subscriber {
+    pub(in crate::daemon) name: String,
+    secret: String,
+    address: SocketAddr,
+    subscriptions: BTreeSet<String>,
+}
+
 impl LocalClients {
+    /// The clients that have subscriptions.
+    pub(in crate::daemon) fn subscribers(&self) -> impl Iterator<Item = Subscriber> {
+        let subscribed = self.clients.iter().filter(|(_, client)| !client.subscriptions.is_empty());
+        subscribed.map(|(name, client)| Subscriber {
+            name: name.clone(),
+            secret: client.secret.clone(),
+            address: client.address,
+            subscriptions: client.subscriptions.clone(),
+        })
+    }
+
+    /// Whether [`Self::subscribers`] may have changed since the last call.
+    pub(in crate::daemon) fn take_unsaved_subscribers(&mut self) -> bool {
+        std::mem::take(&mut self.has_unsaved_subscribers)
+    }
+
+    /// Restores a client after a restart. If it has ended in the meantime, it times out like any other.
+    pub(in crate::daemon) fn restore(&mut self, now: Time, subscriber: Subscriber) {
+        let Subscriber { name, secret, address, subscriptions } = subscriber;
+        if self.register(now, address, self.channel.keys.newest(), &name, &secret).is_ok()
+            && let Some(client) = self.clients.get_mut(&name)
+        {
+            (client.subscriptions, client.is_restored) = (subscriptions, true);
+        }
+    }
+
     /// Adds subscriptions. A client may subscribe before it sends its first digest (heartbeat).
     pub(super) fn subscribe(&mut self, now: Time, from: SocketAddr, key: KeyId, digest: DigestSubscribe) {
         let DigestSubscribe { name, id, event_types, secret, .. } = digest;
@@ -40,6 +76,7 @@ impl LocalClients {
             );
         }
         client.subscriptions.extend(event_types.iter().cloned());
+        self.has_unsaved_subscribers |= added > 0;
         let heartbeat = self.channel.unix_seconds(now);
         for event_types in parts(event_types, PACKET_BYTES_MAX, 32 + id.len()) {
             let ack = DigestSubscribeAck { heartbeat, reply_id: id.clone(), event_types };
@@ -60,7 +97,7 @@ impl LocalClients {
             }
             address = client.address;
             for kind in &event_types {
-                client.subscriptions.remove(kind);
+                self.has_unsaved_subscribers |= client.subscriptions.remove(kind);
                 client.deliveries.cancel(kind);
             }
         }

@@ -12,7 +12,7 @@ use thiserror::Error;
 use super::access::{Access, check_token};
 use crate::daemon::gossiperl::channel::{Datagram, Host};
 use crate::daemon::gossiperl::cipher::Nonces;
-use crate::daemon::gossiperl::clients::Happened;
+use crate::daemon::gossiperl::clients::{Happened, LocalClients};
 use crate::daemon::gossiperl::overlay::{Overlay, Protocol};
 use crate::daemon::gossiperl::settings::Settings;
 
@@ -219,6 +219,11 @@ impl Overlays {
 
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Overlay> {
         self.overlays.get_mut(name).map(|entry| &mut entry.overlay)
+    }
+
+    /// The local clients of each overlay, with the overlay's name.
+    pub(in crate::daemon) fn clients(&mut self) -> impl Iterator<Item = (&String, &mut LocalClients)> {
+        self.overlays.iter_mut().map(|(name, entry)| (name, entry.overlay.clients()))
     }
 
     /// Handles a datagram received on an overlay's port. Returns whether it was a gossiperl packet.

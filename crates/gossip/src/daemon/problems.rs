@@ -1,0 +1,25 @@
+//! Shows a cluster's [`Problem`]s to the operator: in the log, on the web page, and through the directory in
+//! the metrics and the API.
+
+use log::{info, warn};
+use ovid_agent::time::Time;
+
+use super::directory::Directory;
+use super::model::Problem;
+use super::page::Page;
+
+/// Replaces the list of problems. Each problem is logged when it begins and when it ends.
+pub(super) fn show(now: Time, problems: Vec<Problem>, directory: &mut Directory, page: &mut Page) {
+    let (known, overlay) = (directory.problems(), directory.overlay());
+    if problems == known {
+        return;
+    }
+    for problem in known.iter().filter(|problem| !problems.contains(problem)) {
+        info!("gossip: problem ended overlay={overlay} was=\"{}\"", problem.text);
+    }
+    for problem in problems.iter().filter(|problem| !known.contains(problem)) {
+        warn!("gossip: {} overlay={overlay}", problem.text);
+    }
+    page.problems_changed(now, &problems);
+    directory.set_problems(problems);
+}

@@ -13,4 +13,5 @@ mod reloads;
 mod replicated;
 mod status_port;
 mod streams;
+mod upgrades;
 mod world;

@@ -31,6 +31,7 @@ mod small_disks;
 mod status_page;
 mod terminal;
 mod tls;
+mod unknown_data;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -46,6 +46,19 @@ pub trait ErasedAgent: Send {
     fn log_status(&self) -> Option<LogStatus> {
         None
     }
+
+    /// See [`Agent::halted`].
+    fn halted(&self) -> Option<&str> {
+        None
+    }
+
+    /// See [`Agent::feature_level`].
+    fn feature_level(&self) -> u8 {
+        1
+    }
+
+    /// See [`Agent::set_feature_level`].
+    fn set_feature_level(&mut self, _level: u8) {}
 }
 
 /// Adapts a typed agent to [`ErasedAgent`].
@@ -109,6 +122,18 @@ where
 
     fn log_status(&self) -> Option<LogStatus> {
         self.agent.log_status()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.agent.halted()
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.agent.feature_level()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.agent.set_feature_level(level);
     }
 }
 
@@ -190,5 +215,17 @@ impl Agent for AnyAgent {
 
     fn log_status(&self) -> Option<LogStatus> {
         self.agent.log_status()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.agent.halted()
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.agent.feature_level()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.agent.set_feature_level(level);
     }
 }

@@ -38,6 +38,7 @@ mod sql;
 mod storage;
 pub mod text;
 pub mod time;
+pub mod unknown_data;
 pub mod web;
 pub mod wire;
 mod work;
@@ -169,4 +170,31 @@ pub trait Agent {
     fn log_status(&self) -> Option<LogStatus> {
         None
     }
+
+    /// Returns the reason why the agent must not continue, if there is one. An agent halts when it gets a
+    /// record or a row that it does not understand, because skipping it would leave the state wrong for good.
+    ///
+    /// The host calls this after each input, so it must be cheap. A halted agent gets no further input, and
+    /// its rows are not taken. A box closes the agent's log and ports, and reports the reason. In a
+    /// simulation, halting is a violation.
+    fn halted(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the highest feature level that this version of the agent supports. Increase it in a version
+    /// that adds a kind of record or row.
+    ///
+    /// A replicated log starts at level 1, and rises to the highest level that all its members support. An
+    /// agent that returns more than 1 must ignore empty records, which take the place of the log's own.
+    fn feature_level(&self) -> u8 {
+        1
+    }
+
+    /// Tells the agent the feature level of its replicated log, before the first input and after each change.
+    /// The agent must not propose records of a higher level. This is never called if the log is not
+    /// replicated, so an agent starts by assuming its own level.
+    ///
+    /// Replicas learn of a change at different times, so the level must not affect how a record is applied.
+    /// Level 0 means that a member may still run the first release of ovid.
+    fn set_feature_level(&mut self, _level: u8) {}
 }

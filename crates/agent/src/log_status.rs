@@ -24,6 +24,9 @@ pub struct LogStatus {
     pub applied: u64,
     /// Whether a membership change is in progress.
     pub changing: bool,
+    /// The feature level of the log, as far as this member knows; absent if the member runs version 0.1.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub feature_level: Option<u8>,
     /// All members, this one included.
     pub members: Vec<LogMember>,
     /// Why this member has stopped participating; absent if it is healthy.

@@ -50,11 +50,10 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Index, Input, LogKeeper, Mistake, NetworkEvent, Opening, Outbox, OwnFronts, Peer,
-    Refusal, Row, Setup, WireError, log_throttle,
+    Refusal, Row, Setup, unknown_data,
 };
 
 pub use self::archive::ARCHIVE_STATUS;
@@ -104,10 +103,7 @@ pub struct Messenger {
     leads: bool,
     /// Whether the log is unreplicated. If so, this server is always the leader and gets no [`Input::Leads`].
     is_alone: bool,
-    /// Whether all rows of the last restore could be decoded.
-    rows_decoded: bool,
-    /// The number of records and rows that could not be decoded.
-    not_understood: u64,
+    halted: Option<String>,
 }
 
 impl Configure for Messenger {
@@ -142,8 +138,7 @@ impl Messenger {
             links: BTreeSet::new(),
             listening: None,
             leads: false,
-            rows_decoded: true,
-            not_understood: 0,
+            halted: None,
         })
     }
 }
@@ -161,7 +156,7 @@ impl Agent for Messenger {
         match input {
             // Do not flush the client connections here: output is batched until all available records have
             // been applied.
-            Input::Committed { record, .. } => self.on_committed(now, record, out),
+            Input::Committed { index, record } => self.on_committed(now, index, record, out),
             input => {
                 self.handle_input(now, input, out);
                 self.relay_between_parts(now, out);
@@ -180,6 +175,14 @@ impl Agent for Messenger {
             .min()
     }
 
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.front.feature_level = level;
+    }
+
     fn keeps_rows(&self) -> bool {
         true
     }
@@ -192,7 +195,7 @@ impl Agent for Messenger {
         let mut counters = self.front.counters();
         counters.extend(self.state.counters());
         counters.extend(self.clusters.counters());
-        counters.push(("records_not_understood", self.not_understood));
+        counters.push(("records_not_understood", u64::from(self.halted.is_some())));
         counters.extend(self.interfaces.counters());
         counters.extend(self.archive_counters());
         counters
@@ -203,7 +206,6 @@ impl Agent for Messenger {
             return Some(format!("{}: it needs \"shards\": {shards}", front::TOO_FEW_SHARDS));
         }
         let clients = match self.listening {
-            _ if !self.rows_decoded => "the stored rows cannot be decoded: log-ins are rejected".to_owned(),
             Some(at) => format!("clients connect to {at}"),
             None => "clients cannot connect".to_owned(),
         };
@@ -277,11 +279,10 @@ impl Messenger {
         }
     }
 
-    /// False if the stored rows are damaged, or if a sharded chat was started without its shards. The
-    /// Postgres archive must not be written then, because it mirrors the state and would lose whatever the
-    /// state lacks.
+    /// False if this server has halted, or if a sharded chat was started without its shards. The Postgres
+    /// archive must not be written then, because it mirrors the state and would lose whatever the state lacks.
     fn has_whole_state(&self) -> bool {
-        self.rows_decoded && (self.state.is_view() || self.state.shards().is_none())
+        self.halted.is_none() && (self.state.is_view() || self.state.shards().is_none())
     }
 
     fn archive_counters(&self) -> impl Iterator<Item = (&'static str, u64)> {
@@ -333,13 +334,11 @@ impl Messenger {
         }
     }
 
-    fn on_committed(&mut self, now: Time, record: &[u8], out: &mut Outbox<MessengerMessage>) {
+    fn on_committed(&mut self, now: Time, index: Index, record: &[u8], out: &mut Outbox<MessengerMessage>) {
         let Record { life, number, at_ms, command } = match Record::decode(record) {
             Ok(record) => record,
-            Err(WireError(why)) => {
-                if log_throttle::should_log(&mut self.not_understood) {
-                    warn!("messenger: skipped a record that cannot be decoded: {why}");
-                }
+            Err(error) => {
+                self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
                 return;
             }
         };
@@ -469,15 +468,11 @@ impl Messenger {
             self.front.begin_restore(out, now);
             self.clusters.reset(out);
         }
-        let restored = self.state.restore(rows, first, last.is_some());
-        self.rows_decoded = restored.is_ok() && (first || self.rows_decoded);
-        if let Err(WireError(why)) = restored
-            && log_throttle::should_log(&mut self.not_understood)
-        {
-            warn!("messenger: the stored rows cannot be decoded, so no client can log in: {why}");
+        if let Err(error) = self.state.restore(rows, first, last.is_some()) {
+            self.halted = Some(unknown_data::error(format_args!("the stored rows ({error})")));
         }
         // Clients can log in only once the whole state is restored.
-        if last.is_some() && self.rows_decoded {
+        if last.is_some() && self.halted.is_none() {
             self.front.finish_restore(out);
         }
     }

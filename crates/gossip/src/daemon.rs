@@ -55,7 +55,7 @@ use ovid_agent::{
     Agent, Carries, Configure, Conn, Exchange, Framing, HttpResponse, HttpSettings, Input, LogKeeper,
     Mistake, NetworkRequest, NoMessage, Outbox, PortId, Refusal, Row, Setup, Stream,
 };
-use ovid_log::values::Change;
+use ovid_log::values::{Change, ReplayCheck};
 
 use self::bridge::{BridgeAction, GossiperlBridge};
 pub use self::cluster::keys::Key;
@@ -77,6 +77,7 @@ pub struct Gossip {
     calendar: Calendar,
     has_log: bool,
     storage: Storage,
+    replay: ReplayCheck,
     overlays: Vec<Overlay>,
     dns: Option<Dns>,
     /// Open DNS-over-TCP connections.
@@ -137,6 +138,7 @@ impl Configure for Gossip {
             calendar: setup.calendar(),
             has_log: setup.log() != LogKeeper::Nothing,
             storage: Storage::new(setup.log_keeps_rows()),
+            replay: ReplayCheck::new(storage::is_readable),
             overlays: Vec::new(),
             dns,
             dns_connections: BTreeMap::new(),
@@ -154,6 +156,9 @@ impl Agent for Gossip {
     type Msg = NoMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        if !self.replay.admits(&input) {
+            return;
+        }
         match input {
             Input::Start => self.start(now, out),
             Input::Timeout => self.timeout(now, out),
@@ -189,6 +194,10 @@ impl Agent for Gossip {
             .chain(self.bridge.is_some().then_some(self.persist_members_at))
             .chain(self.reads.deadline())
             .min()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.replay.halted()
     }
 
     fn keeps_rows(&self) -> bool {

@@ -63,6 +63,7 @@ use ovid_agent::text::listed;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Division, Index, Input, Mistake, Outbox, Peer, Refusal, Registry, Row, Setup, Wire,
+    unknown_data,
 };
 use ovid_log::shard;
 
@@ -77,6 +78,7 @@ pub struct Kvs {
     /// The clients that are waiting for their request to be committed.
     waiting: BTreeMap<RequestId, Peer>,
     counts: Counts,
+    halted: Option<String>,
 }
 
 /// Identifies a client request. In the id of a request to open a session, everything but the nonce is 0.
@@ -113,7 +115,12 @@ impl Kvs {
     /// Creates an empty store that keeps at most `clients_max` client sessions.
     pub fn new(clients_max: u32) -> Self {
         let clients_max = usize::try_from(clients_max).unwrap_or(usize::MAX);
-        Self { state: State::new(clients_max), waiting: BTreeMap::new(), counts: Counts::default() }
+        Self {
+            state: State::new(clients_max),
+            waiting: BTreeMap::new(),
+            counts: Counts::default(),
+            halted: None,
+        }
     }
 
     /// Configures the store as a shard other than the first, so that it accepts sessions opened at the first
@@ -162,12 +169,15 @@ impl Kvs {
     }
 
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<KvsMessage>) {
-        let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else {
-            self.state.advance(index);
+        let message = match KvsMessage::decode(Port::ANSWERS, record) {
+            Ok(message) => message,
             // The sharding layer replaces its own control records with empty records before it passes them to
             // the store, so an empty record is not an error.
-            self.counts.not_understood += u64::from(!record.is_empty());
-            return;
+            Err(_) if record.is_empty() => return self.state.advance(index),
+            Err(error) => {
+                self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
+                return;
+            }
         };
         let answer = self.state.apply(index, &message);
         out.note(|| match (&message, &answer) {
@@ -193,7 +203,8 @@ impl Kvs {
         }
         for row in rows {
             if !self.state.restore(row) {
-                self.counts.not_understood += 1;
+                self.halted = Some(unknown_data::error(format_args!("the row {:?}", row.key)));
+                return;
             }
         }
         if let Some(last) = last {
@@ -230,6 +241,10 @@ impl Agent for Kvs {
             Input::Restore { rows, first, last } => self.restore(rows, first, last),
             _ => {}
         }
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
     }
 
     fn keeps_rows(&self) -> bool {
@@ -462,9 +477,27 @@ mod tests {
         store.receive(ANN, KvsMessage::Ask(Ask { session, number: 1, operation }));
         assert_eq!(store.answers(), [(ANN.into(), Answer::Refused("a key is one word".into()))]);
         store.receive(ANN, KvsMessage::Opened { session });
-        store.input(Input::Committed { index: Index(2), record: b"{\"drop\": \"all\"}" });
         assert_eq!((store.log.len(), store.answers()), (1, vec![]));
-        assert!(store.kvs.counters().contains(&("not_understood", 2)));
+        assert!(store.kvs.counters().contains(&("not_understood", 1)));
+    }
+
+    #[test]
+    fn an_unknown_record_field_or_row_halts_the_store() {
+        let put = |more: &str| {
+            let operation = format!(r#"{{"put":{{"key":"k","value":"v"{more}}}}}"#);
+            format!(r#"{{"ask":{{"session":{{"index":1,"nonce":7}},"number":1,"operation":{operation}}}}}"#)
+        };
+        for (record, keys) in [(put(""), 1), (put(r#","ttl":5"#), 0), (r#"{"drop":"all"}"#.to_owned(), 0)] {
+            let mut store = Store::new();
+            store.open();
+            store.input(Input::Committed { index: Index(2), record: record.as_bytes() });
+            let has_halted = store.kvs.halted().is_some_and(|why| why.contains("record 2"));
+            assert_eq!((store.kvs.state.keys(), has_halted), (keys, keys == 0), "{record}");
+        }
+        let mut store = Store::new();
+        let rows = [Row { key: "leases".into(), value: Some("[]".into()) }];
+        store.input(Input::Restore { rows: &rows, first: true, last: Some(Index(2)) });
+        assert!(store.kvs.halted().is_some_and(|why| why.contains("leases")));
     }
 
     #[test]

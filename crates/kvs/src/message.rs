@@ -1,4 +1,5 @@
-//! The messages between clients and the store. The requests also serve as the store's log records.
+//! The messages between clients and the store. The requests also serve as the store's log records, so
+//! an unknown field is an error: ignoring it would apply a later version's record differently.
 
 use std::fmt;
 
@@ -12,7 +13,7 @@ pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
 /// A protocol message. The store proposes requests to its log unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum KvsMessage {
     /// A request to open a session. The response is `Opened`.
     Open {
@@ -39,6 +40,7 @@ pub enum KvsMessage {
 /// Identifies a client session. `index` is unique within one store's log. `nonce` distinguishes the session
 /// from a session with the same index in another log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct ClientSession {
     /// The index of the record that opened the session.
     pub index: u64,
@@ -48,6 +50,7 @@ pub struct ClientSession {
 
 /// A client request. It may be sent any number of times, but is applied at most once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Ask {
     pub session: ClientSession,
     /// The sequence number, which increases with each new request in the session.
@@ -57,7 +60,7 @@ pub struct Ask {
 
 /// An operation on the store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Operation {
     /// Sets the value of a key.
     Put { key: String, value: String },

@@ -231,6 +231,21 @@ fn a_store_that_began_with_several_shards_grows_from_there() {
     assert_eq!(first.shard.progress(), Progress { from: 4, to: 6, finished: false });
 }
 
+#[test]
+fn an_unknown_record_or_row_halts_a_shard() {
+    for record in [[MARK, &[9]].concat(), b"{}".to_vec()] {
+        let mut member = Member::new(0, 9);
+        member.input(Input::Committed { index: Index(1), record: &record });
+        assert!(member.shard.halted().is_some_and(|why| why.contains("record 1")));
+    }
+    for value in [MARK, b"later"] {
+        let rows = [Row { key: Bytes::from_static(MARK), value: Some(Bytes::from_static(value)) }];
+        let mut member = Member::new(0, 9);
+        member.input(Input::Restore { rows: &rows, first: true, last: Some(Index(1)) });
+        assert!(member.shard.halted().is_some());
+    }
+}
+
 proptest! {
     #[test]
     fn any_record_is_applied_without_a_panic(tag in 0..4_u8, bytes: Vec<u8>) {

@@ -38,6 +38,7 @@ pub(super) struct State {
 
 /// The state of one client session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct SessionState {
     nonce: u64,
     used: u64,
@@ -145,7 +146,7 @@ impl State {
         }
     }
 
-    /// Advances the applied index, recording any gap. Also called for records that cannot be decoded.
+    /// Advances the applied index, recording any gap. Also called for empty records.
     pub(super) fn advance(&mut self, index: Index) {
         if index.0 > self.applied.0 + 1 {
             self.missing.push((self.applied.0 + 1, index.0 - 1));

@@ -366,6 +366,13 @@ impl ReplicatedLog for JetStream {
         (self.state.log != 0).then_some(self.state.log)
     }
 
+    fn halted(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::Failed(why) if ovid_agent::unknown_data::is_error(why) => Some(why),
+            _ => None,
+        }
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let Counters { published, resent, consumers, foreign, fetched } = self.counters;
         vec![

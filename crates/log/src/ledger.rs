@@ -47,6 +47,7 @@ pub struct Ledger {
     row_chunk: BytesMut,
     /// The log's error, if it has failed.
     failed: Option<String>,
+    halted: Option<String>,
     refused: u64,
 }
 
@@ -90,6 +91,7 @@ impl Ledger {
             rows: rows.then(Vec::new),
             row_chunk: BytesMut::new(),
             failed: None,
+            halted: None,
             refused: 0,
         }
     }
@@ -139,7 +141,10 @@ impl Ledger {
     }
 
     fn committed(&mut self, index: Index, record: &[u8], out: &mut Outbox<NoMessage>) {
-        let Some((head, line)) = record.split_at_checked(HEADER_BYTES) else { return };
+        let Some((head, line)) = record.split_at_checked(HEADER_BYTES) else {
+            self.halted = Some(ovid_agent::unknown_data::error(format_args!("record {index}")));
+            return;
+        };
         self.add(index, line);
         if let Some(rows) = &mut self.rows {
             let key = index.0.to_be_bytes();
@@ -247,9 +252,11 @@ impl Ledger {
             self.rows.iter_mut().for_each(Vec::clear);
         }
         for row in rows {
-            if let (Ok(position), Some(line)) = (row.key.as_ref().try_into(), &row.value) {
-                self.add(Index(u64::from_be_bytes(position)), line);
-            }
+            let (Ok(position), Some(line)) = (row.key.as_ref().try_into(), &row.value) else {
+                self.halted = Some(ovid_agent::unknown_data::error(format_args!("the row {:?}", row.key)));
+                return;
+            };
+            self.add(Index(u64::from_be_bytes(position)), line);
         }
     }
 
@@ -307,6 +314,10 @@ impl Agent for Ledger {
         let appending = self.appending.first_key_value().map(|(_, (_, until))| *until);
         let reading = self.reading.first_key_value().map(|(_, (_, until, _))| *until);
         [appending, reading].into_iter().flatten().min()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
     }
 
     fn keeps_rows(&self) -> bool {
@@ -431,9 +442,10 @@ mod tests {
         let record = [&8_u64.to_le_bytes()[..], &1_u64.to_le_bytes(), b"theirs"].concat();
         harness.line("append mine");
         harness.input(Input::Committed { index: Index(1), record: &record });
-        harness.input(Input::Committed { index: Index(2), record: b"short" });
         assert_eq!(harness.replies, [""; 0]);
         assert_eq!(harness.ask("read 1"), "ok theirs");
+        harness.input(Input::Committed { index: Index(9), record: b"short" });
+        assert!(harness.ledger.halted().is_some_and(|why| why.contains("record 9")));
     }
 
     #[test]

@@ -518,6 +518,17 @@ impl ReplicatedLog for Raft {
         (self.identity.own.log != 0).then_some(self.identity.own.log)
     }
 
+    fn predates_ids(&self) -> bool {
+        self.identity.checked && self.identity.own.log == 0
+    }
+
+    fn halted(&self) -> Option<&str> {
+        match &self.phase {
+            Phase::Failed(why) if ovid_agent::unknown_data::is_error(why) => Some(why),
+            _ => None,
+        }
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         self.counters.named()
     }

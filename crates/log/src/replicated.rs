@@ -22,10 +22,12 @@
 //!   server later replaces its state, the service gets no input that depends on that state until the restore
 //!   is complete.
 //! - The rows that the service gives to the log reflect exactly the records applied so far.
+//! - Once the service or the log has [halted](Agent::halted), neither gets any further input.
 //! - Commands whose first word is `log` go to the log, even if the service has a command of that name.
 
 mod commands;
 mod goal;
+mod level;
 mod log;
 mod members;
 mod message;
@@ -43,6 +45,7 @@ use ovid_agent::{
 };
 
 pub use self::goal::Goal;
+use self::level::Level;
 pub use self::log::{
     Change, ChangeError, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole,
     ReplicatedLog, Status,
@@ -98,6 +101,11 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     /// Set if this member is the preferred leader.
     preference: Option<Preference>,
     goal: Option<Goal>,
+    /// The feature level. `level_reported` is the value last reported to the service.
+    level: Level,
+    level_reported: Option<u8>,
+    /// Why this member has halted, if the log's feature level is the cause.
+    halted: Option<String>,
     log_out: LogOutbox<L::Msg>,
     service_out: Outbox<A::Msg>,
     counts: Counts,
@@ -123,6 +131,8 @@ enum Phase {
 #[derive(Debug)]
 enum LogRequest {
     Propose(Bytes),
+    /// A proposal that must not reach the log, because it would be mistaken for a change of the feature level.
+    Refuse(Vec<u8>),
     Barrier(u64),
     Scan(RangeScan),
 }
@@ -139,7 +149,9 @@ struct Counts {
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Creates the member `identity`, which runs `service` on `log`.
-    pub fn new(log: L, service: A, identity: Identity) -> Self {
+    pub fn new(log: L, service: A, mut identity: Identity) -> Self {
+        let level = Level::new(service.feature_level());
+        identity.life = level.announce_in(identity.life);
         Self {
             log,
             service,
@@ -157,6 +169,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             last_change_id: 0,
             preference: None,
             goal: None,
+            level,
+            level_reported: None,
+            halted: None,
             log_out: LogOutbox::new(false),
             service_out: Outbox::new(false),
             counts: Counts::default(),
@@ -180,6 +195,10 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         self.goal.as_ref().is_some_and(|goal| !goal.is_voter(&self.members.own().name))
     }
 
+    fn level(&self) -> u8 {
+        self.level.current(self.log.predates_ids())
+    }
+
     pub fn log(&self) -> &L {
         &self.log
     }
@@ -197,11 +216,26 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
             self.log_out = LogOutbox::new(out.tracing());
             self.service_out = Outbox::new(out.tracing());
         }
+        if self.halted().is_some() {
+            return;
+        }
         self.dispatch(now, input, out);
+        if self.leads
+            && let Some(record) = self.level.raise(now, self.members.own_id(), || self.log.status())
+        {
+            self.log_requests.push_back(LogRequest::Propose(record));
+        }
         self.flush_log_requests(now, out);
     }
 
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref().or_else(|| self.service.halted()).or_else(|| self.log.halted())
+    }
+
     fn deadline(&self) -> Option<Time> {
+        if self.halted().is_some() {
+            return None;
+        }
         let service = if self.phase == Phase::Running { self.service.deadline() } else { None };
         let preference = self.preference.as_ref().filter(|_| self.phase == Phase::Running);
         let preference = preference.map(|preference| preference.at);
@@ -226,13 +260,15 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
     }
 
     fn about(&self) -> Option<String> {
-        let log = commands::status_line(&self.log.status(), self.log.number());
+        let log = commands::status_line(&self.log.status(), self.log.number(), self.level());
         Some(self.service.about().map_or(log.clone(), |service| format!("{log} {service}")))
     }
 
     fn log_status(&self) -> Option<LogStatus> {
         let status = self.log.status();
-        (status.role != MemberRole::Standby).then(|| commands::log_status(&status, &self.members))
+        let mut shown = commands::log_status(&status, &self.members);
+        shown.feature_level = Some(self.level());
+        (status.role != MemberRole::Standby).then_some(shown)
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {
@@ -272,6 +308,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             Input::LinkDown { peer, epoch, why } => {
                 self.links.remove(&peer);
                 if let Some(member) = self.members.link_down(peer) {
+                    self.level.on_member_down(member);
                     self.pass_to_log(now, LogInput::MemberDown(member, why), out);
                 }
                 self.pass_to_service(now, Input::LinkDown { peer, epoch, why }, out);
@@ -395,6 +432,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     ) {
         match message {
             ReplicatedMessage::Hello { name, life, answer } => {
+                self.level.on_hello(MemberId::of(&name), life);
                 self.update_member(now, from, MemberId::of(&name), Some((name, life)), out);
                 if !answer {
                     self.greet(Greeting::One(from), true, out);
@@ -468,7 +506,8 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
 
     fn command(&mut self, now: Time, request: Request, line: &[u8], out: &mut Outbox<<Self as Agent>::Msg>) {
         let status = self.log.status();
-        match commands::parse(&String::from_utf8_lossy(line), &status, self.log.number(), &self.members) {
+        let line = String::from_utf8_lossy(line);
+        match commands::parse(&line, &status, self.log.number(), self.level(), &self.members) {
             Ok(commands::LogCommand::Change(change)) => {
                 self.last_change_id += 1;
                 let token = self.last_change_id;

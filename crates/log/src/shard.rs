@@ -40,7 +40,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
     Agent, Configure, Division, ErasedAgent, Index, Input, Key, LogKeeper, Outbox, Peer, Port, Refusal,
-    Routed, Row, Wire, WireError,
+    Routed, Row, Wire, WireError, unknown_data,
 };
 
 pub use self::history::{Misfit, MoveHistory};
@@ -146,6 +146,7 @@ pub struct Shard<A: Divisible> {
     /// The parcels that this member has proposed, keyed by source shard and batch. The value is the front
     /// that awaits the receipt.
     proposed: BTreeMap<(u32, u64), Peer>,
+    halted: Option<String>,
 }
 
 type Out<A> = Outbox<ShardMessage<<A as Agent>::Msg>>;
@@ -167,6 +168,7 @@ impl<A: Divisible> Shard<A> {
             transfer: None,
             relay: 0,
             proposed: BTreeMap::new(),
+            halted: None,
         }
     }
 
@@ -251,7 +253,7 @@ impl<A: Divisible> Shard<A> {
         if let Some(own) = unmarked::<Record>(record) {
             self.pass(now, Input::Committed { index, record: &[] }, out);
             if let Err(error) = own.and_then(|own| self.apply(now, own, out)) {
-                warn!("shard: skipped a record that cannot be decoded index={index} why=\"{error}\"");
+                self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
             }
             return;
         }
@@ -308,9 +310,15 @@ impl<A: Divisible> Shard<A> {
             self.proposed.clear();
         }
         let (own, rows): (Vec<Row>, Vec<Row>) = rows.iter().cloned().partition(|row| row.key == MARK);
-        match own.first().and_then(|row| unmarked(row.value.as_ref()?)) {
+        let read =
+            |value: &Bytes| unmarked(value).unwrap_or_else(|| Err(WireError::new("an unknown prefix")));
+        match own.first().and_then(|row| row.value.as_ref()).map(read) {
             Some(Ok(ownership)) => self.ownership = ownership,
-            Some(Err(error)) => warn!("shard: skipped a row that cannot be decoded why=\"{error}\""),
+            Some(Err(error)) => {
+                self.halted =
+                    Some(unknown_data::error(format_args!("the row of the shard's keys ({error})")));
+                return;
+            }
             None => {}
         }
         self.pass(now, Input::Restore { rows: &rows, first, last }, out);
@@ -388,6 +396,18 @@ impl<A: Divisible> Agent for Shard<A> {
 
     fn about(&self) -> Option<String> {
         self.service.about()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref().or_else(|| self.service.halted())
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.service.feature_level()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.service.set_feature_level(level);
     }
 
     fn visible_state(&self) -> Vec<(&'static str, String)> {

@@ -80,6 +80,9 @@ impl<A: Agent> Overlaid<A> {
     }
 
     fn pass_to_agent(&mut self, now: Time, input: Input<'_, A::Msg>, out: &mut Outbox<A::Msg>) {
+        if self.agent.halted().is_some() {
+            return;
+        }
         let mut outputs = std::mem::take(&mut self.outputs);
         if out.tracing() != outputs.tracing() {
             outputs = Outbox::new(out.tracing());
@@ -211,6 +214,18 @@ impl<A: Agent> Agent for Overlaid<A> {
     fn about(&self) -> Option<String> {
         let own = self.member.address().map(|at| format!("overlay={at}"));
         [own, self.agent.about()].into_iter().flatten().reduce(|one, other| format!("{one} {other}"))
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.agent.halted()
+    }
+
+    fn feature_level(&self) -> u8 {
+        self.agent.feature_level()
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.agent.set_feature_level(level);
     }
 }
 

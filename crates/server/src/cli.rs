@@ -42,7 +42,11 @@ pub fn in_foreground() -> bool {
 
 /// Runs a server until it stops.
 pub fn run_server(reactor: &mut Reactor, server: &mut Server) -> anyhow::Result<ExitCode> {
-    match reactor.run(server)? {
+    let end = reactor.run(server)?;
+    if let Some(what) = server.halted().filter(|_| end != End::Crash) {
+        bail!(what);
+    }
+    match end {
         End::Signal => info!("server: stopped by a signal"),
         End::Stop => info!("server: stopped by a command"),
         End::Crash => {

@@ -121,4 +121,8 @@ impl<A: Agent, F: FnMut(&[u8])> Agent for Called<A, F> {
     fn deadline(&self) -> Option<Time> {
         self.agent.deadline()
     }
+
+    fn halted(&self) -> Option<&str> {
+        self.agent.halted()
+    }
 }

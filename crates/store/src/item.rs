@@ -13,6 +13,9 @@
 //! badly this one is damaged, and the zeros in a preallocated file are just delimiters. Sequence numbers are
 //! consecutive over the life of the log, so a gap shows how many items were lost. The trailer distinguishes a
 //! damaged item from a torn write.
+//!
+//! **Version.** The upper five bits of a segment header's flags hold the format version of the whole folder,
+//! minus one. A later format must start a segment whose header is framed as above before it changes any file.
 
 use ovid_agent::wire::{NUMBER_BYTES_MAX, NumberError, put_number, take_number};
 use ovid_agent::{Index, Term};
@@ -72,6 +75,8 @@ pub(super) struct Header<'a> {
 pub(super) enum Decoded<'a> {
     /// An intact item.
     Item(Item<'a>),
+    /// An intact item of an unknown kind, or the header of a segment with a later format version.
+    Unknown,
     /// A torn write: an intact prefix of an item.
     Torn,
     /// A corrupted frame.
@@ -150,11 +155,14 @@ pub(super) fn decode<'a>(stuffed: &[u8], plain: &'a mut Vec<u8>) -> Decoded<'a> 
         ENTRY => ItemKind::Entry { term: Term(head.number), record: payload },
         STATE => ItemKind::State { version: head.number, state: payload },
         TRUNCATE => ItemKind::Truncate { from: Index(head.number) },
+        SEGMENT if payload.first().is_some_and(|flags| flags >> VERSION_SHIFT != 0) => {
+            return Decoded::Unknown;
+        }
         SEGMENT => match Header::of(head.number, payload) {
             Some(header) => ItemKind::Segment(header),
             None => return Decoded::Unreadable,
         },
-        _ => return Decoded::Unreadable,
+        _ => return Decoded::Unknown,
     };
     Decoded::Item(Item { seq: head.seq, next: Index(head.next), kind })
 }
@@ -226,6 +234,8 @@ const CHECKSUM_BYTES: usize = 4;
 const HEAD_BYTES_MAX: usize = CHECKSUM_BYTES + 1 + 4 * NUMBER_BYTES_MAX;
 /// The size of the flags, install count and version in a segment header.
 const HEADER_FIELDS_BYTES: usize = 1 + 8 + 8;
+/// The position of the format version in the flags of a segment header.
+const VERSION_SHIFT: u32 = 3;
 /// The largest valid number. No log comes near it, and sums of valid numbers cannot overflow.
 const NUMBER_MAX: u64 = u64::MAX / 4;
 
@@ -252,6 +262,39 @@ mod tests {
 
     fn entry(record: &[u8]) -> Item<'_> {
         Item { seq: 300, next: Index(7), kind: ItemKind::Entry { term: Term(2), record } }
+    }
+
+    /// An intact item with this kind and payload.
+    fn forged(kind: u8, payload: &[u8]) -> Vec<u8> {
+        let body = [&[kind, 9, 1, 2, u8::try_from(payload.len()).expect("short")], payload].concat();
+        let mut bytes = vec![DELIMITER];
+        let mut stuffer = Stuffer::new(&mut bytes);
+        stuffer.push(&crc32fast::hash(&body).to_le_bytes());
+        stuffer.push(&body);
+        stuffer.finish();
+        [&bytes[..], &TRAILER, &[DELIMITER]].concat()
+    }
+
+    #[test]
+    fn a_log_of_a_later_format_is_refused_and_left_unchanged() {
+        let header = |flags: u8| forged(SEGMENT, &[&[flags][..], &[0; 16]].concat());
+        assert!(matches!(decode(inner(&header(7)), &mut Vec::new()), Decoded::Item(_)));
+        for later in [header(1 << VERSION_SHIFT), forged(99, b"new")] {
+            let folder = tempfile::tempdir().expect("a folder");
+            drop(crate::LogStore::open(folder.path()).expect("opened"));
+            std::fs::write(folder.path().join("0000000002.segment"), later).expect("written");
+            let files = || -> std::collections::BTreeMap<_, _> {
+                let paths = std::fs::read_dir(folder.path()).expect("there").map(|file| file.unwrap().path());
+                paths.map(|path| (path.clone(), std::fs::read(path).expect("readable"))).collect()
+            };
+            let before = files();
+            let errors = [
+                crate::LogStore::open(folder.path()).expect_err("refused").to_string(),
+                crate::StoppedStore::open(folder.path()).expect_err("refused").to_string(),
+            ];
+            assert!(errors.iter().all(|why| ovid_agent::unknown_data::is_error(why)), "{errors:?}");
+            assert!(files() == before, "no file has changed");
+        }
     }
 
     #[test]

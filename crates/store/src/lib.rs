@@ -22,6 +22,7 @@
 //!   inspection. The records before and after it remain readable.
 //! - Truncated entries never reappear. A truncation is written to the log as a marker, and every item in the
 //!   log has a sequence number, so a lost marker is detected.
+//! - A log that has an intact item of a later format is not opened, and so is never "repaired".
 //! - Reading arbitrary bytes never panics.
 //!
 //! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,

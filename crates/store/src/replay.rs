@@ -14,9 +14,9 @@
 //! This computation fails only for damage at the end of the log, which has no intact item after it. The log
 //! is then marked as suspect, which means that entries with unknown indexes may have been lost.
 
-use std::fmt;
+use std::{fmt, io};
 
-use ovid_agent::Index;
+use ovid_agent::{Index, unknown_data};
 
 use super::item::{self, Decoded, Header, Item, ItemKind};
 use super::sparse_index::{Location, SparseIndex};
@@ -150,18 +150,22 @@ impl Replay {
     }
 
     /// Processes the segment's next frame, which is at offset `at_byte`. Returns false if the frame is a torn
-    /// write.
-    pub(super) fn read_frame(&mut self, at_byte: u64, stuffed: &[u8]) -> bool {
+    /// write. Fails if the frame has a later format.
+    pub(super) fn read_frame(&mut self, at_byte: u64, stuffed: &[u8]) -> io::Result<bool> {
         let mut plain = std::mem::take(&mut self.plain);
         let found = item::decode(stuffed, &mut plain);
         match found {
             Decoded::Item(item) => self.item(at_byte, stuffed.len() as u64, &item),
+            Decoded::Unknown => {
+                let what = format_args!("the format of the item at byte {at_byte}");
+                return Err(io::Error::new(io::ErrorKind::Unsupported, unknown_data::error(what)));
+            }
             Decoded::Torn => self.unreadable(at_byte, stuffed.len() as u64, true),
             Decoded::Unreadable => self.unreadable(at_byte, stuffed.len() as u64, false),
         }
         let torn = matches!(found, Decoded::Torn);
         self.plain = plain;
-        !torn
+        Ok(!torn)
     }
 
     /// Finishes the replay after the last segment. New items continue from the resulting state.

@@ -455,7 +455,7 @@ pub(super) fn replay_segment<F: Files>(
     let mut used = 0;
     let mut frames = Frames::new(0, files.len(file)?, SCAN_BYTES);
     while let Some((at_byte, stuffed)) = frames.next(files, file)? {
-        if replay.read_frame(at_byte, stuffed) {
+        if replay.read_frame(at_byte, stuffed)? {
             // The closing delimiter belongs to the frame.
             used = at_byte + stuffed.len() as u64 + 1;
         }

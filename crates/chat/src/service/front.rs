@@ -117,6 +117,8 @@ pub(super) struct Front {
     listen_retry_at: Option<Time>,
     /// The time at which the leader proposes its settings again.
     settings_retry_at: Option<Time>,
+    /// The feature level of the log. Commands of a higher level are refused.
+    pub(super) feature_level: u8,
     /// The clients with output to flush at the end of this turn.
     touched: Vec<Conn>,
     flush_at: Option<Time>,
@@ -186,6 +188,7 @@ impl Front {
             readiness: Readiness::New,
             listen_retry_at: None,
             settings_retry_at: None,
+            feature_level: u8::MAX,
             touched: Vec::new(),
             flush_at: None,
             presence_changes: Vec::new(),
@@ -364,6 +367,10 @@ impl Front {
 
     /// Proposes a command. `waiter` gets the outcome.
     pub(super) fn propose(&mut self, turn: &mut Turn<'_>, command: Command, waiter: Waiter) {
+        if command.feature_level() > self.feature_level {
+            let why = "this feature is not available until all servers of the chat have been upgraded";
+            return self.proposal_failed(turn, waiter, ErrorCode::Forbidden, why);
+        }
         let record = self.proposals.add(turn.now, turn.unix_ms, command, waiter);
         turn.out.propose(record);
     }

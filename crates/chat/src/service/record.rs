@@ -197,6 +197,25 @@ impl Record {
 }
 
 impl Command {
+    /// The lowest feature level of the log at which this command may be proposed.
+    pub(super) fn feature_level(&self) -> u8 {
+        match self {
+            Self::Key { .. }
+            | Self::Limits { .. }
+            | Self::Register { .. }
+            | Self::Unregister { .. }
+            | Self::Post { .. }
+            | Self::Refuse { .. }
+            | Self::Read { .. }
+            | Self::CreateGroup { .. }
+            | Self::AddMember { .. }
+            | Self::RemoveMember { .. }
+            | Self::DeleteGroup { .. }
+            | Self::Import { .. } => 0,
+            Self::ChangePassword { .. } | Self::Vouch { .. } | Self::ImportPart { .. } | Self::Shard(_) => 1,
+        }
+    }
+
     /// An estimate of the encoded size in bytes.
     fn estimated_len(&self) -> usize {
         match self {

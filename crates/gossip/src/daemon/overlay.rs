@@ -22,8 +22,7 @@ use ovid_agent::time::{Calendar, Time};
 use ovid_agent::{Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
 use serde_json::{Value, json};
 
-use self::keys::KeyGeneration;
-pub(super) use self::keys::key_of;
+pub(super) use self::keys::{KeyGeneration, key_of};
 use super::checks::{CheckOutput, Checks};
 use super::cluster::keys::Key;
 use super::cluster::{Cluster, ClusterEvent, ClusterSettings, MemberId, Record, Transmission};

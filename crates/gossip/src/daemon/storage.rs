@@ -5,10 +5,17 @@
 //! entries are also stored as rows, so that the log can be compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use ovid_agent::Row;
 use ovid_log::values::{self, Change};
+use serde_json::from_slice;
+
+use super::GOSSIPERL_KEY;
+use super::gossiperl::Saved;
+use super::model::{CheckDefinition, Service};
+use super::overlay::KeyGeneration;
 
 #[derive(Debug, Default)]
 pub(super) struct Storage {
@@ -56,6 +63,18 @@ impl Storage {
         let changed = self.changed.as_mut().map(std::mem::take).unwrap_or_default();
         let row = |key: String| Row { value: self.values.get(&key).cloned(), key: key.into() };
         changed.into_iter().map(row).collect()
+    }
+}
+
+/// Whether this version can decode the value that is stored under `key`.
+pub(super) fn is_readable(key: &str, value: &Bytes) -> bool {
+    match key.split_once('/').map(|(kind, _)| kind) {
+        _ if key == GOSSIPERL_KEY => from_slice::<Saved>(value).is_ok(),
+        Some("service") => from_slice::<Service>(value).is_ok(),
+        Some("check") => from_slice::<CheckDefinition>(value).is_ok(),
+        Some("members") => from_slice::<Vec<SocketAddr>>(value).is_ok(),
+        Some("keys") => from_slice::<KeyGeneration>(value).is_ok(),
+        _ => true,
     }
 }
 

@@ -36,8 +36,8 @@ impl ShardFacts {
         Some(Self { reader: entry.is_replicated().then(RecordReader::default), contents, is_installed: true })
     }
 
-    /// Updates the facts with a write that the restore makes. Skips data that cannot be decoded, as the
-    /// servers will.
+    /// Updates the facts with a write that the restore makes. Data that cannot be decoded adds no facts. It
+    /// is still restored, and a server that does not understand it halts.
     pub(super) fn observe(&mut self, write: &Write) {
         match write {
             Write::Receive { part, rows } => {

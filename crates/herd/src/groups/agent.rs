@@ -13,6 +13,7 @@ use ovid_agent::{
     NoMessage, Outbox, PortId, Request, Row, Setup,
 };
 use ovid_irc::web_client::WebFrontEnd;
+use ovid_log::values::ReplayCheck;
 
 use super::clients::Clients;
 use super::console::{Answer, GroupLine, Outcome};
@@ -37,6 +38,7 @@ pub struct Herd {
     /// The clients waiting for a list of groups.
     lists: BTreeMap<Search, Requester>,
     watcher: Option<Watcher>,
+    replay: ReplayCheck,
 }
 
 /// A callback that receives each event of the node.
@@ -132,6 +134,7 @@ impl Configure for Herd {
             commands: 0,
             lists: BTreeMap::new(),
             watcher: None,
+            replay: ReplayCheck::new(super::stored::is_readable),
         })
     }
 }
@@ -143,6 +146,9 @@ impl Agent for Herd {
     type Msg = NoMessage;
 
     fn handle(&mut self, now: Time, input: Input<'_, NoMessage>, out: &mut Outbox<NoMessage>) {
+        if !self.replay.admits(&input) {
+            return;
+        }
         match input {
             Input::Start => {
                 self.node.start(now);
@@ -184,6 +190,10 @@ impl Agent for Herd {
 
     fn deadline(&self) -> Option<Time> {
         [self.node.deadline(), self.clients.deadline(), self.original.deadline()].into_iter().flatten().min()
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.replay.halted()
     }
 
     fn keeps_rows(&self) -> bool {

@@ -39,6 +39,7 @@ use ovid_irc::web_client::WebFrontEnd;
 use ovid_irc::{Cap, Events, Irc, Moment, Rules};
 
 use self::people::Known;
+pub(super) use self::read_state::ReadMarker;
 use self::read_state::ReadState;
 use super::message::{GroupId, Place};
 use super::node::{Node, NodeEvent};
@@ -322,7 +323,7 @@ impl Chat<'_> {
         for (id, group) in self.node.groups() {
             let mark = former.get(&stored_name(id)).and_then(|mark| Reader::new(mark).read_all().ok());
             // A missing marker means that no client has connected yet, so all messages count as backlog.
-            let mark = mark.unwrap_or_else(|| read_state::ReadMarker::new(unix_ms));
+            let mark = mark.unwrap_or_else(|| ReadMarker::new(unix_ms));
             let messages = group.follower().history().range(Unbounded, Unbounded);
             let others = messages.filter(|message| message.id.stream.author != me);
             self.state

@@ -369,7 +369,7 @@ fn dht_settings(settings: &NodeSettings, calendar: Calendar) -> DhtSettings {
 }
 
 /// The stored metadata of a group.
-struct GroupRecord {
+pub(super) struct GroupRecord {
     group: GroupRef,
     label: String,
 }

@@ -8,7 +8,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use ovid_agent::Row;
+use ovid_agent::codec::{Encoded, Reader};
 use ovid_log::values::{self, Change};
+
+use super::clients::ReadMarker;
+use super::keys::Keyring;
+use super::message::Message;
+use super::node::GroupRecord;
+use super::person::PersonId;
+use super::policy::Setting;
 
 #[derive(Debug)]
 pub struct Stored {
@@ -81,6 +89,23 @@ impl Stored {
     pub fn start(&mut self) -> BTreeMap<String, Bytes> {
         self.has_started = true;
         std::mem::take(&mut self.former)
+    }
+}
+
+/// Whether this version can decode the value that is stored under `name`.
+pub(super) fn is_readable(name: &str, value: &Bytes) -> bool {
+    fn is<T: Encoded>(value: &Bytes) -> bool {
+        Reader::new(value).read_all::<T>().is_ok()
+    }
+    match name.split_once('/').map_or(name, |(kind, _)| kind) {
+        "group" => is::<GroupRecord>(value),
+        "keys" => is::<Keyring>(value),
+        "message" => is::<Message>(value),
+        "nick" => std::str::from_utf8(value).is_ok(),
+        "nick-of" => is::<PersonId>(value),
+        "seen" => is::<ReadMarker>(value),
+        "settings" => is::<Vec<Setting>>(value),
+        _ => true,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Applies committed entries to the service in order, and ensures that each record is applied exactly once.
 
-use ovid_agent::{Entry, Index};
+use ovid_agent::{Entry, Index, unknown_data};
 
 use super::entry::Payload;
 use super::rows::{Meta, SPANS};
@@ -47,10 +47,17 @@ impl Raft {
     }
 
     fn apply(&mut self, entry: &Entry) {
+        let payload = match Payload::decode(&entry.record) {
+            _ if self.phase != Phase::Running => return,
+            Ok(payload) => payload,
+            Err(error) => {
+                return self.fail(unknown_data::error(format_args!("entry {} ({error})", entry.index)));
+            }
+        };
         self.applying.applied = entry.index;
         self.applying.rows.entry_applied(entry.index, entry.record.len(), self.options.compact_bytes / SPANS);
-        match Payload::decode(&entry.record) {
-            Ok(Payload::Record { session, number, record }) => {
+        match payload {
+            Payload::Record { session, number, record } => {
                 if self.applying.sessions.take(session, number, entry.index) || !self.rules.sessions {
                     self.applying.records.0 += 1;
                     self.applying.rows.record_applied(record.len(), self.now + self.options.keep_after);
@@ -58,7 +65,7 @@ impl Raft {
                     self.proposals.resolved(session, number);
                 }
             }
-            Ok(Payload::Open { nonce }) => {
+            Payload::Open { nonce } => {
                 self.applying.sessions.open(entry.index, self.options.sessions_max);
                 if self.proposals.opened(nonce, entry.index) {
                     self.batch.is_due = true;
@@ -67,12 +74,8 @@ impl Raft {
             }
             // Nothing to do here: a membership takes effect when it is appended, not when it is committed
             // (Raft, section 6).
-            Ok(Payload::NoOp | Payload::Members(_)) => {}
-            Ok(Payload::Log(number)) => self.adopt_log_id(number),
-            Err(error) => {
-                // Skipping the entry is safe, because all members read the same bytes and skip it too.
-                self.out.note(|| format!("raft: cannot decode entry {}: {error}", entry.index));
-            }
+            Payload::NoOp | Payload::Members(_) => {}
+            Payload::Log(number) => self.adopt_log_id(number),
         }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ovid_agent::{Applied, Entry, WireError};
+use ovid_agent::{Applied, Entry, WireError, unknown_data};
 
 use super::disk::HardState;
 use super::entry::Payload;
@@ -46,6 +46,10 @@ pub fn later_records(
     let newer = state.members.into_iter().filter(|(index, _)| Some(*index) > since);
     memberships.extend(newer.map(|(_, members)| members));
     memberships.extend(entries.iter().filter_map(|entry| Payload::members(&entry.record)));
+    for Entry { index, record, .. } in entries {
+        let unknown = |error| WireError::new(unknown_data::error(format_args!("entry {index} ({error})")));
+        Payload::decode(record).map_err(unknown)?;
+    }
     let mut reader = RecordReader::behind(applied)?;
     let records: Vec<Bytes> = entries.iter().filter_map(|entry| reader.read(entry)).collect();
     let only_voter = BTreeSet::from([MemberId::of(member)]);
@@ -67,9 +71,9 @@ impl RecordReader {
         Ok(if applied.index.0 > 0 { Self(Meta::decode(&applied.meta)?.sessions) } else { Self::default() })
     }
 
-    /// Returns the next entry's record, or `None` if the entry has no record or is a duplicate.
+    /// Returns the next entry's record, or `None` if the entry has no record, is a duplicate or cannot be
+    /// decoded.
     pub fn read(&mut self, entry: &Entry) -> Option<Bytes> {
-        // Running members skip an entry that they cannot decode, so skip it here too.
         match Payload::decode(&entry.record).ok()? {
             Payload::Record { session, number, record } => {
                 self.0.take(session, number, entry.index).then_some(record)
@@ -126,6 +130,9 @@ mod tests {
         ]);
         let records = later_records("a", None, &applied(&["a"]), &log).expect("readable");
         assert_eq!(records, LaterRecords { committed: vec!["one".into(), "two".into()], unsure: 0 });
+        let unknown = Entry { index: Index(14), term: Term(1), record: Bytes::from_static(b"\x09") };
+        let error = later_records("a", None, &applied(&["a"]), &[log, vec![unknown]].concat()).unwrap_err();
+        assert!(error.to_string().contains("cannot understand entry 14"), "{error}");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Crash recovery: examines the disk at startup, and repairs whatever can be repaired without other members.
 
-use ovid_agent::{Index, Recovered, Term, Write};
+use ovid_agent::{Index, Recovered, Term, Write, unknown_data};
 
 use super::disk::{Disk, HardState};
 use super::log::Log;
@@ -48,15 +48,18 @@ impl Raft {
         let mut meta_members = None;
         if plan.restore_service {
             let meta = Meta::decode(&applied.meta)
-                .map_err(|error| format!("the snapshot on the disk cannot be used: {error}"))?;
+                .map_err(|error| unknown_data::error(format_args!("the snapshot on the disk ({error})")))?;
             meta_members = Some((meta.members_index, meta.members.clone()));
             (self.committed, self.applying.applied, self.follower.agreed) =
                 (applied.index, applied.index, applied.index);
             self.restore_meta(meta);
         }
         self.examine_log(recovered, &mut plan)?;
-        let state = recovered.state.as_ref().and_then(|bytes| HardState::decode(bytes).ok());
-        let state_lost = state.is_none() && (recovered.state_lost || recovered.state.is_some());
+        // The disk has verified the state's checksum, so a state that cannot be decoded is not damaged.
+        let state = recovered.state.as_ref().map(HardState::decode).transpose();
+        let state =
+            state.map_err(|error| unknown_data::error(format_args!("the term and vote ({error})")))?;
+        let state_lost = state.is_none() && recovered.state_lost;
         let state = state.unwrap_or_default();
         // The hard state may be stale or lost, so start from the last term in the snapshot or the log.
         self.term = applied.term.max(recovered.terms.last().map_or(Term(0), |(_, term)| *term));

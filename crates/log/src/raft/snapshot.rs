@@ -191,8 +191,8 @@ impl Raft {
         let meta = match Meta::decode(&applied.meta) {
             Ok(meta) => meta,
             Err(error) => {
-                self.out.note(|| format!("raft: cannot decode the snapshot of {from}: {error}"));
-                return;
+                let what = format_args!("the leader's snapshot ({error})");
+                return self.fail(ovid_agent::unknown_data::error(what));
             }
         };
         let (index, term) = (applied.index, applied.term);

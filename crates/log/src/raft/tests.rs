@@ -13,3 +13,4 @@ mod replication;
 mod scripts;
 mod snapshots;
 mod transfer;
+mod unknown_data;

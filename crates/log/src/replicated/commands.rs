@@ -26,18 +26,19 @@ pub(super) fn is_for_log(line: &[u8]) -> bool {
     line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty()) == Some(b"log")
 }
 
-/// Parses a `log` command. `number` is the log's ID. If the command is invalid, `Err` holds the reply to
-/// send.
+/// Parses a `log` command. `number` is the log's ID, and `level` its feature level. If the command is
+/// invalid, `Err` holds the reply to send.
 pub(super) fn parse(
     line: &str,
     status: &Status,
     number: Option<u64>,
+    level: u8,
     members: &Members,
 ) -> Result<LogCommand, String> {
     let words: Vec<&str> = line.split_whitespace().skip(1).collect();
     let change = match words[..] {
         [] | ["help"] => return Ok(LogCommand::Answer(format!("ok commands: {HELP}"))),
-        ["status"] => return Ok(LogCommand::Answer(format!("ok {}", status_line(status, number)))),
+        ["status"] => return Ok(LogCommand::Answer(format!("ok {}", status_line(status, number, level)))),
         ["members"] => return Ok(LogCommand::Answer(format!("ok {}", member_list(status, members)))),
         ["add", id] => {
             check_known(&[id], status, members)?;
@@ -77,12 +78,12 @@ fn check_known(ids: &[&str], status: &Status, members: &Members) -> Result<(), S
 }
 
 /// Formats the status as one line of `name=value` pairs. `number` is the log ID.
-pub(super) fn status_line(status: &Status, number: Option<u64>) -> String {
+pub(super) fn status_line(status: &Status, number: Option<u64>, level: u8) -> String {
     let leader = status.leader.map_or("none".to_owned(), |leader| name(status, leader));
     let Status { role, term, first, last, stored, committed, applied, records, kept, .. } = status;
     let mut line = format!(
         "standing={role} term={term} leader={leader} first={first} last={last} stored={stored} committed={committed} \
-         applied={applied} records={records} kept={kept}"
+         applied={applied} records={records} kept={kept} level={level}"
     );
     if let Some(number) = number {
         let _ = write!(line, " log={number:x}");
@@ -194,7 +195,7 @@ mod tests {
     }
 
     fn answer(line: &str) -> String {
-        match parse(line, &status(), None, &members()) {
+        match parse(line, &status(), None, 1, &members()) {
             Ok(LogCommand::Answer(text)) | Err(text) => text,
             Ok(LogCommand::Change(change)) => panic!("expected an immediate reply, but got {change:?}"),
         }
@@ -210,11 +211,11 @@ mod tests {
     fn status_and_members_are_shown_as_name_value_pairs() {
         assert_eq!(
             answer("log status"),
-            "ok standing=follower term=3 leader=b first=1 last=9 stored=0 committed=0 applied=0 records=0 kept=0"
+            "ok standing=follower term=3 leader=b first=1 last=9 stored=0 committed=0 applied=0 records=0 kept=0 level=1"
         );
         assert_eq!(answer("log members"), "ok a=voter,here b=voter,up,leader c=voter,down d=learner,down");
         let stranger = Status { leader: Some(MemberId(10)), trouble: Some("no \"room\"".into()), ..status() };
-        let line = status_line(&stranger, Some(0x2a));
+        let line = status_line(&stranger, Some(0x2a), 1);
         assert!(line.contains(" leader=a "), "expected the leader's ID: {line}");
         assert!(line.ends_with(r#" log=2a trouble="no \"room\"""#), "{line}");
     }
@@ -248,7 +249,7 @@ mod tests {
 
     #[test]
     fn change_commands_are_parsed_and_only_known_servers_can_be_added() {
-        let change = |line: &str| parse(line, &status(), None, &members());
+        let change = |line: &str| parse(line, &status(), None, 1, &members());
         assert_eq!(change("log add e"), Ok(LogCommand::Change(Change::AddLearner("e".into()))));
         let voters = Change::SetVoters(vec!["a".into(), "e".into()]);
         assert_eq!(change("log  voters a e"), Ok(LogCommand::Change(voters)));

@@ -64,6 +64,17 @@ pub trait ReplicatedLog {
         None
     }
 
+    /// Whether the log may have members of the first release, which did not give logs an ID.
+    fn predates_ids(&self) -> bool {
+        false
+    }
+
+    /// Returns the reason if the log has met data that it does not understand. See
+    /// [`Agent::halted`](ovid_agent::Agent::halted).
+    fn halted(&self) -> Option<&str> {
+        None
+    }
+
     /// Returns the log's named counters.
     fn counters(&self) -> Vec<(&'static str, u64)>;
 }

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use log::{info, warn};
 use ovid_agent::time::Time;
-use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Row};
+use ovid_agent::{Agent, Dest, Index, Input, Outbox, Output, Port, RangeRows, RangeScan, Refusal, Row};
 
 use super::{
     HostEvent, HostRequest, LOG_ROUTE, LogInput, LogOutbox, LogOutput, LogRequest, Phase, Replicated,
-    ReplicatedLog, ReplicatedMessage, commands,
+    ReplicatedLog, ReplicatedMessage, commands, level,
 };
 
 impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
@@ -19,6 +19,9 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         input: LogInput<'_, L::Msg>,
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
+        if self.halted().is_some() {
+            return;
+        }
         self.log.handle(now, input, &mut self.log_out);
         self.execute_all(now, out);
     }
@@ -63,9 +66,13 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             }
             LogOutput::Write(write) => out.write(write),
             LogOutput::Read(read) => out.read(read),
-            LogOutput::Committed { index, record } => {
-                self.pass_to_service(now, Input::Committed { index, record: &record }, out);
-            }
+            LogOutput::Committed { index, record } => match self.level.apply(&record) {
+                Ok(false) => self.pass_to_service(now, Input::Committed { index, record: &record }, out),
+                // The service still gets the index, which must have no gaps.
+                Ok(true) => self.pass_to_service(now, Input::Committed { index, record: &[] }, out),
+                Err(why) => self.halted = Some(why),
+            },
+            LogOutput::Refused { record, .. } if record.starts_with(level::MARK) => {}
             LogOutput::Refused { record, why } => {
                 self.pass_to_service(now, Input::NotCommitted { record: &record, why: &why }, out);
             }
@@ -79,12 +86,16 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 self.end_standby(now, out);
                 self.report_leadership(now, out);
             }
-            LogOutput::Scanned(result) => {
+            LogOutput::Scanned(mut result) => {
+                result.rows.retain(|row| row.key != level::MARK);
                 if let Some(token) = self.scans.remove(&result.token) {
                     self.pass_to_service(now, Input::Looked { looked: RangeRows { token, ..result } }, out);
                 }
             }
-            LogOutput::Restore { rows, first, last } => self.restore(now, &rows, first, last, out),
+            LogOutput::Restore { mut rows, first, last } => match self.level.restore(&mut rows, first) {
+                Ok(()) => self.restore(now, &rows, first, last, out),
+                Err(why) => self.halted = Some(why),
+            },
             LogOutput::Changed { token, result } => {
                 if let Some(request) = self.changes.remove(&token) {
                     out.reply(request, commands::outcome(&result));
@@ -162,12 +173,19 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         input: Input<'_, A::Msg>,
         out: &mut Outbox<<Self as Agent>::Msg>,
     ) {
-        if !self.accepts(&input) {
+        if !self.accepts(&input) || self.halted().is_some() {
             return;
+        }
+        let level = self.level();
+        if self.level_reported.replace(level) != Some(level) {
+            self.service.set_feature_level(level);
         }
         self.service.handle(now, input, &mut self.service_out);
         for output in self.service_out.drain() {
             match output {
+                Output::Propose { record } if record.starts_with(level::MARK) => {
+                    self.log_requests.push_back(LogRequest::Refuse(record));
+                }
                 Output::Propose { record } => {
                     self.log_requests.push_back(LogRequest::Propose(Bytes::from(record)));
                 }
@@ -193,15 +211,20 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
     /// Passes all of the service's queued requests to the log. If the log wants the service's changed rows,
     /// they are passed first, so that they reflect exactly the records applied so far.
     pub(super) fn flush_log_requests(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
-        loop {
+        while self.halted().is_none() {
             if std::mem::take(&mut self.rows_wanted) && self.service.keeps_rows() {
-                let rows = self.service.take_rows();
+                let mut rows = self.service.take_rows();
+                rows.extend(self.level.take_row());
                 self.pass_to_log(now, LogInput::StoreRows { rows }, out);
             }
             match self.log_requests.pop_front() {
                 Some(LogRequest::Propose(record)) => self.pass_to_log(now, LogInput::Propose { record }, out),
                 Some(LogRequest::Barrier(token)) => self.pass_to_log(now, LogInput::Barrier { token }, out),
                 Some(LogRequest::Scan(scan)) => self.pass_to_log(now, LogInput::Scan(scan), out),
+                Some(LogRequest::Refuse(record)) => {
+                    let why = Refusal::Failed("the record starts with a reserved prefix".to_owned());
+                    self.pass_to_service(now, Input::NotCommitted { record: &record, why: &why }, out);
+                }
                 None if self.rows_wanted => {}
                 None => return,
             }

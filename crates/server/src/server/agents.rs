@@ -54,6 +54,8 @@ pub(super) enum QueuedInput {
     StoreFailed { why: String },
     /// Not an input: the agent has asked to be restarted with an empty store.
     Discard,
+    /// Not an input: the agent must be taken out of service.
+    Halt { why: String },
     /// The result of a network request.
     Network(NetworkOutcome),
 }
@@ -170,6 +172,11 @@ impl HostedAgents {
         self.agents.get_mut(&peer)
     }
 
+    /// The reason why an agent has halted, if it has.
+    pub(super) fn halted(&self, peer: Peer) -> Option<&str> {
+        self.agents.get(&peer)?.agent.halted()
+    }
+
     /// All agents, in order of id.
     pub(super) fn peers(&self) -> Vec<Peer> {
         self.agents.keys().copied().collect()
@@ -246,6 +253,7 @@ impl QueuedInput {
         let bytes = match self {
             Self::Start
             | Self::Discard
+            | Self::Halt { .. }
             | Self::Rerouted(_)
             | Self::Barrier { .. }
             | Self::Rows { .. }

@@ -11,6 +11,7 @@ mod control;
 mod directory;
 mod factory;
 mod faults;
+mod halt;
 mod http;
 #[cfg(feature = "full")]
 mod jetstream;
@@ -375,6 +376,7 @@ impl Role for BoxRole {
             QueuedInput::Rows { looked } => core.deliver(agent, Input::Looked { looked }, now),
             QueuedInput::StoreFailed { why } => core.deliver(agent, Input::StoreFailed { why: &why }, now),
             QueuedInput::Discard => core.discard(agent, now),
+            QueuedInput::Halt { why } => core.halt(agent, why, now),
             QueuedInput::Network(outcome) => core.deliver_outcome(agent, outcome, now),
         }
     }

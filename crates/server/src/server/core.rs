@@ -193,11 +193,15 @@ impl<R: Role> Core<R> {
         // Move the outbox out of `self` while its outputs are executed. That is safe because no agent
         // receives an input in the meantime.
         let mut outbox = std::mem::take(&mut self.agents.outbox);
-        let Some(hosted) = self.agents.get_mut(agent) else {
+        let Some(hosted) = self.agents.get_mut(agent).filter(|hosted| hosted.agent.halted().is_none()) else {
             self.agents.outbox = outbox;
             return;
         };
-        if let Err(error) = hosted.agent.handle(now, input, &mut outbox)
+        let handled = hosted.agent.handle(now, input, &mut outbox);
+        if let Some(why) = hosted.agent.halted().map(str::to_owned) {
+            self.agents.post(agent, QueuedInput::Halt { why });
+        }
+        if let Err(error) = handled
             && log_throttle::should_log(&mut self.misunderstood)
         {
             let (name, so_far) = (self.role.agent_name(agent), self.misunderstood);

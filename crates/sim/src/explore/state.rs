@@ -378,7 +378,7 @@ impl<M: Model> Transition<'_, M> {
     /// Passes one input to an agent and applies its outputs.
     fn apply(&mut self, peer: Peer, input: Input<'_, <M::Agent as Agent>::Msg>) {
         let node = Rc::make_mut(&mut self.state.nodes[peer.index()]);
-        let Some(agent) = &mut node.agent else { return };
+        let Some(agent) = node.agent.as_mut().filter(|agent| agent.halted().is_none()) else { return };
         let mut outbox = Outbox::new(self.trace.is_some());
         agent.handle(node.now, input, &mut outbox);
         self.update(peer);

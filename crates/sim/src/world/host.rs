@@ -105,7 +105,13 @@ impl<A: Agent> World<A> {
         let now = clock::local(self.now, self.nodes[peer.index()].drift_ppm);
         let step = if self.trace.is_some() { self.begin_step(peer, &input) } else { None };
         let Some(agent) = &mut self.nodes[peer.index()].agent else { return };
+        if agent.halted().is_some() {
+            return;
+        }
         agent.handle(now, input, &mut self.outbox);
+        if let Some(what) = agent.halted().map(|why| format!("agent {peer} halted: {why}")) {
+            self.report_violation("halted", what);
+        }
         self.figures.events += 1;
         if self.happened.touched.last() != Some(&peer) {
             self.happened.touched.push(peer);
@@ -186,7 +192,8 @@ impl<A: Agent> World<A> {
     /// place, and the deadline is read again when it fires.
     pub(super) fn arm(&mut self, peer: Peer) {
         let node = &mut self.nodes[peer.index()];
-        let Some(deadline) = node.agent.as_ref().and_then(Agent::deadline) else { return };
+        let running = node.agent.as_ref().filter(|agent| agent.halted().is_none());
+        let Some(deadline) = running.and_then(Agent::deadline) else { return };
         let deadline = clock::global(deadline, node.drift_ppm);
         if node.timer.scheduled.is_some_and(|scheduled| scheduled <= deadline) {
             return;

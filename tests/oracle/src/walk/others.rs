@@ -76,7 +76,8 @@ impl Others {
         }
         let Some(leader) = self.leaders.get_mut(&term) else { return };
         for _ in 0..rng.between(0..=most) {
-            let record = Bytes::from(format!("{}/{term}", leader.log.len() + 1));
+            // Our Raft halts at an entry that it cannot decode, so this is record 1 of session 0.
+            let record = Bytes::from(format!("\x01\x00\x01{}/{term}", leader.log.len() + 1));
             leader.log.push(Line { term, record });
         }
         let own = leader.log.iter().filter(|line| line.term == term).count();

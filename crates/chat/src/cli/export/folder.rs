@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use ovid_agent::{Entry, Found, Index, Read};
+use ovid_agent::{Entry, Found, Index, Read, unknown_data};
 use ovid_log::raft::later_records;
 use ovid_store::{StoppedStore, StoreError};
 
@@ -110,9 +110,11 @@ impl StoppedChat {
             later.committed
         };
         for record in records {
-            // Skip a record that cannot be decoded, as a running server does.
-            if let Ok(Record { at_ms, command, .. }) = Record::decode(&record) {
-                self.state.apply(at_ms, command);
+            match Record::decode(&record) {
+                Ok(Record { at_ms, command, .. }) => drop(self.state.apply(at_ms, command)),
+                Err(error) => {
+                    bail!(unknown_data::error(format_args!("a record in {} ({error})", log.display())))
+                }
             }
         }
         Ok(())

@@ -136,6 +136,10 @@ impl Agent for ShardFront {
         Some(self.chat.deadline().map_or(self.tick_at, |at| at.min(self.tick_at)))
     }
 
+    fn halted(&self) -> Option<&str> {
+        self.chat.halted()
+    }
+
     fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters = self.chat.front.counters();
         counters.extend(self.chat.interfaces.counters());
@@ -281,7 +285,12 @@ impl ShardFront {
                 }
             }
             Reply::Busy { number } => self.router.finish(number, Err(Refusal::Busy)),
-            Reply::Records { after, records } => feed.on_records(after, &records)?,
+            Reply::Records { after, records } => {
+                if let Err(error) = feed.on_records(after, &records) {
+                    let what = format_args!("a record of shard {} ({error})", shard + 1);
+                    self.chat.halted = Some(ovid_agent::unknown_data::error(what));
+                }
+            }
             Reply::Gone { after } if feed.needs(after) => {
                 info!("messenger: too far behind, clients have to log in again shard={}", shard + 1);
                 self.drop_view(now, out);

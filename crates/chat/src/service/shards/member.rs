@@ -10,7 +10,8 @@ use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Row, Setup, WireError, log_throttle,
+    Agent, Configure, Index, Input, LogKeeper, Mistake, Outbox, Peer, Refusal, Row, Setup, log_throttle,
+    unknown_data,
 };
 
 use super::wire::{Reply, Request, ShardMessage};
@@ -44,7 +45,9 @@ pub struct Member {
     flush_at: Option<Time>,
     tick_at: Time,
     posted: u64,
+    /// The number of proposals from fronts that could not be decoded.
     not_understood: u64,
+    halted: Option<String>,
 }
 
 /// A front's pending requests.
@@ -88,6 +91,7 @@ impl Configure for Member {
             tick_at: Time::ZERO,
             posted: 0,
             not_understood: 0,
+            halted: None,
         })
     }
 }
@@ -99,7 +103,7 @@ impl Agent for Member {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
             Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
-            Input::Committed { record, .. } => self.apply(now, record),
+            Input::Committed { index, record } => self.apply(now, index, record),
             Input::Leads { leads } => {
                 self.leads = leads;
                 self.tick(now, out);
@@ -142,6 +146,10 @@ impl Agent for Member {
         self.flush_at.or(Some(self.tick_at))
     }
 
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
+    }
+
     fn keeps_rows(&self) -> bool {
         true
     }
@@ -172,18 +180,18 @@ impl Member {
             self.recent.clear();
             self.scans.clear();
         }
-        if let Err(WireError(why)) = self.state.restore(rows, first, last) {
-            warn!("messenger: the stored rows of a shard cannot be decoded: {why}");
-            self.failure = Some("the stored rows cannot be decoded".to_owned());
+        if let Err(error) = self.state.restore(rows, first, last) {
+            self.halted = Some(unknown_data::error(format_args!("the stored rows ({error})")));
         }
     }
 
-    fn apply(&mut self, now: Time, record: &[u8]) {
-        let Ok(Record { at_ms, command, .. }) = Record::decode(record) else {
-            if log_throttle::should_log(&mut self.not_understood) {
-                warn!("messenger: skipped a record that cannot be decoded");
+    fn apply(&mut self, now: Time, index: Index, record: &[u8]) {
+        let Record { at_ms, command, .. } = match Record::decode(record) {
+            Ok(record) => record,
+            Err(error) => {
+                self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
+                return;
             }
-            return;
         };
         let outcome = self.state.apply(at_ms, command);
         let receipt = self.state.receipt(&outcome);
@@ -244,7 +252,14 @@ impl Member {
                 (front.rank, front.next_probe) = (Some(rank), Some(round));
                 self.ask_barrier(out);
             }
-            Request::Propose { record } => out.propose(record.into()),
+            Request::Propose { record } => match Record::decode(&record) {
+                Ok(_) => out.propose(record.into()),
+                // In the log, the record of a newer front would halt every member of this version.
+                Err(error) if log_throttle::should_log(&mut self.not_understood) => {
+                    warn!("messenger: dropped a front's proposal, upgrade this server why=\"{error}\"");
+                }
+                Err(_) => {}
+            },
             Request::Fetch { after } => {
                 (front.fetch, front.summary) = (Some(after), None);
                 self.flush_at = Some(now);
@@ -356,3 +371,23 @@ const REPLY_BYTES: usize = 1024 * 1024;
 const SCANS_MAX: usize = 4096;
 /// The highest allowed value of `members_max`, because a chat group's member list must fit into one record.
 const MEMBERS_LIMIT: usize = 50_000;
+
+#[cfg(test)]
+mod tests {
+    use ovid_agent::{Attrs, Port};
+
+    use super::*;
+
+    #[test]
+    fn an_unknown_record_is_kept_out_of_the_log_and_halts_the_member_if_it_is_there() {
+        let attrs: Attrs = serde_json::from_str("{}").expect("an object");
+        let mut setup = Setup::new("m", &attrs, &[], 1).with_log(LogKeeper::Disk);
+        let (mut member, mut out) = (Member::configure(&mut setup).expect("valid"), Outbox::default());
+        let request = Request::Propose { record: Bytes::from_static(b"later") };
+        let message = MessengerMessage::Shard(ShardMessage::Request { life: 1, shard: 0, request });
+        member.handle(Time::ZERO, Input::Message { from: Peer(1), port: Port(1), message }, &mut out);
+        assert!(out.is_empty() && member.halted().is_none());
+        member.handle(Time::ZERO, Input::Committed { index: Index(4), record: b"later" }, &mut out);
+        assert!(member.halted().is_some_and(|why| why.contains("record 4")));
+    }
+}

@@ -30,7 +30,7 @@ pub(super) struct ReadState {
 
 /// The persistent form of the read state.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ReadMarker {
+pub(in crate::groups) struct ReadMarker {
     since_ms: u64,
     last_seen: Option<Place>,
     /// The unseen messages that precede `last_seen`.

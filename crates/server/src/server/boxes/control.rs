@@ -28,6 +28,9 @@ impl Core<BoxRole> {
             return;
         }
         let name = self.role.agent_name(agent);
+        if let Some(why) = self.agents.halted(agent) {
+            return batch.answer(format!("error agent {name} has halted: {why}"));
+        }
         // A session stays attached after its agent is removed, so that its lines are not mistaken for control
         // commands.
         let why = match self.agents.get(agent) {
@@ -113,7 +116,8 @@ impl BoxRole {
             let counters = hosted.agent.counters();
             let counters = counters.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
             let (id, kind) = (id.to_string(), kind.unwrap_or_default());
-            let trouble = self.logs.trouble(peer);
+            let halted = hosted.agent.halted().map(|why| format!("halted: {why}"));
+            let trouble = halted.or_else(|| self.logs.trouble(peer));
             Some(AgentStatus {
                 id,
                 kind,

@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
-use ovid_agent::{Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, log_throttle};
+use ovid_agent::{
+    Found, Index, Input, Lsn, Peer, RangeRows, RangeScan, Recovered, Write, log_throttle, unknown_data,
+};
 
 use super::BoxRole;
 use super::local_log::StartInput;
@@ -90,7 +92,10 @@ impl Core<BoxRole> {
     /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows.
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
         self.deliver(agent, Input::Committed { index, record }, now);
-        if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
+        // The rows of a halted agent would claim to cover a record that it has not applied.
+        if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len()))
+            && self.agents.halted(agent).is_none()
+        {
             let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
             if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
                 local.keep(rows, &mut self.outputs);
@@ -117,6 +122,10 @@ impl Core<BoxRole> {
     /// Handles a log that can no longer be read or written.
     pub(in crate::server) fn log_failed(&mut self, log: LogId, why: &str) {
         let Some(agent) = self.role.logs.agent_of(log) else { return };
+        if unknown_data::is_error(why) {
+            self.agents.post(agent, QueuedInput::Halt { why: why.to_owned() });
+            return;
+        }
         warn!("server: a log has failed agent={} why=\"{why}\"", self.role.agent_name(agent));
         for queued in self.role.logs.failed(agent, why) {
             self.agents.post(agent, queued);

@@ -203,6 +203,6 @@ fn a_server_with_damaged_rows_reports_them_and_refuses_clients() {
     let client = cluster.connect(0);
     cluster.settle();
     assert!(cluster.servers[0].closed.contains(&client.conn));
-    let about = cluster.servers[0].messenger.about().expect("a status line");
-    assert!(about.contains("cannot be decoded"), "{about}");
+    let why = ovid_agent::Agent::halted(&cluster.servers[0].messenger).expect("it has halted");
+    assert!(why.contains("rows of format 99"), "{why}");
 }

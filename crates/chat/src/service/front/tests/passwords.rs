@@ -50,6 +50,20 @@ fn a_password_that_was_hashed_without_normalisation_still_logs_in() {
 }
 
 #[test]
+fn a_password_cannot_be_changed_while_a_server_may_not_know_the_record() {
+    let mut cluster = TestCluster::new(1);
+    let client = cluster.user(0, "ann");
+    for (level, changed, logged_in) in
+        [(0, ErrorCode::Forbidden, ErrorCode::WrongPassword), (1, ErrorCode::None, ErrorCode::None)]
+    {
+        ovid_agent::Agent::set_feature_level(&mut cluster.servers[0].messenger, level);
+        assert_eq!(code(&cluster.ask(client, change(PASSWORD, NEW))), changed);
+        let other = cluster.connect(0);
+        assert_eq!(code(&cluster.ask(other, access("ann", NEW, None))), logged_in);
+    }
+}
+
+#[test]
 fn a_changed_password_replaces_the_old_one_on_every_server() {
     let mut cluster = TestCluster::new(2);
     let client = cluster.connect(0);

@@ -26,6 +26,11 @@ impl Stepper {
     }
 
     /// Cannot be called.
+    pub fn kill(self) -> std::io::Result<()> {
+        match self.0 {}
+    }
+
+    /// Cannot be called.
     pub fn notices(&self) -> &BTreeSet<Notice> {
         match self.0 {}
     }

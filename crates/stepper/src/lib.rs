@@ -13,10 +13,11 @@
 //! - A system call is either known to be deterministic, or emulated, or reported in a [`Notice`].
 //! - No process outlives its [`Stepper`] or the thread that started it, even if that thread is killed.
 //!
-//! This is the only crate of the workspace that uses `unsafe`. It knows nothing about messages or networks.
+//! This is the only crate of the workspace that uses `unsafe`. It knows nothing about messages or links.
 
 #[cfg_attr(not(all(target_os = "linux", target_arch = "x86_64", target_env = "gnu")), path = "absent.rs")]
 mod linux;
+mod remote;
 
 use std::ffi::OsString;
 use std::fmt;
@@ -27,6 +28,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 pub use self::linux::{Stepper, pin_thread};
+pub use self::remote::serve;
 
 /// What to run. Equal values give equal runs; only `folder`, `stall_limit` and `cancel` may differ.
 #[derive(Clone, Debug)]
@@ -36,7 +38,7 @@ pub struct Program {
     pub path: PathBuf,
     /// The arguments after the program's name.
     pub arguments: Vec<OsString>,
-    /// An existing working directory. The program sees it as [`WORKING_DIRECTORY`].
+    /// An existing working directory. Unless it is a server, the program sees it as [`WORKING_DIRECTORY`].
     pub folder: PathBuf,
     /// Decides random numbers and thread scheduling.
     pub seed: u64,
@@ -46,6 +48,12 @@ pub struct Program {
     pub stall_limit: Duration,
     /// Setting this flag ends a step that is stalled.
     pub cancel: Arc<AtomicBool>,
+    /// Whether the program is a lab's server, for which the caller provides a machine: the current network
+    /// namespace, whose loopback interface must work synchronously, and the current files. A server may use
+    /// sockets and write anywhere, keeps the path of its folder, and has no standard input.
+    pub is_server: bool,
+    /// Whether [`Stepper::kill`] also discards what the program wrote to files and did not sync.
+    pub loses_unsynced_writes: bool,
 }
 
 impl Program {
@@ -59,6 +67,8 @@ impl Program {
             pid: 1000,
             stall_limit: Duration::from_secs(10),
             cancel: Arc::default(),
+            is_server: false,
+            loses_unsynced_writes: false,
         }
     }
 }
@@ -76,6 +86,12 @@ pub struct Step {
     pub deadline_ns: Option<u64>,
     /// The status of the first process, once all processes have exited.
     pub exit: Option<ExitStatus>,
+    /// The status of the first process, even if others still run.
+    pub first_exit: Option<ExitStatus>,
+    /// Whether a server may have opened or closed a port in this step.
+    pub may_have_changed_ports: bool,
+    /// A hash of all that a server has written to its sockets and output streams so far, with the times.
+    pub digest: u64,
 }
 
 /// One write to standard output or standard error.

@@ -7,7 +7,7 @@
 //! in the kernel; if one does, or if it spins, the [`watchdog`] ends the run.
 //!
 //! A thread waits for any kind of file by the same mechanism, which polls a duplicate of its descriptor.
-//! Network sockets are refused in one place, `calls::files`, because nothing yet decides their timing.
+//! Only servers may open network sockets; `calls::sockets` explains why those are deterministic.
 
 #![expect(
     clippy::cast_possible_truncation,
@@ -24,15 +24,18 @@ mod image;
 mod launch;
 mod random;
 mod scheduler;
+mod socket;
 mod sys;
 mod timers;
 mod tracee;
 mod tracing;
+mod unsynced;
 mod vdso;
 mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::Write as _;
+use std::hash::{DefaultHasher, Hasher as _};
+use std::io::{self, Write as _};
 use std::marker::PhantomData;
 use std::os::fd::OwnedFd;
 use std::process::ExitStatus;
@@ -44,6 +47,7 @@ use self::scheduler::{State, Task};
 pub use self::sys::pin_thread;
 use self::timers::Timer;
 use self::tracee::Tracee;
+use self::unsynced::Unsynced;
 use self::watchdog::Watchdog;
 use crate::{Error, Notice, Output, Program, Step};
 
@@ -77,6 +81,15 @@ pub struct Stepper {
     output: Vec<Output>,
     output_bytes: usize,
     step_end_ns: u64,
+    is_server: bool,
+    /// Counts from a seeded number, and selects the next ephemeral port.
+    ports_used: u64,
+    may_have_changed_ports: bool,
+    /// The number of times that a server has closed descriptors.
+    closes: u64,
+    digest: DefaultHasher,
+    /// `None` unless unsynced writes are lost.
+    unsynced: Option<Unsynced>,
     notices: BTreeSet<Notice>,
     failure: Option<Error>,
     stays_on_thread: PhantomData<*const ()>,
@@ -107,6 +120,12 @@ impl Stepper {
             output: Vec::new(),
             output_bytes: 0,
             step_end_ns: 0,
+            is_server: program.is_server,
+            ports_used: Random::new(!program.seed).number() >> 1,
+            may_have_changed_ports: false,
+            closes: 0,
+            digest: DefaultHasher::new(),
+            unsynced: program.loses_unsynced_writes.then(Unsynced::default),
             notices: BTreeSet::new(),
             failure: None,
             stays_on_thread: PhantomData,
@@ -146,7 +165,17 @@ impl Stepper {
             now_ns: self.clock.now(),
             deadline_ns: if is_idle { self.next_deadline() } else { Some(self.clock.now()) },
             exit: self.first_status.filter(|_| self.tasks.is_empty()),
+            first_exit: self.first_status,
+            may_have_changed_ports: std::mem::take(&mut self.may_have_changed_ports),
+            digest: self.digest.finish(),
         })
+    }
+
+    /// Kills the program, as dropping it does, and discards its unsynced writes if it is to lose them.
+    pub fn kill(mut self) -> io::Result<()> {
+        let unsynced = self.unsynced.take();
+        drop(self);
+        unsynced.map_or(Ok(()), Unsynced::discard)
     }
 
     /// What the program has done so far that virtual time does not cover.

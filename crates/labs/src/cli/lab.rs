@@ -8,6 +8,7 @@ use clap::{Args, Subcommand};
 use ovid_grid::grid::{show, table};
 
 use super::File;
+use super::step::{self, StepArgs};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -19,6 +20,9 @@ pub enum LabCommand {
     /// Check a lab: its solution must pass all tests, and each deliberately wrong submission must fail the
     /// tests listed for it
     Check(CheckArgs),
+    /// Run one server in virtual time for the master
+    #[command(hide = true)]
+    Step(StepArgs),
 }
 
 #[derive(Debug, Args)]
@@ -55,6 +59,7 @@ pub fn run(command: &LabCommand, files: &[File]) -> anyhow::Result<ExitCode> {
     match command {
         LabCommand::List => list(files),
         LabCommand::Init(args) => init(args, files),
+        LabCommand::Step(args) => step::run(args),
         LabCommand::Check(args) => {
             let arguments = [OsStr::new("--check"), OsStr::new("--lab"), args.lab.as_os_str()];
             super::become_script("grading/grading.py", &arguments, "ovid grade", files)

@@ -5,7 +5,9 @@ mod futex;
 mod machine;
 mod polling;
 mod processes;
+mod sockets;
 mod time;
+mod transfers;
 
 use libc::user_regs_struct;
 
@@ -53,7 +55,7 @@ impl Call {
     }
 
     fn wait(&self, until: Until, deadline_ns: Option<u64>) -> Action {
-        Action::Wait(Box::new(Wait { call: *self, until, deadline_ns, mask: None }))
+        Action::Wait(Box::new(Wait::new(self, until, deadline_ns)))
     }
 }
 
@@ -66,10 +68,19 @@ impl Stepper {
         use libc::*;
         #[expect(non_upper_case_globals, reason = "the constants have their C names")]
         match call.number() {
-            SYS_read | SYS_readv | SYS_pread64 | SYS_preadv | SYS_recvfrom | SYS_recvmsg => self.read(call),
-            SYS_write | SYS_writev | SYS_sendto | SYS_sendmsg => self.write(call),
+            SYS_read | SYS_readv | SYS_pread64 | SYS_preadv | SYS_recvfrom | SYS_recvmsg | SYS_recvmmsg => {
+                self.read(call)
+            }
+            SYS_write | SYS_writev | SYS_sendto | SYS_sendmsg | SYS_sendmmsg => self.write(call),
+            SYS_pwrite64 | SYS_pwritev => self.write_at(call),
+            SYS_fsync | SYS_fdatasync | SYS_sync | SYS_syncfs | SYS_sync_file_range => self.sync(call),
+            SYS_close | SYS_close_range | SYS_dup2 | SYS_dup3 => Ok(self.close(call)),
             SYS_open | SYS_openat | SYS_creat => self.open(call),
             SYS_socket => self.socket(call),
+            SYS_bind => self.bind(call),
+            SYS_listen => self.listen(call),
+            SYS_connect => self.connect(call),
+            SYS_accept | SYS_accept4 => self.accept(call),
             SYS_futex => self.futex(call),
             SYS_poll | SYS_ppoll | SYS_select | SYS_pselect6 | SYS_epoll_wait | SYS_epoll_pwait
             | SYS_epoll_pwait2 => self.poll(call),
@@ -103,16 +114,7 @@ impl Stepper {
             | SYS_times
             | SYS_clock_getres
             | SYS_getpriority => self.describe_machine(call),
-            // A killed program keeps what it wrote, so syncing would only cost real time.
-            SYS_fsync
-            | SYS_fdatasync
-            | SYS_sync
-            | SYS_syncfs
-            | SYS_sync_file_range
-            | SYS_sched_setaffinity
-            | SYS_sched_setscheduler
-            | SYS_sched_setparam
-            | SYS_setpriority => {
+            SYS_sched_setaffinity | SYS_sched_setscheduler | SYS_sched_setparam | SYS_setpriority => {
                 self.clock.spend(TICK_NS);
                 Ok(Action::Return(0))
             }
@@ -136,14 +138,22 @@ impl Stepper {
     /// Completes a call whose wait is over. After a signal, most calls are passed to the kernel, which
     /// interrupts them at once and applies its own rules for restarting them.
     pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
-        let Wait { call, until, deadline_ns, .. } = wait;
+        let Wait { call, until, deadline_ns, closes, .. } = wait;
+        // Another thread may have closed a descriptor of the call, and its number may be in use again.
+        let may_be_stale = closes != self.closes;
         let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
         match (until, wake) {
             (Until::Deadline, _) => time::end_sleep(&call, wake, remaining_ns.unwrap_or(FOREVER_NS)),
             (Until::Futex(futex), _) => futex::end_wait(&futex, wake, deadline_ns.is_some()),
+            (Until::Files(_), Wake::Ready) if may_be_stale => self.poll_until(&call, deadline_ns),
             (Until::Files(_), _) => polling::end_wait(&call, wake, remaining_ns),
+            (Until::Transfer { .. }, Wake::Timeout) => Err(Errno(libc::EAGAIN)),
+            (Until::Transfer { file: [interest], .. }, Wake::Ready) if may_be_stale => {
+                self.finish_transfer(&call, &interest.file)
+            }
+            (Until::Transfer { .. }, _) => Ok(Action::Pass),
             (Until::Written { file, bytes, done }, _) => {
-                Ok(files::continue_write(&call, wake, file, bytes, done))
+                transfers::continue_write(&call, wake, file, bytes, done, deadline_ns)
             }
             (Until::Exit(_), Wake::Ready) => Ok(self.wait_for_child(&call)),
             (Until::Exit(_), _) => Ok(self.reap_child(&call, true)),

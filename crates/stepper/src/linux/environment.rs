@@ -5,19 +5,23 @@
 //! another terminal.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use crate::WORKING_DIRECTORY;
 
-pub(super) fn variables() -> BTreeMap<OsString, OsString> {
+pub(super) fn variables(is_server: bool) -> BTreeMap<OsString, OsString> {
     let is_of_session = |name: &OsString| {
         let name = name.to_string_lossy();
         SESSION.split(' ').any(|rule| rule.strip_suffix('*').map_or(name == rule, |it| name.starts_with(it)))
     };
     let mut variables: BTreeMap<_, _> =
         std::env::vars_os().filter(|(name, _)| !is_of_session(name)).collect();
-    variables.insert("PWD".into(), WORKING_DIRECTORY.into());
-    variables.insert("TMPDIR".into(), "/dev/shm".into());
+    if is_server {
+        variables.remove(OsStr::new("PWD"));
+    } else {
+        variables.insert("PWD".into(), WORKING_DIRECTORY.into());
+        variables.insert("TMPDIR".into(), "/dev/shm".into());
+    }
     // Otherwise the first run would write bytecode caches, and later runs would read them.
     variables.insert("PYTHONDONTWRITEBYTECODE".into(), "1".into());
     // The JVM shares its performance counters with other JVMs through files in /tmp.

@@ -4,7 +4,7 @@
 #[cfg_attr(not(test), expect(clippy::wildcard_imports, reason = "the lists name most system calls"))]
 use libc::*;
 
-pub(super) fn program() -> Vec<sock_filter> {
+pub(super) fn program(is_server: bool) -> Vec<sock_filter> {
     const X86_64: u32 = 0xc000_003e;
     let instruction =
         |code: u32, jt: usize, k: u32| sock_filter { code: code as u16, jt: jt as u8, jf: 0, k };
@@ -14,8 +14,9 @@ pub(super) fn program() -> Vec<sock_filter> {
     // The 32-bit interface numbers its calls differently. `seccomp_data` has the number at offset 0 and the
     // architecture at offset 4.
     let mut program = vec![load(4), skip_if(X86_64, 1), decide(SECCOMP_RET_KILL_PROCESS), load(0)];
-    let allowed = DETERMINISTIC.iter().enumerate();
-    program.extend(allowed.map(|(place, &call)| skip_if(call as u32, DETERMINISTIC.len() - place)));
+    let allowed = [DETERMINISTIC, if is_server { &[] } else { WATCHED_IN_SERVERS }].concat();
+    program
+        .extend(allowed.iter().enumerate().map(|(place, &call)| skip_if(call as u32, allowed.len() - place)));
     program.extend([decide(SECCOMP_RET_TRACE), decide(SECCOMP_RET_ALLOW)]);
     program
 }
@@ -49,13 +50,13 @@ const DETERMINISTIC: &[c_long] = &[
     SYS_mlock2, SYS_mlockall, SYS_munlockall, SYS_membarrier, SYS_memfd_create, SYS_get_mempolicy,
     SYS_set_mempolicy, SYS_mbind, SYS_pkey_alloc, SYS_pkey_free, SYS_pkey_mprotect,
     // Descriptors.
-    SYS_close, SYS_close_range, SYS_dup, SYS_dup2, SYS_dup3, SYS_fcntl, SYS_ioctl, SYS_flock, SYS_pipe,
+    SYS_dup, SYS_fcntl, SYS_ioctl, SYS_flock, SYS_pipe,
     SYS_pipe2, SYS_eventfd, SYS_eventfd2, SYS_timerfd_create, SYS_epoll_create, SYS_epoll_create1,
     SYS_epoll_ctl, SYS_socketpair, SYS_shutdown, SYS_getsockname, SYS_getpeername, SYS_getsockopt,
     SYS_setsockopt,
     // Files.
     SYS_stat, SYS_fstat, SYS_lstat, SYS_newfstatat, SYS_statx, SYS_statfs, SYS_fstatfs, SYS_lseek,
-    SYS_pwrite64, SYS_pwritev, SYS_access, SYS_faccessat, SYS_faccessat2, SYS_readlink, SYS_readlinkat,
+    SYS_access, SYS_faccessat, SYS_faccessat2, SYS_readlink, SYS_readlinkat,
     SYS_getdents, SYS_getdents64, SYS_getcwd, SYS_chdir, SYS_fchdir, SYS_mkdir, SYS_mkdirat, SYS_rmdir,
     SYS_rename, SYS_renameat, SYS_renameat2, SYS_link, SYS_linkat, SYS_symlink, SYS_symlinkat, SYS_unlink,
     SYS_unlinkat, SYS_mknod, SYS_mknodat, SYS_truncate, SYS_ftruncate, SYS_fallocate, SYS_fadvise64,
@@ -74,5 +75,9 @@ const DETERMINISTIC: &[c_long] = &[
     SYS_sched_get_priority_max,
 ];
 
+/// Deterministic calls that can close a server's port or leave an unsynced write.
+const WATCHED_IN_SERVERS: &[c_long] =
+    &[SYS_close, SYS_close_range, SYS_dup2, SYS_dup3, SYS_pwrite64, SYS_pwritev];
+
 // A jump in a filter spans at most 255 instructions.
-const _: () = assert!(DETERMINISTIC.len() < 256);
+const _: () = assert!(DETERMINISTIC.len() + WATCHED_IN_SERVERS.len() < 256);

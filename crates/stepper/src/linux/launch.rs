@@ -42,6 +42,7 @@ struct Plan {
     user_map: String,
     group_map: String,
     last_pid: String,
+    is_server: bool,
     filter: Vec<libc::sock_filter>,
 }
 
@@ -126,7 +127,7 @@ impl Plan {
         let bytes = |text: &OsStr| text.as_bytes().to_vec();
         let name = bytes(program.path.as_os_str());
         let arguments = program.arguments.iter().map(|argument| bytes(argument));
-        let variables = environment::variables().into_iter();
+        let variables = environment::variables(program.is_server).into_iter();
         // SAFETY: these calls take no arguments and cannot fail.
         let (user, group) = unsafe { (libc::geteuid(), libc::getegid()) };
         Ok(Self {
@@ -141,7 +142,8 @@ impl Plan {
             user_map: format!("{user} {user} 1"),
             group_map: format!("{group} {group} 1"),
             last_pid: (program.pid.clamp(2, 32_000) - 1).to_string(),
-            filter: filter::program(),
+            is_server: program.is_server,
+            filter: filter::program(program.is_server),
         })
     }
 
@@ -204,10 +206,12 @@ impl Plan {
         change_directory(&self.folder);
         mount(c"proc", c"/proc", c"proc", libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC);
         mount(c"tmpfs", c"/dev/shm", c"tmpfs", libc::MS_NOSUID | libc::MS_NODEV);
-        // SAFETY: the path is a C string.
-        require(unsafe { libc::mkdir(self.working_directory.as_ptr(), 0o700) }.into(), "create a folder");
-        mount(c".", &self.working_directory, c"", libc::MS_BIND | libc::MS_REC);
-        change_directory(&self.working_directory);
+        if !self.is_server {
+            // SAFETY: the path is a C string.
+            require(unsafe { libc::mkdir(self.working_directory.as_ptr(), 0o700) }.into(), "create a folder");
+            mount(c".", &self.working_directory, c"", libc::MS_BIND | libc::MS_REC);
+            change_directory(&self.working_directory);
+        }
         for (path, replacement, text) in FIXED_FILES {
             write_file(replacement, text, "write to /dev/shm");
             mount(replacement, path, c"", libc::MS_BIND);
@@ -231,6 +235,10 @@ impl Plan {
         // SAFETY: the signal mask has the given size, and the arguments of `execvpe` are C strings and
         // null-terminated arrays of them. glibc's `execvpe` does not allocate.
         unsafe {
+            if self.is_server {
+                libc::close(0);
+                require(libc::open(c"/dev/null".as_ptr(), libc::O_RDONLY).into(), "open /dev/null");
+            }
             for signal in 1..=64 {
                 libc::signal(signal, libc::SIG_DFL);
             }

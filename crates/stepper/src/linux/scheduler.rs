@@ -41,13 +41,21 @@ pub(super) struct Wait {
     pub(super) deadline_ns: Option<u64>,
     /// The set of blocked signals, if the call replaces it while it waits.
     pub(super) mask: Option<u64>,
+    /// The value of `Stepper::closes` when the wait began.
+    pub(super) closes: u64,
 }
 
 /// The condition that ends a wait, apart from the deadline and from signals that interrupt it.
 pub(super) enum Until {
     Deadline,
     Futex(Futex),
+    /// One of the files of a `poll`, `select` or `epoll_wait` is ready.
     Files(Vec<Interest>),
+    /// A read, a write or an `accept` can proceed. With `MSG_WAITALL`, that takes this many unread bytes.
+    Transfer {
+        file: [Interest; 1],
+        bytes_min: usize,
+    },
     /// There is room for the rest of a large write.
     Written {
         file: [Interest; 1],
@@ -83,10 +91,14 @@ pub(super) enum Wake {
 }
 
 impl Wait {
+    pub(super) fn new(call: &Call, until: Until, deadline_ns: Option<u64>) -> Self {
+        Self { call: *call, until, deadline_ns, mask: None, closes: 0 }
+    }
+
     fn interests(&self) -> &[Interest] {
         match &self.until {
             Until::Files(interests) => interests,
-            Until::Written { file, .. } => file,
+            Until::Transfer { file, .. } | Until::Written { file, .. } => file,
             _ => &[],
         }
     }
@@ -150,6 +162,9 @@ impl Stepper {
         let is_ready = match &wait.until {
             Until::Futex(futex) => futex.is_woken,
             Until::Exit(exits) => *exits != self.exits,
+            Until::Transfer { file: [Interest { file, .. }], bytes_min: bytes_min @ 1.. } => {
+                polled[0].revents & !libc::POLLIN != 0 || file.unread_bytes() >= *bytes_min
+            }
             _ => polled.iter().any(|entry| entry.revents & entry.events != 0),
         };
         if is_ready {

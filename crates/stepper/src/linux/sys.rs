@@ -39,6 +39,11 @@ impl Descriptor {
         status_flags(&self.file) & libc::O_NONBLOCK == 0
     }
 
+    /// The flags with which the file was opened.
+    pub(super) fn flags(&self) -> c_int {
+        status_flags(&self.file)
+    }
+
     /// Whether this is the same open file as descriptor `number` of process `pid`.
     pub(super) fn is_same(&self, pid: i32, number: RawFd) -> bool {
         const KCMP_FILE: c_long = 0;

@@ -73,7 +73,8 @@ impl Stepper {
                 self.set_state(call.tracee, state);
                 return false;
             }
-            Ok(Action::Wait(wait)) => {
+            Ok(Action::Wait(mut wait)) => {
+                wait.closes = self.closes;
                 if let Some(wake) = self.wake_now(&wait) {
                     if wake == Wake::Timeout {
                         self.charge_poll(call);
@@ -165,6 +166,7 @@ impl Stepper {
             self.remove_timers(process, true);
             self.release_vfork_parent(process);
             self.exits += 1;
+            self.may_have_changed_ports = true;
             self.may_have_signals = true;
         }
         if tracee == self.first {
@@ -219,6 +221,7 @@ impl Stepper {
         self.tasks.retain(|task| task.tracee != caller || caller == process);
         self.set_state(process, State::Ready);
         self.remove_timers(process, false);
+        self.may_have_changed_ports = true;
         self.release_vfork_parent(process);
         self.prepare_image(process);
     }

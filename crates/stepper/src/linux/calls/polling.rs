@@ -13,20 +13,23 @@ impl Stepper {
     pub(super) fn poll(&mut self, call: &Call) -> Result<Action, Errno> {
         self.clock.spend(TICK_NS);
         self.remove_closed_timers();
+        let deadline_ns = timeout(call)?.and_then(|timeout_ns| self.deadline(self.clock.now() + timeout_ns));
+        self.poll_until(call, deadline_ns)
+    }
+
+    pub(super) fn poll_until(&mut self, call: &Call, deadline_ns: Option<u64>) -> Result<Action, Errno> {
         let mut interests = Vec::new();
         for (number, events) in watched(call)? {
             // The kernel reports a closed descriptor at once.
             let Ok(file) = self.descriptor(call, number) else { return Ok(Action::Pass) };
             interests.push(Interest { file, events });
         }
-        let deadline_ns = timeout(call)?.and_then(|timeout_ns| self.deadline(self.clock.now() + timeout_ns));
         let mask = signal_mask(call)?;
         self.may_have_signals |= mask.is_some();
-        Ok(Action::Wait(Box::new(Wait { call: *call, until: Until::Files(interests), deadline_ns, mask })))
+        Ok(Action::Wait(Box::new(Wait { mask, ..Wait::new(call, Until::Files(interests), deadline_ns) })))
     }
 }
 
-/// Ends any wait for files, including that of a read or a write, which has no timeout.
 pub(super) fn end_wait(call: &Call, wake: Wake, remaining_ns: Option<u64>) -> Result<Action, Errno> {
     if let (Some((address, layout)), Some(remaining_ns)) = (timeout_struct(call), remaining_ns)
         && call.number() != libc::SYS_epoll_pwait2

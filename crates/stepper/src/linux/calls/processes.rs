@@ -22,7 +22,7 @@ impl Stepper {
         self.clock.spend(TICK_NS);
         self.may_have_signals = true;
         let [set, _, timeout, ..] = call.arguments();
-        let mut wait = Wait { call: *call, until: Until::Signal(0), deadline_ns: None, mask: None };
+        let mut wait = Wait::new(call, Until::Signal(0), None);
         if call.number() == libc::SYS_rt_sigsuspend {
             wait.mask = Some(call.tracee.read_words::<1>(set)?[0]);
         } else if call.number() == libc::SYS_rt_sigtimedwait {

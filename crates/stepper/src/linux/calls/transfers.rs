@@ -1,0 +1,223 @@
+//! Reading and writing files, pipes and sockets.
+
+use std::fs::Metadata;
+use std::hash::Hash as _;
+use std::io::{Read as _, Seek as _, Write as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+
+use libc::{POLLERR, POLLHUP, POLLIN, POLLOUT, POLLRDHUP};
+
+use super::{Action, Call};
+use crate::linux::Stepper;
+use crate::linux::clock::TICK_NS;
+use crate::linux::scheduler::{Interest, Until, Wake};
+use crate::linux::sys::{self, Descriptor};
+use crate::linux::tracee::Errno;
+use crate::{Notice, Output, Stream};
+
+impl Stepper {
+    pub(super) fn read(&mut self, call: &Call) -> Result<Action, Errno> {
+        let (file, metadata) = self.file_of(call)?;
+        let kind = metadata.file_type();
+        if kind.is_file() || kind.is_dir() || kind.is_char_device() {
+            self.charge_file_call(call);
+            let is_random = kind.is_char_device() && RANDOM_DEVICES.contains(&metadata.rdev());
+            return if is_random { self.fill_randomly(call, &buffers(call)?) } else { Ok(Action::Pass) };
+        }
+        let never_blocks = match call.number() {
+            libc::SYS_read | libc::SYS_readv => call.arguments()[2] == 0,
+            libc::SYS_pread64 | libc::SYS_preadv => true,
+            _ => !kind.is_socket() || has_flag(call, libc::MSG_DONTWAIT),
+        };
+        if never_blocks || !file.is_blocking() {
+            self.charge_poll(call);
+            return Ok(Action::Pass);
+        }
+        self.clock.spend(TICK_NS);
+        let waits_for_all = has_flag(call, libc::MSG_WAITALL) && file.is_stream_socket();
+        let bytes_min = if waits_for_all { length(call)? as usize } else { 0 };
+        if bytes_min > WAITALL_BYTES_MAX {
+            return self.refuse("waits for more than 1 MiB with MSG_WAITALL", libc::EINVAL);
+        }
+        let deadline_ns = self.socket_deadline(&file, libc::SO_RCVTIMEO);
+        let interest = Interest { file, events: POLLIN | POLLRDHUP | POLLERR | POLLHUP };
+        Ok(call.wait(Until::Transfer { file: [interest], bytes_min }, deadline_ns))
+    }
+
+    pub(super) fn write(&mut self, call: &Call) -> Result<Action, Errno> {
+        let (file, metadata) = self.file_of(call)?;
+        self.clock.spend(TICK_NS);
+        let is_plain = matches!(call.number(), libc::SYS_write | libc::SYS_writev);
+        let place = self.pipes.identities.iter().position(|&pipe| pipe == (metadata.dev(), metadata.ino()));
+        if let Some(place) = place.filter(|_| is_plain) {
+            let (stream, bytes) = ([Stream::Out, Stream::Error][place], gather(call)?);
+            let count = bytes.len();
+            (self.clock.now(), &bytes).hash(&mut self.digest);
+            self.output.push(Output { at_ns: self.clock.now(), stream, bytes });
+            self.output_bytes += count;
+            self.note_progress(call);
+            return Ok(Action::Return(count as i64));
+        }
+        let kind = metadata.file_type();
+        if kind.is_file() && is_plain {
+            self.record_unsynced(call, &file, &metadata, None)?;
+        } else if kind.is_socket() && self.is_server {
+            self.before_send(call, &file)?;
+        }
+        let may_block = kind.is_socket() || kind.is_fifo() && is_plain;
+        if !may_block || has_flag(call, libc::MSG_DONTWAIT) || !file.is_blocking() {
+            return Ok(Action::Pass);
+        }
+        // A writable pipe has room for `PIPE_BUF` bytes. A larger write to a stream could block halfway, so
+        // the stepper performs it in pieces.
+        let is_large = (is_plain || call.number() == libc::SYS_sendto)
+            && length(call)? > libc::PIPE_BUF as u64
+            && (kind.is_fifo() || file.is_stream_socket());
+        let deadline_ns = self.socket_deadline(&file, libc::SO_SNDTIMEO);
+        let file = [Interest { file, events: POLLOUT | POLLERR | POLLHUP }];
+        let until = if is_large {
+            Until::Written { file, bytes: gather(call)?, done: 0 }
+        } else {
+            Until::Transfer { file, bytes_min: 0 }
+        };
+        Ok(call.wait(until, deadline_ns))
+    }
+
+    fn before_send(&mut self, call: &Call, socket: &Descriptor) -> Result<(), Errno> {
+        if !socket.is_stream_socket() {
+            self.ensure_port(socket, None)?;
+        }
+        // Netlink requests contain uninitialised padding.
+        if socket.local_address()?.port().is_some() {
+            (self.clock.now(), gather(call)?).hash(&mut self.digest);
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_at(&mut self, call: &Call) -> Result<Action, Errno> {
+        let (file, metadata) = self.file_of(call)?;
+        self.charge_file_call(call);
+        if metadata.is_file() {
+            self.record_unsynced(call, &file, &metadata, Some(call.arguments()[3]))?;
+        }
+        Ok(Action::Pass)
+    }
+
+    fn record_unsynced(
+        &mut self,
+        call: &Call,
+        file: &Descriptor,
+        metadata: &Metadata,
+        offset: Option<u64>,
+    ) -> Result<(), Errno> {
+        let Some(unsynced) = &mut self.unsynced else { return Ok(()) };
+        // `O_SYNC` includes the bit of `O_DSYNC`.
+        if file.flags() & libc::O_DSYNC != 0 {
+            unsynced.sync(metadata);
+            return Ok(());
+        }
+        let offset = match offset {
+            _ if file.flags() & libc::O_APPEND != 0 => metadata.len(),
+            Some(offset) => offset,
+            None => (&file.file).stream_position()?,
+        };
+        if let Err(error) = unsynced.before_write(&file.file, metadata, offset, length(call)?) {
+            self.notice(Notice::Refused(format!("writes to a file that cannot be rolled back ({error})")));
+        }
+        Ok(())
+    }
+
+    /// Ends a wait during which descriptors were closed. In the kernel, a blocked call keeps its file even if
+    /// the number is closed or reused. Running the call now would use the number instead.
+    pub(super) fn finish_transfer(&mut self, call: &Call, file: &Descriptor) -> Result<Action, Errno> {
+        let identity = |file: &Descriptor| file.file.metadata().map(|it| (it.dev(), it.ino())).ok();
+        if self.descriptor(call, call.arguments()[0] as i32).is_ok_and(|now| identity(&now) == identity(file))
+        {
+            return Ok(Action::Pass);
+        }
+        let [_, buffer, capacity, flags, sender, _] = call.arguments();
+        let is_plain_receive = call.number() == libc::SYS_recvfrom && flags as i32 == 0 && sender == 0;
+        if call.number() != libc::SYS_read && !is_plain_receive {
+            return Err(Errno(libc::EBADF));
+        }
+        let mut bytes = vec![0; (capacity as usize).min(WAITALL_BYTES_MAX)];
+        let count = (&file.file).read(&mut bytes)?;
+        call.tracee.write(buffer, &bytes[..count])?;
+        Ok(Action::Return(count as i64))
+    }
+}
+
+/// Writes as much of a large write as fits.
+pub(super) fn continue_write(
+    call: &Call,
+    wake: Wake,
+    file: [Interest; 1],
+    bytes: Vec<u8>,
+    done: usize,
+    deadline_ns: Option<u64>,
+) -> Result<Action, Errno> {
+    let target = &file[0].file;
+    if wake == Wake::Ready && target.ready(POLLOUT) == POLLOUT {
+        // The program shares this flag, but cannot see it change while all its threads are stopped.
+        sys::set_blocking(&target.file, false);
+        let written = (&target.file).write(&bytes[done..]);
+        sys::set_blocking(&target.file, true);
+        match written.map(|count| done + count) {
+            Ok(done) if done == bytes.len() => return Ok(Action::Return(done as i64)),
+            Ok(done) => return Ok(call.wait(Until::Written { file, bytes, done }, deadline_ns)),
+            Err(_) => {}
+        }
+    }
+    match (done, wake) {
+        (0, Wake::Timeout) => Err(Errno(libc::EAGAIN)),
+        (0, _) => Ok(Action::Pass),
+        // After a signal, an error or a timeout, the kernel reports a partial write as a success.
+        _ => Ok(Action::Return(done as i64)),
+    }
+}
+
+fn has_flag(call: &Call, flag: i32) -> bool {
+    let flags = match call.number() {
+        libc::SYS_recvfrom | libc::SYS_sendto | libc::SYS_recvmmsg | libc::SYS_sendmmsg => {
+            call.arguments()[3]
+        }
+        libc::SYS_recvmsg | libc::SYS_sendmsg => call.arguments()[2],
+        _ => 0,
+    };
+    flags as i32 & flag != 0
+}
+
+/// The address and length of each buffer of a read or write. Of several messages, only the first counts.
+fn buffers(call: &Call) -> Result<Vec<(u64, u64)>, Errno> {
+    let [_, address, count, ..] = call.arguments();
+    let [address, count] = match call.number() {
+        libc::SYS_readv | libc::SYS_preadv | libc::SYS_writev | libc::SYS_pwritev => [address, count],
+        libc::SYS_recvmsg | libc::SYS_sendmsg | libc::SYS_recvmmsg | libc::SYS_sendmmsg => call
+            .tracee
+            .read_words(address.wrapping_add(std::mem::offset_of!(libc::msghdr, msg_iov) as u64))?,
+        _ => return Ok(vec![(address, count)]),
+    };
+    if count > libc::UIO_MAXIOV as u64 {
+        return Err(Errno(libc::EINVAL));
+    }
+    (0..count).map(|place| call.tracee.read_words(address.wrapping_add(16 * place)).map(Into::into)).collect()
+}
+
+fn length(call: &Call) -> Result<u64, Errno> {
+    Ok(buffers(call)?.iter().fold(0, |sum, &(_, length)| length.saturating_add(sum)))
+}
+
+/// The bytes of a write.
+fn gather(call: &Call) -> Result<Vec<u8>, Errno> {
+    let mut bytes = Vec::new();
+    for (address, length) in buffers(call)? {
+        bytes.append(&mut call.tracee.read(address, (length as usize).min(WRITE_BYTES_MAX - bytes.len()))?);
+    }
+    Ok(bytes)
+}
+
+/// The device numbers of /dev/random and /dev/urandom.
+const RANDOM_DEVICES: [u64; 2] = [libc::makedev(1, 8), libc::makedev(1, 9)];
+const WRITE_BYTES_MAX: usize = 128 << 20;
+/// A socket's buffer is certain to hold this much.
+const WAITALL_BYTES_MAX: usize = 1 << 20;

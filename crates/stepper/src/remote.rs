@@ -1,0 +1,91 @@
+//! Lets another process step a program. The labs' master, which is written in Python, uses this.
+//!
+//! Each request is a line with the time in nanoseconds. The reply has these lines, of which only the last is
+//! always present:
+//!
+//! ```text
+//! refused TEXT | leak TEXT     a new notice
+//! ports                        the program may have opened or closed a port
+//! status N                     the first process has exited with status N, or by signal -N
+//! step NOW DEADLINE DIGEST     DEADLINE is `-` if the program only waits for input, or `end` if it is gone
+//! ```
+//!
+//! The start is answered like a request, with `started` as the last line. Instead of either, the last line
+//! may be `unavailable TEXT`, `unstartable TEXT` or `failed TEXT`. The end of the requests kills the program.
+
+use std::collections::BTreeSet;
+use std::fmt::{Display, Write as _};
+use std::io::{self, BufRead, Write};
+use std::os::unix::process::ExitStatusExt as _;
+
+use crate::{Error, Notice, Program, Step, Stepper, Stream};
+
+/// Starts `program` and steps it on request, until it exits or the requests end. Its output goes to this
+/// process's standard output and standard error.
+pub fn serve(program: &Program, requests: impl BufRead, mut replies: impl Write) -> io::Result<()> {
+    let mut stepper = match Stepper::start(program) {
+        Ok(stepper) => stepper,
+        Err(error) => return replies.write_all(failure(&error).as_bytes()),
+    };
+    replies.write_all(b"started\n")?;
+    let mut reported = BTreeSet::new();
+    for request in requests.lines() {
+        let now_ns = request?.parse().map_err(io::Error::other)?;
+        let result = stepper.step(now_ns);
+        let mut reply = String::new();
+        for notice in stepper.notices().iter().filter(|&notice| reported.insert(notice.clone())) {
+            reply += &line(if matches!(notice, Notice::Refused(_)) { "refused" } else { "leak" }, notice);
+        }
+        let is_over = result.as_ref().map_or(true, |step| step.exit.is_some());
+        match result {
+            Ok(step) => {
+                print_output(&step);
+                describe(&step, &mut reply);
+            }
+            Err(error) => reply += &failure(&error),
+        }
+        replies.write_all(reply.as_bytes())?;
+        if is_over {
+            break;
+        }
+    }
+    stepper.kill()
+}
+
+fn print_output(step: &Step) {
+    for output in &step.output {
+        // A full disk or a closed pipe loses the output, as it would if the program wrote there itself.
+        let _ = match output.stream {
+            Stream::Out => io::stdout().write_all(&output.bytes).and_then(|()| io::stdout().flush()),
+            Stream::Error => io::stderr().write_all(&output.bytes),
+        };
+    }
+}
+
+fn describe(step: &Step, reply: &mut String) {
+    if step.may_have_changed_ports {
+        reply.push_str("ports\n");
+    }
+    if let Some(status) = step.first_exit {
+        *reply += &line("status", status.code().or(status.signal().map(|signal| -signal)).unwrap_or(1));
+    }
+    let deadline = match step.deadline_ns {
+        _ if step.exit.is_some() => "end".to_owned(),
+        Some(deadline_ns) => deadline_ns.to_string(),
+        None => "-".to_owned(),
+    };
+    let _ = writeln!(reply, "step {} {deadline} {:x}", step.now_ns, step.digest);
+}
+
+fn failure(error: &Error) -> String {
+    match error {
+        Error::Unavailable(_) => line("unavailable", error),
+        Error::Start(_) => line("unstartable", error),
+        _ => line("failed", error),
+    }
+}
+
+/// The text may contain a path that the program chose, which must not begin a new line.
+fn line(kind: &str, text: impl Display) -> String {
+    format!("{kind} {}\n", text.to_string().replace(char::is_control, "?"))
+}

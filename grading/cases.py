@@ -34,6 +34,7 @@ class Case:
     expected: str
     points: float = 1.0
     visibility: str = "visible"
+    seed: int | None = None  # for a run in virtual time
 
     @property
     def is_hidden(self) -> bool:

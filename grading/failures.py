@@ -39,7 +39,7 @@ class Failures:
         """Shrinks and saves the test; returns lines for its explanation."""
         whole = lines = case.script.splitlines()
         if violation is not None and self._is_first(violation):
-            lines, violation = self._shrink(whole, violation, rerun)
+            lines, violation = self._shrink(whole, violation, rerun, case.seed)
         reason = lab_model.explain(violation) if violation is not None else []
         text = []
         if lines != whole:
@@ -66,9 +66,15 @@ class Failures:
             self._promises.add(violation.promise)
         return is_first and self.shrink_seconds > 0
 
-    def _shrink(self, whole: list[str], violation: Violation, rerun: Rerun) -> tuple[list[str], Violation]:
+    def _shrink(
+        self, whole: list[str], violation: Violation, rerun: Rerun, seed: int | None
+    ) -> tuple[list[str], Violation]:
+        runs: list[Case] = []
+
         def run(lines: list[str], is_slow: bool = False) -> Violation | None:
-            found = rerun(Case("shrinking", "", "\n".join(lines) + "\n", lab_model.PROMISES_ONLY), is_slow)
+            case = Case("shrinking", "", "\n".join(lines) + "\n", lab_model.PROMISES_ONLY, seed=seed)
+            runs.append(case)
+            found = rerun(case, is_slow)
             is_same = found and (found.promise, found.is_timing) == (violation.promise, violation.is_timing)
             return found if is_same else None
 
@@ -77,6 +83,10 @@ class Failures:
             return _last_line(found, lines) if found else None
 
         shrinker = Shrinker(labs.find(self.lab), fails_at, self.jobs, self.shrink_seconds)
+        if (
+            seed is not None
+        ):  # Each run counts as a second, so that the machine's speed cannot change the result.
+            shrinker = replace(shrinker, clock=lambda: len(runs))
         lines = shrinker.shrink(whole, _last_line(violation, whole))
         # The result may be a prefix that has never run by itself, or may have failed by chance.
         confirmed = run(lines, violation.is_timing) if lines != whole else None

@@ -81,6 +81,8 @@ class Grading:
         lab = self.lab = self.choice.lab
         if lab.folder is not None:
             own_program.offer()
+        if options.virtual_time and not options.list:
+            self._check_virtual_time()
         tests = os.path.abspath(options.tests or lab.tests)
         every_case = self.choice.cases
         if options.check:
@@ -130,6 +132,15 @@ class Grading:
             for note in given.notes:
                 self.progress.note(note)
             return self.grade(given.folder, self.hidden(tests, given.folder))
+
+    def _check_virtual_time(self) -> None:
+        if not self.lab.has_master:
+            raise UsageError(
+                "this lab is graded in real time; try `ovid maelstrom test --virtual-time` on your node"
+            )
+        if own_program.find_full() is None:
+            raise UsageError(own_program.NOT_FOUND)
+        own_program.offer()
 
     def _check(self, cases: list[Case]) -> int:
         """Check the lab itself."""
@@ -195,6 +206,10 @@ class Grading:
             separation = isolation.choose(
                 options.isolation, sandboxes, self.lab.has_master and not options.no_relay
             )
+            if options.virtual_time and separation.why_no_relay:
+                raise UsageError(
+                    f"--virtual-time needs the relay, which is unavailable ({separation.why_no_relay})"
+                )
             self._describe(separation, hidden)
             self.explains_early = self._can_hide_reports(separation, hidden)
             if self._is_own() and separation.uid is not None and separation.mode == "processes":
@@ -212,6 +227,7 @@ class Grading:
                 has_stopall=self.lab.has_stopall,
                 may_use_ovid=options.allow_ovid or self.lab.owns(folder),
                 runs_in_ovid=not self.lab.has_master,
+                has_stepper=options.virtual_time,
                 shown=[
                     *map(os.path.realpath, options.show),
                     *self.lab.shown_to(folder),
@@ -316,6 +332,8 @@ class Grading:
             self._seconds_left(),
             confined_model.load(self.lab.home(), submission) if self.choice.is_confined else self.lab.model,
             self._failures(submission),
+            (1 if options.seed is None else options.seed) if options.virtual_time else None,
+            options.power_loss,
         )
         runner = self.lab.runner(submission, settings)
         try:

@@ -182,7 +182,7 @@ def _become_payload(order: Order, script: int) -> None:
             with open(f"{folder}/cgroup.procs", "w", encoding="ascii") as file:
                 file.write(str(os.getpid()))
     os.dup2(script, 0)
-    _close_all_but({0, 1, 2, order.record_descriptor})
+    _close_all_but({0, 1, 2, order.record_descriptor, order.stepper_descriptor})
     _lower_identity(order)
     _set_limits(order)
     os.umask(0o022)

@@ -18,13 +18,14 @@ import time
 
 HERE = os.path.dirname(os.path.realpath(__file__))
 MASTER = os.path.join(os.path.dirname(HERE), "master")
-# `linux` and `trace_files` are the master's.
+# `linux`, `own_program` and `trace_files` are the master's.
 sys.path[:0] = [HERE, MASTER]
 
 import census
 import cgroups
 import forkserver
 import linux
+import own_program
 import trace_files
 from inside import exit_status, read_logs, run_as_init, start_payload
 from order import Order, Outcome
@@ -429,6 +430,9 @@ def supervise(record: int, report: int) -> None:
         os.close(record)
     else:
         order.record_descriptor = record
+    if order.stepper:
+        order.stepper_descriptor = os.open(order.stepper, os.O_PATH)
+        order.environment[own_program.DESCRIPTOR_VARIABLE] = str(order.stepper_descriptor)
     if os.path.dirname(order.master) != MASTER:
         forget_master()
     supervisor = InNamespaces(order) if order.mode == "namespaces" else WithProcesses(order)

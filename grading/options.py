@@ -154,6 +154,23 @@ def make_parser() -> argparse.ArgumentParser:
     how.add_argument(
         "--one-pace", action="store_true", help="do not rerun failed tests with the lab's full deadlines"
     )
+    how.add_argument(
+        "--virtual-time",
+        action="store_true",
+        help="run the servers deterministically, and skip the time in which they only wait",
+    )
+    how.add_argument(
+        "--seed",
+        type=zero_or_more,
+        metavar="N",
+        help="with --virtual-time: decides random numbers and thread scheduling; "
+        "--repeat continues with N+1 (default: 1)",
+    )
+    how.add_argument(
+        "--power-loss",
+        action="store_true",
+        help="with --virtual-time: a server that exits or crashes loses the writes that it has not synced",
+    )
     how.add_argument("--isolation", choices=MODES, help="the sandbox mode (default: the strongest available)")
     how.add_argument(
         "--no-relay",
@@ -266,6 +283,7 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
     if options.folder is not None:
         options.submission = _submission_argument(options)
     class_options.check(parser, options, words)
+    _check_virtual_time(options)
     options.is_handout = False  # whether lab_choice.py took the tests from the current folder
     options.has_lab = any(word.partition("=")[0] == "--lab" for word in words)
     options.has_jobs = any(word.partition("=")[0] == "--jobs" for word in words)
@@ -282,6 +300,16 @@ def parse(parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespa
                 f"or name it: {PROGRAM} --submission DIR"
             )
     return options
+
+
+def _check_virtual_time(options: argparse.Namespace) -> None:
+    if not options.virtual_time:
+        if options.seed is not None or options.power_loss:
+            raise UsageError(f"{'--power-loss' if options.power_loss else '--seed'} needs --virtual-time")
+    elif options.autograder_zip:
+        raise UsageError("--virtual-time needs the program ovid, which an autograder zip does not contain")
+    elif options.no_relay:
+        raise UsageError("--virtual-time needs the relay, which --no-relay turns off")
 
 
 def _submission_argument(options: argparse.Namespace) -> str:
@@ -370,6 +398,8 @@ def repeat_command(
         options = argparse.Namespace(**{**vars(options), "lab": lab, "tests": tests, "seeds": None})
     elif case.name.startswith(lab_model.GENERATED) and options.is_handout:
         options = argparse.Namespace(**{**vars(options), "seeds": seeds_of(options)})
+    if case.seed is not None:
+        options = argparse.Namespace(**{**vars(options), "seed": case.seed})
     # Without --lab, a handout would choose the lab and the tests.
     is_implied = getattr(options, "has_lab", False) and options.lab == parser.get_default("lab")
     words = [*program_words(), *(["--lab", options.lab] if is_implied else [])]

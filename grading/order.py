@@ -47,6 +47,7 @@ class Order:
     arguments: list[str] = field(default_factory=list)  # of master.py
     script: str = ""  # the standard input, never a file that the submission could open
     input_file: str = ""  # in namespaces: a file that is the standard input instead, although it is hidden
+    stepper: str = ""  # the program ovid, which the master gets as a descriptor although it is hidden
     uid: int | None = None  # who the submission is, where the grader is root
     uid_processes: int = 0  # threads that this identity may have in all, other sandboxes included
     keep: str | None = None  # where to copy the submission's folder afterwards
@@ -57,6 +58,7 @@ class Order:
     network: bool = False  # the machine's network instead of a private one
     relay: bool = False  # whether the master may create namespaces for the servers
     record_descriptor: int = -1
+    stepper_descriptor: int = -1
     python: str = sys.executable
     private: str = ""  # without namespaces: a folder of this test's own for files that vanish
 

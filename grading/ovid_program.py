@@ -47,6 +47,14 @@ def show(isolation: Isolation, work: str) -> OvidProgram:
     return OvidProgram(needed, {own_program.VARIABLE: program} if named else {})
 
 
+def runnable(isolation: Isolation, work: str) -> str:
+    """The path of a program that a sandbox's identity can run through a descriptor."""
+    program = own_program.find()
+    assert program is not None
+    is_closed = isolation.uid is not None and not _open_to_others(program, anywhere=True)
+    return _copy(program, os.path.join(work, "bin")) if is_closed else program
+
+
 def _open_to_others(program: str, anywhere: bool) -> bool:
     """Whether any identity may run it; `anywhere`: the folders above it do not matter."""
     return os.stat(program).st_mode & 0o005 == 0o005 and (anywhere or readable_by_others(program))

@@ -15,6 +15,7 @@ import comparison
 import container
 import lab_model
 import ports
+import replay
 import silence
 import verdict
 from cases import Case
@@ -31,6 +32,9 @@ CORRECT, WRONG, NOT_RUN = "correct", "wrong", "not run"
 PORTS_SECONDS = 5.0
 MASTER_SECONDS = 10.0  # to stop its servers when the time is over
 LAB_PACE, READY_PACE = "lab", "ready"
+# Kinds of problems that rule out a pass whatever the output is. The first are not the submission's fault.
+MACHINE_FAULTS = {report.NO_RELAY, report.NO_VIRTUAL_TIME}
+CUT_SHORT = {report.SURVIVED, report.UNSUPPORTED}
 SCRIPT_LINE = re.compile(r"script line (\d+)")
 
 
@@ -52,6 +56,8 @@ class Settings:
     run_seconds_max: float | None = None  # for all tests together, from the call of `grade_all` on
     model: lab_model.Model | None = None
     failures: Failures | None = None
+    seed: int | None = None  # of each test's first run in virtual time; None for real time
+    has_power_loss: bool = False
 
 
 @dataclass
@@ -70,6 +76,12 @@ class Attempt:
     heard: bool | None = None  # whether any server said anything; None when nobody can know
     violation: Violation | None = None
     line: int | None = None  # of the script, where it went wrong
+    virtual: verdict.Record | None = None  # the record of a run in virtual time
+    obstacle: str | None = None  # why virtual time does not work for this submission
+
+    def timing(self) -> str:
+        """What follows the seconds in the test's line."""
+        return f" virtual, hash {replay.fingerprint(self.virtual)}" if self.virtual else ""
 
 
 @dataclass
@@ -110,6 +122,7 @@ class Runner:
     # Why no further test runs, with the verdict that this is for those that are left.
     over: tuple[str, str] | None = None
     trial_script: str | None = None  # for servers that seem never to answer
+    generated: list[str] = field(default_factory=list)  # the names of the generated tests, in order
 
     def __post_init__(self) -> None:
         limits = container.fit(self.settings.limits, container.memory_max())
@@ -138,6 +151,14 @@ class Runner:
         arguments += ["--history", "--isolate", isolation.level(not why_no_relay, lab.separate)]
         # The master keeps the limit itself and then ends its servers in order; the sandbox ends a master that cannot.
         longer = dataclasses.replace(limits, seconds=limits.seconds + MASTER_SECONDS)
+        if case.seed is not None:
+            arguments += [
+                "--virtual-time",
+                f"--seed={case.seed}",
+                *["--power-loss"] * self.settings.has_power_loss,
+            ]
+            # A short limit for one run is in virtual seconds, and must not depend on the machine's speed.
+            longer.seconds = max(limits.seconds, self.settings.limits.seconds) + MASTER_SECONDS
         traces_to = self.settings.traces.new_folder() if self.settings.traces else None
         finished = self.submission.run(longer, arguments, case.script, traces_to)
         # The lab promises nothing under faults outside its model.
@@ -148,7 +169,37 @@ class Runner:
             line, text = min(needs.objections.items())
             attempt.lines.append(f"note: script line {line}: {text}")
         attempt.traces = traces_to
+        if case.seed is not None:
+            attempt.virtual = verdict.Record.read(finished.record)
+            attempt.seconds = replay.seconds(attempt.virtual)
+            is_strict = self.settings.has_power_loss or not attempt.correct
+            attempt.obstacle = replay.obstacle(attempt.virtual, finished.outcome, is_strict)
         return attempt
+
+    def _trusted_attempt(self, case: Case, pace: str, limit_seconds: float | None = None) -> Attempt:
+        """An attempt that a verdict can rest on. In virtual time, a failure counts only if it repeats exactly."""
+        first = self.attempt(case, pace, limit_seconds)
+        if first.virtual is None or first.interrupted or not first.did_run:
+            return first
+        why = first.obstacle
+        if why is None and not first.correct:
+            second = self.attempt(case, pace, limit_seconds)
+            self._drop_traces(second)
+            if second.interrupted or not second.did_run or second.virtual is None:
+                self._drop_traces(first)
+                return second
+            why = second.obstacle or replay.difference(first.virtual, second.virtual)
+        if why is None:
+            return first
+        self._drop_traces(first)
+        if (
+            self.settings.has_power_loss
+        ):  # In real time no write would be lost, so a wrong solution could pass.
+            text = f"cannot run: --power-loss needs virtual time, but {why}"
+            return Attempt(False, 0.0, [text], text, did_run=False)
+        real = self.attempt(dataclasses.replace(case, seed=None), pace, limit_seconds)
+        real.lines.append(f"this test ran in real time and cannot be replayed: {why}")
+        return real
 
     def _judge(
         self, case: Case, finished: Finished, limits: Limits, model: lab_model.Model | None
@@ -164,7 +215,7 @@ class Runner:
             is_right = not failures
         else:
             is_right = verdict.is_right(case.expected, came, self.settings.compare)
-        correct = is_right and not (cause or violation or failures & {report.SURVIVED, report.NO_RELAY})
+        correct = is_right and not (cause or violation or failures & (MACHINE_FAULTS | CUT_SHORT))
         lines = [] if correct else self._explain(case, finished, record, cause, violation)
         place = SCRIPT_LINE.search("\n".join(lines))
         places = [int(place[1])] if place and not (violation and is_right) else []
@@ -186,7 +237,7 @@ class Runner:
             cause,
             came,
             finished.outcome.interrupted,
-            finished.outcome.error is None and (cause is not None or report.NO_RELAY not in failures),
+            finished.outcome.error is None and (cause is not None or not failures & MACHINE_FAULTS),
             not correct and not is_final,
             heard=silence.heard(record, record.ended or is_killed_at_end),
             violation=violation,
@@ -229,7 +280,9 @@ class Runner:
         script = silence.TRIALS.get(self.settings.lab, self.trial_script)
         if script is None or self.left < silence.LEFT_MIN or not self.silence.take(attempt.heard):
             return
-        trial = self.attempt(Case("trial", "", script, "an answer"), LAB_PACE, silence.TRIAL_SECONDS)
+        trial = self._trusted_attempt(
+            Case("trial", "", script, "an answer", seed=case.seed), LAB_PACE, silence.TRIAL_SECONDS
+        )
         self._drop_traces(trial)
         # Only a trial that was carried out to its end has asked everything.
         if trial.heard is False and trial.curable and self.over is None:
@@ -259,12 +312,14 @@ class Runner:
         try:
             if self.settings.traces:
                 self.settings.traces.forget(case.name)
-            first = self.attempt(case, self.settings.pace)
+            first = self._trusted_attempt(case, self.settings.pace)
             if first.interrupted:
                 text = self.over[1] if self.over else "the run was interrupted"
                 return Result(case, NOT_RUN, explanation=text, came=first.came)
             if not first.did_run:
                 return Result(case, NOT_RUN, explanation="\n".join(first.lines), came=first.came)
+            if first.virtual is None:
+                case = dataclasses.replace(case, seed=None)
             self._listen(case, first)
             result = self._result(case, first)
             is_last_word = (
@@ -283,6 +338,7 @@ class Runner:
                         case.name, first.traces, first.line
                     )
                 if self.settings.failures and not case.path and first.heard and not case.is_hidden:
+                    self._wait_for_earlier_seeds(case)
                     kept = self.settings.failures.keep(
                         case, first.violation, partial(self._rerun, first.seconds)
                     )
@@ -294,6 +350,13 @@ class Runner:
         finally:
             self.running.discard(case.name)
             self._drop_traces(first)
+
+    def _wait_for_earlier_seeds(self, case: Case) -> None:
+        """Only the first failure of each promise is shrunk. In virtual time, that must be the same one in every run."""
+        while case.seed is not None and self.running.intersection(
+            self.generated[: self.generated.index(case.name)]
+        ):
+            time.sleep(0.05)
 
     def _rerun(self, first_seconds: float, case: Case, is_slow: bool) -> Violation | None:
         """The violation in one more run, for shrinking."""
@@ -315,12 +378,20 @@ class Runner:
         explanation = "\n".join(attempt.lines)
         wrong_runs = 0 if attempt.correct else 1
         return Result(
-            case, word, attempt.seconds, "", explanation, attempt.came, 1, wrong_runs, attempt.seconds
+            case,
+            word,
+            attempt.seconds,
+            attempt.timing(),
+            explanation,
+            attempt.came,
+            1,
+            wrong_runs,
+            attempt.seconds,
         )
 
     def _second_chance(self, result: Result, first: Attempt) -> None:
         """The contract's times are the lab's, so what is right at its pace is right, and is marked."""
-        second = self.attempt(result.case, LAB_PACE)
+        second = self._trusted_attempt(result.case, LAB_PACE)
         self._drop_traces(second)
         if second.interrupted or not second.did_run:
             # The rerun decides, so without it the test has no verdict.
@@ -335,12 +406,15 @@ class Runner:
         self._listen(result.case, second)
         if second.correct:
             result.verdict = CORRECT
-            result.remark = f" at the lab's pace; wrong at the ready pace, {first.seconds:.1f} s"
+            result.remark = (
+                f"{second.timing()} at the lab's pace; wrong at the ready pace, {first.seconds:.1f} s"
+            )
             result.seconds = second.seconds
             result.came = second.came
-            result.explanation = "the first run, at the ready pace, failed:\n" + result.explanation
+            lines = [*second.lines, "the first run, at the ready pace, failed:", result.explanation]
+            result.explanation = "\n".join(lines if result.case.seed is not None else lines[-2:])
         else:
-            result.remark = f"; also wrong at the lab's pace, {second.seconds:.1f} s"
+            result.remark += f"; also wrong at the lab's pace, {second.seconds:.1f} s"
             if second.lines[:1] != first.lines[:1] and second.violation and not second.violation.is_timing:
                 result.explanation += "\nat the lab's pace:\n" + "\n".join(second.lines[:12])
 
@@ -358,11 +432,16 @@ class Runner:
         self.trial_script = min((case.script for case in public or asking), key=len, default=None)
         total = self.left = len(cases) * self.settings.repeat
         pool = concurrent.futures.ThreadPoolExecutor(self.settings.jobs)
-        futures = {}
+        futures, seed = {}, self.settings.seed
+        self.generated = [case.name for case in cases if not case.path and not case.is_hidden]
         try:
             # Hidden tests run last. Without namespaces, a submission could save a hidden script in /tmp and print
             # it during a visible test.
-            runs = list(enumerate(cases)) * self.settings.repeat
+            runs = [
+                (number, case if seed is None else dataclasses.replace(case, seed=seed + repetition))
+                for repetition in range(self.settings.repeat)
+                for number, case in enumerate(cases)
+            ]
             for number, case in sorted(runs, key=lambda run: run[1].is_hidden):
                 futures[pool.submit(self.grade, case)] = number
             waiting = set(futures)

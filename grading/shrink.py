@@ -25,14 +25,15 @@ class Shrinker:
     fails_at: Callable[[list[str]], int | None]
     jobs: int
     seconds: float
+    clock: Callable[[], float] = time.monotonic
 
     def shrink(self, lines: list[str], last_line: int) -> list[str]:
         """The shortest failing script that was found in the time given."""
-        ends_at = time.monotonic() + self.seconds
+        ends_at = self.clock() + self.seconds
         lines, parts = lines[:last_line], 2
         tried = {tuple(lines)}
         with ThreadPoolExecutor(self.jobs) as pool:
-            while time.monotonic() < ends_at:
+            while self.clock() < ends_at:
                 steps = self._steps(lines)
                 parts = min(parts, len(steps))
                 candidates = [

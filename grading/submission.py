@@ -98,6 +98,7 @@ class Submission:
     has_stopall: bool = True
     may_use_ovid: bool = False
     runs_in_ovid: bool = False  # whether ovid, and not the master, starts its programs
+    has_stepper: bool = False  # whether the master gets ovid, to run the servers in virtual time
     shown: list[str] = field(default_factory=list)  # seen even inside hidden folders
     work: str = ""
     notes: list[str] = field(default_factory=list)
@@ -122,6 +123,7 @@ class Submission:
         if self.may_use_ovid:
             self.ovid = ovid_program.show(self.isolation, self.work)
             self.view.hidden = [path for path in self.view.hidden if path not in self.ovid.needed]
+        self.stepper = ovid_program.runnable(self.isolation, self.work) if self.has_stepper else ""
         self.memory_max = container.memory_max()
         fitting = container.fit(self.limits, self.memory_max)
         if fitting is not self.limits and self.isolation.mode != "none":
@@ -193,6 +195,7 @@ class Submission:
         """One script against a fresh copy of what was built; with `traces_to`, the servers' traces go there."""
         order, output = self._order_of_test(limits, traces_to)
         order.master = os.path.join(self._master_folder(), "master.py")
+        order.stepper = self.stepper
         order.script, order.relay = script, not self.isolation.why_no_relay
         # They stay until the sandbox ends, so that they count against the disk limit.
         arguments = [*arguments, "--server-folders", os.path.join(order.environment["TMPDIR"], "ovid-hosts")]

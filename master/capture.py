@@ -5,8 +5,9 @@ from __future__ import annotations
 import base64
 import json
 import os
-import time
 from pathlib import Path
+
+import clock
 
 FILE = "run.capture"
 # Messages and standard error are captured up to this file size; the master's own events always are.
@@ -21,11 +22,11 @@ class Capture:
         self.descriptor = os.open(folder / FILE, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND, 0o644)
         self._began_at = began_at
         self._is_full = False
-        self.write("origin", unix_ns=time.time_ns() - int((time.monotonic() - began_at) * 1e9))
+        self.write("origin", unix_ns=clock.current.unix_ns() - int((clock.now() - began_at) * 1e9))
 
     def write(self, event: str, **fields: object) -> None:
         """Appends one event."""
-        at = round(time.monotonic() - self._began_at, 6)
+        at = round(clock.now() - self._began_at, 6)
         os.write(self.descriptor, json.dumps({"event": event, "at": at, **fields}).encode() + b"\n")
 
     def write_bulk(self, event: str, data: bytes | None = None, **fields: object) -> None:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import re
 import socket
-import time
 from collections import deque
 from dataclasses import dataclass, field
 
+import clock
 from text import decode, printable
 
 NEWLINE, LENGTH = "newline", "length"
@@ -31,7 +31,7 @@ class Question:
     # Asked by the master itself, to learn whether the grid is ready; nobody is told what came.
     hidden: bool
     line: int
-    asked_at: float = field(default_factory=time.monotonic)
+    asked_at: float = field(default_factory=clock.now)
     answered_at: float = 0.0
     answer: bytes | None = None
     # Nobody waits any more; a late answer is dropped.
@@ -175,7 +175,7 @@ class Connection:
                 # A server that left out the answers before this one has skipped them for good.
                 for _ in range(place + 1):
                     self._questions.popleft()
-                question.answer, question.answered_at = line, time.monotonic()
+                question.answer, question.answered_at = line, clock.now()
                 if not question.hidden:
                     self.heard.append(line)
                 if question.abandoned:

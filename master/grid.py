@@ -10,11 +10,12 @@ from __future__ import annotations
 import contextlib
 import selectors
 import socket
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+import clock
 import faults
+import loopback
 import report
 from connection import Connection, Question
 from hosts import Host
@@ -95,7 +96,7 @@ class Grid:
         self.servers: dict[int, Server] = {}
         self.interrupted_by: int | None = None
         self._framing = framing
-        self._ends_at = None if limit_seconds is None else time.monotonic() + limit_seconds
+        self._ends_at = None if limit_seconds is None else clock.now() + limit_seconds
         self._start_counts: dict[int, int] = {}
         self._ports_used: set[int] = set()
         self._selector = selectors.DefaultSelector()
@@ -109,9 +110,9 @@ class Grid:
 
     def wait(self, condition: Callable[[], bool], limit_seconds: float) -> bool:
         """Serves all connections until the condition holds or the time is over; whether it holds."""
-        ends_at = time.monotonic() + max(0.0, limit_seconds)
+        ends_at = clock.now() + max(0.0, limit_seconds)
         while not condition():
-            left = ends_at - time.monotonic()
+            left = ends_at - clock.now()
             if left <= 0:
                 return False
             self.turn(min(left, TURN_SECONDS_MAX))
@@ -124,14 +125,14 @@ class Grid:
         """Waits for the next event, at most so long, and handles all that are there."""
         if self.interrupted_by is None:
             if self._ends_at is not None:
-                limit_seconds = min(limit_seconds, self._ends_at - time.monotonic())
-                if limit_seconds < 0:
+                if clock.now() >= self._ends_at:
                     raise LimitReached
+                limit_seconds = min(limit_seconds, self._ends_at - clock.now())
             if self.out.capture:
                 limit_seconds = min(limit_seconds, FOLLOW_SECONDS)
                 for server in self.servers.values():
                     server.process.follow_errors()
-            for key, _ in self._selector.select(limit_seconds):
+            for key, _ in clock.current.select(self._selector, limit_seconds):
                 key.data()
         if self.interrupted_by is not None:
             raise Interrupted(self.interrupted_by)
@@ -172,15 +173,16 @@ class Grid:
     ) -> Server | None:
         """Starts the process of a server; None when that cannot be done, which is told."""
         host = self.network.host_for_start(server_id, port)
-        if not host.call(lambda: wait_for_free_port(port, PORT_FREE_SECONDS)):
+        if not wait_for_free_port(port, PORT_FREE_SECONDS, host):
             text = f"port {port} is in use by another process, so the server cannot be started"
             self.out.problem(report.NO_START, text, server_id)
             return None
         launcher = launcher or self.launcher
         number = self._start_counts[server_id] = self._start_counts.get(server_id, 0) + 1
         self._ports_used.add(port)
+        start = self.network.virtual.start if self.network.virtual else ServerProcess
         try:
-            process = ServerProcess(launcher, host, server_id, number, words)
+            process = start(launcher, host, server_id, number, words)
         except (OSError, ValueError) as error:
             reason = f"{error.strerror}: {error.filename}" if isinstance(error, OSError) else str(error)
             self.out.problem(report.NO_START, f"cannot run {launcher.process}: {reason}", server_id)
@@ -341,9 +343,9 @@ class Grid:
 
     def _diagnose(self, server: Server) -> None:
         """Finds out why a connection has ended, and tells it once."""
-        ends_at = time.monotonic() + DIAGNOSIS_SECONDS
-        while server.process.is_running() and time.monotonic() < ends_at:
-            time.sleep(0.005)
+        ends_at = clock.now() + DIAGNOSIS_SECONDS
+        while server.process.is_running() and clock.now() < ends_at:
+            clock.current.sleep(0.005)
         if server.process.is_running():
             server.lost = (report.CLOSED, "closed its connection to the master")
         else:
@@ -376,25 +378,25 @@ class Grid:
 
 def _wait_for_end(connection: Connection, limit_seconds: float) -> bool:
     """Whether the other end of the connection goes away in time; what still comes is of no interest."""
-    ends_at = time.monotonic() + limit_seconds
-    while not connection.closed and time.monotonic() < ends_at:
+    ends_at = clock.now() + limit_seconds
+    while not connection.closed and clock.now() < ends_at:
         connection.receive()
         if not connection.closed:
-            time.sleep(0.002)
+            clock.current.sleep(0.002)
     return connection.closed
 
 
-def wait_for_free_port(port: int, limit_seconds: float) -> bool:
+def wait_for_free_port(port: int, limit_seconds: float, host: Host | None = None) -> bool:
     """Whether nothing listens on the port; it may be busy for a moment after its server was killed."""
-    ends_at = time.monotonic() + limit_seconds
+    ends_at = clock.now() + limit_seconds
     while True:
-        sock = connect(port)
+        sock = host.call(lambda: connect(port)) if host else connect(port)
         if sock is None:
             return True
         sock.close()
-        if time.monotonic() >= ends_at:
+        if clock.now() >= ends_at:
             return False
-        time.sleep(PORT_POLL_SECONDS)
+        clock.current.sleep(PORT_POLL_SECONDS)
 
 
 def connect(port: int) -> socket.socket | None:
@@ -402,6 +404,7 @@ def connect(port: int) -> socket.socket | None:
     sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     sock.settimeout(CONNECT_SECONDS)
     try:
+        loopback.bind_ephemeral(sock, ADDRESS)
         sock.connect((ADDRESS, port))
         # A dial to a free port can meet itself when the system has chosen just this port for its own end.
         if sock.getsockname() != sock.getpeername():

@@ -7,10 +7,10 @@ while a line that starts a server never does: some transactions can only end onc
 from __future__ import annotations
 
 import dataclasses
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import clock
 import lab_file
 import report
 from grid import SURVIVAL_SECONDS, Grid, Interrupted, Server
@@ -40,7 +40,7 @@ class Pending:
     line: int
     server: int
     left: int = 1
-    asked_at: float = dataclasses.field(default_factory=time.monotonic)
+    asked_at: float = dataclasses.field(default_factory=clock.now)
 
 
 class LabRun:
@@ -263,14 +263,14 @@ class LabRun:
         server = self.grid.start(server_id, port, words, self._launcher(program))
         if server is None:
             return True
-        ends_at = time.monotonic() + self.seconds.start + LATE_SECONDS
+        ends_at = clock.now() + self.seconds.start + LATE_SECONDS
         self._started.add(server_id)
         self.living.add(server_id)
         if self.leader is None:
             self.leader, self._claimant = server_id, server
         if not self.is_quick:
             self.grid.sleep(self.seconds.start)
-            ends_at = time.monotonic() + LATE_SECONDS
+            ends_at = clock.now() + LATE_SECONDS
         if self._connect(server, ends_at):
             # The first thing that a server says may be that it leads.
             self._pause(self.seconds.ready if self.seconds.listening is None else self.seconds.listening)
@@ -323,10 +323,10 @@ class LabRun:
 
     def _expect_exit(self, server: Server) -> None:
         """A server has exited when its connection to the master and all its ports are closed."""
-        ends_at = time.monotonic() + SURVIVAL_SECONDS
+        ends_at = clock.now() + SURVIVAL_SECONDS
         self.grid.wait(lambda: server.lost is not None, SURVIVAL_SECONDS)
         while server.lost is None or self.grid.network.has_open_ports(server.id):
-            if time.monotonic() >= ends_at:
+            if clock.now() >= ends_at:
                 self.grid.survived(server)
                 return
             self.grid.sleep(POLL_SECONDS)
@@ -405,6 +405,6 @@ class LabRun:
         self._acknowledged.add((word, name))
         self._awaited.pop((word, name), None)
         if what != lab_file.PRINT_NOTHING:
-            seconds = time.monotonic() - asked.asked_at if asked else 0.0
+            seconds = clock.now() - asked.asked_at if asked else 0.0
             shown = {lab_file.PRINT_LINE: text, lab_file.PRINT_WORD: name}.get(what, rest.strip())
             self.out.answer(server.id, shown, seconds, asked.line if asked else None)

@@ -7,7 +7,7 @@ grid), `grid` (the servers, and all waiting), `connection` and `process` (one se
 group), `report` (what is said). `text` is for all that others wrote, `promises` and `survey` for `--dry-run`.
 
 `network` isolates the servers on `hosts` and injects `faults` through the `relay`. For `--trace`, `capture` records
-the run and `tracing` converts it.
+the run and `tracing` converts it. All of them take the time from `clock`, which `virtual_time` can replace.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import clock
 import groups
 import handout_file
 import network
@@ -44,7 +45,9 @@ from promises import Promises
 from report import OutputLost, Report
 from runner import LAB_PACE, READY_PACE, Run, Settings
 from script import Mistake, doubt, split_lines
+from stepped_process import Unavailable, Unsupported
 from text import Lines, printable
+from virtual_time import VirtualTime
 
 import labs
 from labs import Lab
@@ -67,9 +70,12 @@ def main(words: list[str]) -> int:
     whole = None if interactive else read_whole(options.script)
     if options.dry_run:
         return dry_run(options, lab, whole)
+    virtual = virtual_time_of(options, interactive)
+    if virtual and whole is None:  # Virtual time cannot wait for the rest of a script.
+        whole = sys.stdin.buffer.read()
     out = open_report(options, trace_directory(options.trace) if options.trace else None)
     head = peek() if whole is None and not interactive else b""
-    settings = make_settings(options, lab, None if interactive else whole or head, out)
+    settings = make_settings(options, lab, None if interactive else whole or head, out, virtual)
     run = LabRun(lab, settings, out) if isinstance(lab, LabFile) else Run(lab, settings, out)
     for number in heeded_signals():
         signal.signal(number, lambda got, _frame: interrupt(run, got))
@@ -94,6 +100,11 @@ def main(words: list[str]) -> int:
             signal.signal(number, signal.SIG_IGN)
         run.grid.finish()
         groups.forget(recorded)
+        if virtual and not options.record:
+            out.line = 0
+            out.note(
+                f"{virtual.now():.1f} s of virtual time, seed {virtual.seed}, hash {virtual.fingerprint()}"
+            )
         out.end(status)
     return status
 
@@ -117,6 +128,25 @@ def find_lab(name: str) -> Lab | LabFile:
     except LabMistake as mistake:
         usage(str(mistake))
         raise
+
+
+def virtual_time_of(options: argparse.Namespace, interactive: bool) -> VirtualTime | None:
+    """Installs the virtual clock if the options ask for it."""
+    if not options.virtual_time:
+        if options.seed is not None or options.power_loss:
+            usage(f"{'--power-loss' if options.power_loss else '--seed'} needs --virtual-time")
+        return None
+    if interactive:
+        usage("--virtual-time needs a script; it cannot wait for typed commands")
+    if options.isolate in (network.NONE, network.FOLDERS):
+        usage(f"--virtual-time needs the relay, which --isolate {options.isolate} turns off")
+    if sys.platform != "linux":
+        usage("--virtual-time needs Linux on x86-64")
+    try:
+        virtual = clock.current = VirtualTime(1 if options.seed is None else options.seed, options.power_loss)
+    except Unavailable as error:
+        usage(str(error))
+    return virtual
 
 
 def by_hand(run: Run | LabRun) -> None:
@@ -145,6 +175,10 @@ def guarded(run: Run | LabRun, body: Callable[[], None]) -> int:
         )
     except RelayError as error:
         out.problem(report.NO_RELAY, f"the relay failed: {error}")
+    except Unavailable as error:
+        out.problem(report.NO_VIRTUAL_TIME, str(error))
+    except Unsupported as error:
+        out.problem(report.UNSUPPORTED, f"cannot continue in virtual time: {error}", error.server)
     except (Interrupted, OutputLost):
         raise
     except Exception as error:  # Whatever it is, the servers must be ended and the record closed.
@@ -278,6 +312,22 @@ def parse_options(words: list[str]) -> argparse.Namespace:
         metavar="DIR",
         help="keep each isolated server's files in DIR/<id>",
     )
+    parser.add_argument(
+        "--virtual-time",
+        action="store_true",
+        help="run the servers deterministically, and skip the time in which they only wait",
+    )
+    parser.add_argument(
+        "--seed",
+        type=int,
+        metavar="N",
+        help="with --virtual-time: decides random numbers and thread scheduling (default: 1)",
+    )
+    parser.add_argument(
+        "--power-loss",
+        action="store_true",
+        help="with --virtual-time: a server that exits or crashes loses the writes that it has not synced",
+    )
     parser.add_argument("--debug", action="store_true", help="show what servers and stopall print")
     parser.add_argument(
         "--server-output",
@@ -316,7 +366,11 @@ def own_servers(options: argparse.Namespace, lab: Lab | LabFile) -> Path:
 
 
 def make_settings(
-    options: argparse.Namespace, lab: Lab | LabFile, script: bytes | None, out: Report
+    options: argparse.Namespace,
+    lab: Lab | LabFile,
+    script: bytes | None,
+    out: Report,
+    virtual: VirtualTime | None,
 ) -> Settings:
     """`script` is as much of it as is known; None on a terminal."""
     directory = Path(options.directory or own_servers(options, lab)).absolute()
@@ -340,7 +394,7 @@ def make_settings(
     if homes is not None and any(homes.iterdir()):
         usage(f"{homes} is not empty; --server-folders needs a new or empty directory")
     try:
-        servers = Network(directory, out, level, lab.ports, obstacle, homes)
+        servers = Network(directory, out, level, lab.ports, obstacle, homes, virtual)
     except RelayError as error:
         out.problem(report.NO_RELAY, f"--isolate {level}: namespaces are unavailable ({error})")
         sys.exit(STATUS_USAGE)
@@ -352,7 +406,7 @@ def isolation_level(options: argparse.Namespace, lab: Lab | LabFile, script: byt
     if options.isolate != AUTO:
         return options.isolate, ""
     found = survey.survey(script or b"", lab)
-    if found.faults:
+    if found.faults or options.virtual_time:
         level = network.ALL if lab.separate else network.NETWORK
     elif script is None or options.trace:
         level = network.NETWORK
@@ -361,6 +415,8 @@ def isolation_level(options: argparse.Namespace, lab: Lab | LabFile, script: byt
     obstacle = network.obstacle(level)
     if len(found.servers) > network.SERVERS_MAX:
         obstacle = f"it supports at most {network.SERVERS_MAX} servers"
+    if obstacle and options.virtual_time:
+        usage(f"--virtual-time needs the relay, but {obstacle}")
     if obstacle and found.faults:
         line, fault = next(iter(found.faults.items()))
         usage(f"line {line}: `{fault.kind}` needs the relay, but {obstacle}")

@@ -3,37 +3,32 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
-import traceback
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import faults
 import hosts
 import linux
 import report
 import trace_files
-from capture import Capture
 from hosts import FolderHost, Host, NetworkHost, SeparateHost
+from relay_control import RelayError, RelayProcess, SteppedRelay
 from report import Report
+
+if TYPE_CHECKING:
+    from virtual_time import VirtualTime
 
 # What separates the servers: nothing, copies of their folder, the relay, or the relay and all namespaces.
 NONE, FOLDERS, NETWORK, ALL = "none", "folders", "network", "all"
 LEVELS = (ALL, NETWORK, FOLDERS, NONE)
 # Mirrors and connections grow with the square of this number.
 SERVERS_MAX = 64
-REPLY_SECONDS = 30.0
-
-
-class RelayError(Exception):
-    """The relay or a host failed. That is not the servers' fault, and the run cannot continue."""
 
 
 class Network:
@@ -47,6 +42,7 @@ class Network:
         ports: tuple[tuple[int, int], ...] = faults.ALL_PORTS,
         why_no_relay: str = "",
         homes: Path | None = None,
+        virtual: VirtualTime | None = None,
     ) -> None:
         """Starts the relay if `level` has one. The process must not have started a thread yet.
 
@@ -58,18 +54,19 @@ class Network:
         self._hosts: dict[int, Host] = {}
         self._homes, self._keeps_homes = homes, homes is not None
         self._master_ports: set[int] = set()
-        self._control: socket.socket | None = None
+        self.virtual = virtual
+        self._relay: RelayProcess | SteppedRelay | None = None
         if level in (NETWORK, ALL):
             try:
                 hosts.gain_privileges()
             except OSError as error:
                 raise RelayError(linux.describe(error)) from error
-            self._control, self._relay = _fork_relay(ports, out.capture)
+            self._relay = SteppedRelay(ports, out, virtual) if virtual else RelayProcess(ports, out.capture)
 
     @property
     def has_relay(self) -> bool:
         """Whether the traffic between servers passes through the relay."""
-        return self._control is not None
+        return self._relay is not None
 
     def directories(self) -> list[Path]:
         """The distinct working folders of the servers, as the master sees them."""
@@ -86,8 +83,10 @@ class Network:
             except (OSError, subprocess.SubprocessError) as error:
                 raise RelayError(f"cannot isolate server {server}: {error}") from error
         host = self._hosts[server]
-        if isinstance(host, NetworkHost):
-            host.helpers.add(self._relay)
+        if isinstance(host, NetworkHost) and self._relay is not None:
+            host.helpers.add(self._relay.pid)
+            if self.virtual and is_new:
+                self.virtual.add_host(server, host.network)
             self._ask("start", [host.network] if is_new else [], server=server)
         return host
 
@@ -126,7 +125,7 @@ class Network:
 
     def stop_relay(self) -> None:
         """Records what the relay has seen and stops it."""
-        if self._control is None:
+        if self._relay is None:
             return
         with contextlib.suppress(RelayError):  # It was reported when it ended the run.
             summary = self._ask("summary")
@@ -138,10 +137,8 @@ class Network:
             if summary["overload"]:
                 text = f"the servers left {summary['overload']} connections open, so the relay reset further ones"
                 self._out.problem(report.OVERLOAD, text)
-        self._control.close()
-        self._control = None
-        os.kill(self._relay, signal.SIGKILL)
-        os.waitpid(self._relay, 0)
+        self._relay.close()
+        self._relay = None
 
     def close_hosts(self) -> None:
         """Releases the hosts, keeping the traces that servers wrote there. The servers have been reaped."""
@@ -175,20 +172,13 @@ class Network:
 
     def _signal(self, server: int, number: int) -> None:
         host = self._hosts.get(server)
-        if isinstance(host, NetworkHost):
+        if self.virtual:  # The stepper has killed all of a server's processes, so only pauses remain.
+            self.virtual.set_paused(server, number == signal.SIGSTOP)
+        elif isinstance(host, NetworkHost):
             host.send_signal(number)
 
     def _ask(self, what: str, descriptors: list[int] | None = None, **fields: object) -> Any:  # noqa: ANN401 - JSON
-        if self._control is None:
-            return None
-        try:
-            socket.send_fds(self._control, [json.dumps({"what": what, **fields}).encode()], descriptors or [])
-            reply = self._control.recv(1 << 20)
-        except OSError as error:
-            raise RelayError(f"the relay does not answer: {linux.describe(error)}") from error
-        if not reply:
-            raise RelayError("the relay has exited")
-        return json.loads(reply)
+        return self._relay.ask({"what": what, **fields}, descriptors or []) if self._relay else None
 
 
 def obstacle(level: str) -> str:
@@ -215,29 +205,6 @@ def obstacle(level: str) -> str:
         reason = pipe.read().decode()
     os.waitpid(pid, 0)
     return reason and f"namespaces are unavailable ({reason})"
-
-
-def _fork_relay(ports: tuple[tuple[int, int], ...], capture: Capture | None) -> tuple[socket.socket, int]:
-    """Starts the relay in its own process, so that traffic flows whatever the master waits for."""
-    from relay import Relay  # It needs Linux.
-
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    pid = os.fork()
-    if pid:
-        theirs.close()
-        ours.settimeout(REPLY_SECONDS)
-        return ours, pid
-    try:
-        # A session of its own spares it Ctrl-C, and gives it its own share of the processor.
-        os.setsid()
-        ours.close()
-        for descriptor in (0, 1):
-            os.dup2(os.open(os.devnull, os.O_RDWR), descriptor)
-        Relay(theirs, ports, capture).run()
-    except BaseException:
-        traceback.print_exc()
-    finally:
-        os._exit(0)
 
 
 if __name__ == "__main__":

@@ -6,10 +6,13 @@ import os
 import shutil
 
 VARIABLE = "OVID_BIN"
+# The grader passes the program to the master as a descriptor, because its sandbox hides the file.
+DESCRIPTOR_VARIABLE = "OVID_BIN_DESCRIPTOR"
 PROGRAM = "ovid"
 CHECKOUT = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))
 # Where builds leave it in a checkout.
 BUILT = [os.path.join("target", profile, PROGRAM) for profile in ("lab", "release")]
+NOT_FOUND = f"virtual time needs the program ovid. Install it, or set its path in {VARIABLE}"
 
 
 def find(checkout: str | None = None, builds: list[str] = BUILT) -> str | None:
@@ -22,9 +25,14 @@ def find(checkout: str | None = None, builds: list[str] = BUILT) -> str | None:
     return os.path.abspath(program) if program and _can_run(program) else None
 
 
+def find_full() -> str | None:
+    """The program with all its commands. The profile `lab` has only the chat room."""
+    return find(CHECKOUT, BUILT[1:])
+
+
 def offer() -> None:
     """Have the submissions of labs, which know no checkout, find a program that has their servers."""
-    program = find(CHECKOUT, BUILT[1:])  # The profile `lab` has only the chat room.
+    program = find_full()
     if program is not None:
         os.environ[VARIABLE] = program
 

@@ -85,7 +85,7 @@ class ServerProcess:
         self.error_pipe = -1
         out, err, opened = self._outputs(launcher, server_id, start_number)
         try:
-            self._popen = host.call(lambda: _launch(launcher, words, out, err))
+            self._popen = host.call(lambda: self._start(launcher, words, out, err))
         except BaseException:
             if self.error_pipe >= 0:
                 os.close(self.error_pipe)
@@ -97,6 +97,9 @@ class ServerProcess:
         self.killed = False
         self.is_reaped = False
         self._record = groups.record(groups.SERVER, self.pgid, " ".join(words))
+
+    def _start(self, launcher: Launcher, words: list[str], out: int, err: int) -> subprocess.Popen[bytes]:
+        return _launch(launcher, words, out, err)
 
     def _outputs(self, launcher: Launcher, server_id: int, start_number: int) -> tuple[int, int, list[int]]:
         """Standard output and error for the server, and the descriptors to close once it has them."""
@@ -261,11 +264,11 @@ def _spawn(launcher: Launcher, words: list[str], out: int, err: int) -> subproce
         stdin=subprocess.DEVNULL,
         stdout=out,
         stderr=err,
-        preexec_fn=_child_setup(),  # noqa: PLW1509 - no other thread runs while a server is started
+        preexec_fn=child_setup(),  # noqa: PLW1509 - no other thread runs while a server is started
     )
 
 
-def _child_setup() -> Callable[[], None]:
+def child_setup() -> Callable[[], None]:
     """What a child does before it becomes the command: a group of its own, and on Linux no life after the master.
 
     The master's death can only be announced to the child itself: what it starts is covered by its group

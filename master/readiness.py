@@ -7,8 +7,7 @@ apart.
 
 from __future__ import annotations
 
-import time
-
+import clock
 import report
 from connection import Question
 from grid import Grid, Server, connect
@@ -26,7 +25,7 @@ def connects(grid: Grid, server: Server, ends_at: float) -> bool:
         if sock is not None:
             grid.adopt(server, sock)
             return True
-        now = time.monotonic()
+        now = clock.now()
         if server.process.failed():
             ends_at = min(ends_at, now + FAILED_START_SECONDS)
         if now >= ends_at:
@@ -43,7 +42,7 @@ class Readiness:
         assert grid.lab is not None
         self._lab = grid.lab
         self._verb = self._lab.verbs[self._lab.alive_verb]
-        self._ends_at = time.monotonic() + limit_seconds
+        self._ends_at = clock.now() + limit_seconds
         self._asked: dict[int, Question] = {}
         self._said: dict[int, frozenset[int] | None] = {}
 
@@ -55,7 +54,7 @@ class Readiness:
                 wrong = self._disagreeing()
                 if not wrong:
                     return True
-                left = self._ends_at - time.monotonic()
+                left = self._ends_at - clock.now()
                 if left <= 0:
                     self._tell(wrong)
                     return False
@@ -63,7 +62,7 @@ class Readiness:
                     self._grid.sleep(min(step, left))
                     step = min(step * 1.5, STEP_SECONDS_MAX)
                 self._ask(wrong)
-                self._grid.wait(self._all_settled, self._ends_at - time.monotonic())
+                self._grid.wait(self._all_settled, self._ends_at - clock.now())
                 self._listen()
         finally:
             for question in self._asked.values():

@@ -6,6 +6,8 @@ and there is no way around the relay.
 
 The kernel does not announce new listeners, so the relay polls for them. It also scans a server before it passes on
 anything from it: a peer that learns of a port, or of a crash, finds the mirrors up to date.
+
+In virtual time the relay runs inside the master instead, which tells it when a server's ports may have changed.
 """
 
 from __future__ import annotations
@@ -16,9 +18,9 @@ import math
 import os
 import resource
 import socket
-import time
 from typing import Any
 
+import clock
 import faults
 from capture import Capture
 from links import Link, Links, matches
@@ -51,10 +53,11 @@ class Peer:
 class Relay:
     """Serves the master's requests and the servers' traffic."""
 
-    def __init__(
-        self, control: socket.socket, ports: tuple[tuple[int, int], ...], capture: Capture | None
-    ) -> None:
-        self._control, self._ports = control, ports
+    def __init__(self, ports: tuple[tuple[int, int], ...], capture: Capture | None) -> None:
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+        self._ports = ports
+        self._polls = not clock.current.is_virtual
         self._loop = Loop(capture)
         self._links = Links()
         self._datagrams = Datagrams(self._loop, self._links, self._scan_once)
@@ -67,38 +70,53 @@ class Relay:
         self._cut_pairs: list[tuple[int, int]] = []
         self._foreign_ports: dict[int, int] = {}
 
-    def run(self) -> None:
+    def run(self, control: socket.socket) -> None:
         """Returns when the master closes the control socket."""
-        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-        self._loop.watch(self._control, self._on_control)
+        self._loop.watch(control, self._on_control)
         while True:
             self._loop.run_once()
-            if self._has_request and not self._serve():
+            if self._has_request and not self._serve(control):
                 return
+
+    def run_pending(self) -> bool:
+        """Handles what can be handled now. Returns whether there was anything."""
+        return self._loop.run_once(may_wait=False)
+
+    def next_due(self) -> float:
+        """When the relay has work to do even if no server sends anything."""
+        return self._loop.next_due()
+
+    def rescan(self, server: int) -> bool:
+        """Updates the mirrors after a server may have opened or closed ports. Returns whether it has."""
+        before = self._peers[server].endpoints
+        for peer in self._peers.values():
+            if peer.lacks_mirrors or peer.namespace.server == server:
+                self._scan(peer)
+        return self._peers[server].endpoints != before
 
     # Requests of the master
 
     def _on_control(self, _events: int) -> None:
         self._has_request = True
 
-    def _serve(self) -> bool:
+    def _serve(self, control: socket.socket) -> bool:
         """Answers a request, if one is waiting. False if the master is gone."""
         self._has_request = False
-        self._control.setblocking(False)
+        control.setblocking(False)
         try:
-            data, descriptors, _, _ = socket.recv_fds(self._control, MESSAGE_BYTES_MAX, 1)
+            data, descriptors, _, _ = socket.recv_fds(control, MESSAGE_BYTES_MAX, 1)
         except BlockingIOError:
             return True
         if not data:
             return False
         # What the servers sent before this request is delivered before it takes effect.
         self._loop.run_once(may_wait=False)
-        self._control.setblocking(True)
-        self._control.send(json.dumps(self._answer(json.loads(data), descriptors)).encode())
+        control.setblocking(True)
+        control.send(json.dumps(self.answer(json.loads(data), descriptors)).encode())
         return True
 
-    def _answer(self, request: dict[str, Any], descriptors: list[int]) -> object:
+    def answer(self, request: dict[str, Any], descriptors: list[int]) -> object:
+        """Carries out a request of the master."""
         what, server = request["what"], request.get("server", -1)
         if what == "start":
             self._start(server, descriptors)
@@ -127,10 +145,10 @@ class Relay:
                 self._links.between(other, server)
             self._peers[server] = Peer(Namespace(server, descriptors[0]))
             self._links_changed()
-        self._peers[server].started_at = time.monotonic()
+        self._peers[server].started_at = clock.now()
         for peer in self._peers.values():
             self._scan(peer)
-        self._schedule_poll(time.monotonic() + STARTUP_SCAN_SECONDS)
+        self._schedule_poll(clock.now() + STARTUP_SCAN_SECONDS)
 
     def _died(self, server: int) -> None:
         peer = self._peers[server]
@@ -166,7 +184,7 @@ class Relay:
     # Mirrors
 
     def _schedule_poll(self, due: float) -> None:
-        if due < self._poll_at:
+        if self._polls and due < self._poll_at:
             self._poll_at = due
             self._loop.call_at(due, lambda: self._poll(due))
 
@@ -174,7 +192,7 @@ class Relay:
         """Scans the running servers whose turn it is, and sleeps until the next one's."""
         if due != self._poll_at:
             return  # An earlier poll has replaced this one.
-        now, self._poll_at = time.monotonic(), math.inf
+        now, self._poll_at = clock.now(), math.inf
         next_at = math.inf
         for peer in self._peers.values():
             if peer.started_at is None:
@@ -186,11 +204,11 @@ class Relay:
         self._schedule_poll(max(next_at, now + STARTUP_SCAN_SECONDS))
 
     def _scan_once(self, server: int) -> None:
-        if self._peers[server].scanned_in_turn != self._loop.turn:
+        if self._polls and self._peers[server].scanned_in_turn != self._loop.turn:
             self._scan(self._peers[server])
 
     def _scan(self, peer: Peer) -> None:
-        peer.scanned_at, peer.scanned_in_turn = time.monotonic(), self._loop.turn
+        peer.scanned_at, peer.scanned_in_turn = clock.now(), self._loop.turn
         endpoints = peer.namespace.endpoints()
         if endpoints != peer.endpoints or peer.lacks_mirrors:
             peer.endpoints = endpoints
@@ -199,7 +217,7 @@ class Relay:
     def _update_mirrors(self, peer: Peer) -> None:
         owner = peer.namespace.server
         wanted = set()
-        for endpoint in peer.endpoints:
+        for endpoint in sorted(peer.endpoints):
             if not any(low <= endpoint.port <= high for low, high in self._ports):
                 if endpoint.kind == socket.SOCK_STREAM and len(self._foreign_ports) < FOREIGN_PORTS_MAX:
                     self._foreign_ports[endpoint.port] = owner
@@ -208,7 +226,7 @@ class Relay:
                 # Without its mirror a connection across a partition is refused.
                 if endpoint.kind == socket.SOCK_DGRAM or not self._links.between(place, owner).is_cut:
                     wanted.add((place, endpoint))
-        for key in peer.mirrors.keys() - wanted:
+        for key in sorted(peer.mirrors.keys() - wanted):
             mirror = peer.mirrors.pop(key)
             if isinstance(mirror, UdpMirror):
                 self._datagrams.close(mirror)

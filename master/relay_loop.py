@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import heapq
 import itertools
+import math
 import os
 import select
 import socket
-import time
 from collections.abc import Callable
 
+import clock
 import linux
 from capture import Capture
 from listeners import Endpoint, Listeners
@@ -25,13 +26,14 @@ class Loop:
         self.turn = 0
         self.ids = itertools.count(1)
         self._epoll = select.epoll()
-        self._handlers: dict[int, Callable[[int], None]] = {}
+        # Each handler comes with its place in the order of registration.
+        self._handlers: dict[int, tuple[int, Callable[[int], None]]] = {}
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
-        self._timer_order = itertools.count()
+        self._order = itertools.count()
 
     def watch(self, sock: socket.socket, handler: Callable[[int], None]) -> None:
         """Calls `handler` with the epoll events whenever the state of the socket changes."""
-        self._handlers[sock.fileno()] = handler
+        self._handlers[sock.fileno()] = next(self._order), handler
         self._epoll.register(sock, select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET)
 
     def close(self, sock: socket.socket) -> None:
@@ -41,19 +43,29 @@ class Loop:
 
     def call_at(self, due: float, callback: Callable[[], None]) -> None:
         """Calls `callback` once, not before the monotonic time `due`."""
-        heapq.heappush(self._timers, (due, next(self._timer_order), callback))
+        heapq.heappush(self._timers, (due, next(self._order), callback))
 
-    def run_once(self, may_wait: bool = True) -> None:
-        """Handles the pending events and the timers that are due."""
-        timeout = max(0.0, self._timers[0][0] - time.monotonic()) if self._timers else -1
+    def next_due(self) -> float:
+        """When the next timer fires."""
+        return self._timers[0][0] if self._timers else math.inf
+
+    def run_once(self, may_wait: bool = True) -> bool:
+        """Handles the pending events and the timers that are due. Returns whether there were any."""
+        timeout = max(0.0, self._timers[0][0] - clock.now()) if self._timers else -1
         # A handler may close a socket whose descriptor is then reused, so handlers are looked up first.
         ready = [(self._handlers[fd], events) for fd, events in self._epoll.poll(timeout if may_wait else 0)]
         self.turn += 1
-        for handler, events in ready:
+        if (
+            clock.current.is_virtual
+        ):  # The processes of a killed server close their sockets in no fixed order.
+            ready.sort(key=lambda each: each[0][0])
+        for (_, handler), events in ready:
             handler(events)
-        now = time.monotonic()
+        now = clock.now()
+        was_active = bool(ready) or self.next_due() <= now
         while self._timers and self._timers[0][0] <= now:
             heapq.heappop(self._timers)[2]()
+        return was_active
 
 
 class Namespace:

@@ -11,10 +11,11 @@ import errno
 import select
 import socket
 import struct
-import time
 from collections import deque
 from collections.abc import Callable
 
+import clock
+import loopback
 from links import Link
 from relay_loop import Address, Loop, Namespace, unmapped
 
@@ -57,7 +58,7 @@ class Stream:
         """`on_read(sender)` is called before anything that a server has sent is passed on."""
         self.forward, self.backward = Direction(links[0]), Direction(links[1])
         self.target = unmapped(near.getsockname())
-        self.dial_due = time.monotonic() + links[0].delay_seconds
+        self.dial_due = clock.now() + links[0].delay_seconds
         self.is_closed = False
         self.on_close: Callable[[Stream], object] = lambda stream: None
         self._loop, self._near, self._on_read = loop, near, on_read
@@ -93,7 +94,7 @@ class Stream:
 
     def pump(self) -> None:
         """Moves all data that can move now."""
-        now = time.monotonic()
+        now = clock.now()
         for direction, source, sink in (
             (self.forward, self._near, self._far),
             (self.backward, self._far, self._near),
@@ -178,7 +179,8 @@ class Stream:
             if sent < len(data):
                 queue.appendleft((due, data[sent:]))
                 return
-        if direction.end_due is None and direction.may_read and direction.queued_bytes < QUEUE_BYTES_MAX:
+        may_read = direction.may_read and (direction is self.forward or self._far is not None)
+        if direction.end_due is None and may_read and direction.queued_bytes < QUEUE_BYTES_MAX:
             self._pump_at(now)
         elif queue:
             self._pump_at(queue[0][0])
@@ -241,7 +243,7 @@ class Dialer:
         """Connects as many waiting streams as the link and the listener allow now."""
         while self._waiting and not self._link.is_cut and not self._has_timer:
             stream, source = self._waiting[0]
-            now = time.monotonic()
+            now = clock.now()
             if not stream.is_closed and stream.dial_due > now:
                 self._dial_at(stream.dial_due)
             elif stream.is_closed or stream.dial(self._receiver, source):
@@ -249,7 +251,7 @@ class Dialer:
             else:
                 self._dial_at(now + REDIAL_SECONDS)
         if self._mirrors and not self._waiting and not self._has_timer:
-            self._dial_at(time.monotonic())  # Other sockets get their turn first.
+            self._dial_at(clock.now())  # Other sockets get their turn first.
 
     def _take_backlog(self) -> None:
         while self._mirrors and len(self._waiting) < DIALS_MAX:
@@ -281,6 +283,8 @@ def _is_connected(sock: socket.socket) -> bool:
 def _bind_like(sock: socket.socket, source: Address) -> None:
     """Keeps a source address or port that the dialling server chose itself, since its peer may identify it by that."""
     address, port = source
+    if port >= EPHEMERAL_PORT_MIN and loopback.bind_ephemeral(sock, address):
+        return
     if port < EPHEMERAL_PORT_MIN or address not in ("127.0.0.1", "::1"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         with contextlib.suppress(OSError):

@@ -5,10 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import clock
+import loopback
 from links import Link, Links
 from listeners import Endpoint
 from relay_loop import Address, Loop, Namespace, unmapped
@@ -48,7 +49,8 @@ class Datagrams:
         sock = place.socket(endpoint.address, socket.SOCK_DGRAM)
         try:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
-            sock.bind((endpoint.address, port))
+            if port or not loopback.bind_ephemeral(sock, endpoint.address):
+                sock.bind((endpoint.address, port))
         except OSError:
             sock.close()
             raise
@@ -83,7 +85,7 @@ class Datagrams:
                 return
             self._on_read(link.sender)
             self._forward(link, mirror, unmapped(source), data)
-        self._loop.call_at(time.monotonic(), lambda: self._receive(mirror))
+        self._loop.call_at(clock.now(), lambda: self._receive(mirror))
 
     def _forward(self, link: Link, mirror: UdpMirror, source: Address, data: bytes) -> None:
         number, capture = next(self._loop.ids), self._loop.capture
@@ -100,7 +102,7 @@ class Datagrams:
         if not link.is_cut and self._delayed_bytes < DELAYED_BYTES_MAX:
             self._delayed_bytes += len(data) + 1
             if link.delay_seconds:
-                self._loop.call_at(time.monotonic() + link.delay_seconds, deliver)
+                self._loop.call_at(clock.now() + link.delay_seconds, deliver)
             else:
                 deliver()
 

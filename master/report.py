@@ -6,10 +6,10 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from pathlib import Path
 from typing import IO
 
+import clock
 from capture import Capture
 from text import encode, printable
 
@@ -19,7 +19,9 @@ BAD_ANSWER, BAD_COMMAND, LIMIT, INTERNAL = "bad_answer", "bad_command", "limit",
 REFUSED, SURVIVED, NO_RELAY = "refused", "survived", "no_relay"
 NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS = "not_ready", "bad_text", "bad_port", "two_leaders"
 OVERLOAD = "overload"
-WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS, OVERLOAD)
+# In virtual time: the machine lacks it, a server cannot continue in it, or one call of a server was refused.
+NO_VIRTUAL_TIME, UNSUPPORTED, REFUSED_CALL = "no_virtual_time", "unsupported", "refused_call"
+WARNINGS = (NOT_READY, BAD_TEXT, BAD_PORT, TWO_LEADERS, OVERLOAD, REFUSED_CALL)
 
 
 class OutputLost(Exception):
@@ -37,7 +39,7 @@ class Report:
         self, record_path: str | None, traces: Path | None = None, has_history: bool = False
     ) -> None:
         self._has_history = has_history
-        self.began_at = time.monotonic()
+        self.began_at = clock.now()
         self.capture = Capture(traces, self.began_at) if traces else None
         self.line = 0
         self.text = ""  # of the current line
@@ -97,7 +99,7 @@ class Report:
             tracing.convert(capture.folder)
 
     def end(self, status: int) -> None:
-        self._event("end", status=status, seconds=round(time.monotonic() - self.began_at, 6))
+        self._event("end", status=status, seconds=round(clock.now() - self.began_at, 6))
         if self._record:
             self._record.close()
             self._record = None
@@ -118,6 +120,8 @@ class Report:
             self.capture.write(name, **fields)
         if self._record:
             if self._has_history:
-                fields["at"] = round(time.monotonic() - self.began_at, 6)
+                fields["at"] = round(clock.now() - self.began_at, 6)
+            if fingerprint := clock.current.fingerprint():
+                fields["hash"] = fingerprint
             # Bytes that are no UTF-8 stand as lone surrogates, which JSON can hold as escapes.
             self._record.write(json.dumps({"event": name, **fields}) + "\n")

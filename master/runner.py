@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 
+import clock
 import report
 from connection import Question
 from grid import Grid, Server
@@ -99,7 +99,7 @@ class Run:
         return {each.id: each.port for each in self.grid.servers.values() if not (starts and each.lost)}
 
     def _start(self, command: Command) -> None:
-        ends_at = time.monotonic() + self.lab.start_seconds
+        ends_at = clock.now() + self.lab.start_seconds
         for dead in [each for each in self.grid.servers.values() if each.lost and each.id == command.server]:
             self.grid.crash(dead)
             del self.grid.servers[dead.id]
@@ -108,7 +108,7 @@ class Run:
         if server is None or not self._connect(server, ends_at):
             return
         if self.pace == LAB_PACE:
-            self.grid.sleep(ends_at - time.monotonic())
+            self.grid.sleep(ends_at - clock.now())
         else:
             Readiness(self.grid, self.lab.start_seconds, "after the start").wait()
 

@@ -25,6 +25,8 @@ START = "0 start 10000\n1 start 10001\n"
 
 
 class WithProbes(InSandbox):
+    master_options = ()
+
     def setUp(self):
         super().setUp()
         self.lab = self.folder / "lab"
@@ -38,7 +40,7 @@ class WithProbes(InSandbox):
 
     def master(self, script, *words, before=()):
         command = [*before, sys.executable, CHECKOUT / "master" / "master.py", "--lab", self.lab]
-        command += ["--directory", self.submission, *words]
+        command += ["--directory", self.submission, *self.master_options, *words]
         return subprocess.run(command, input=script, capture_output=True, text=True, timeout=150, check=False)
 
     def check(self, steps, *words):

@@ -155,6 +155,14 @@ class Faults(WithProbes):
             1 show 0.5 <= -float(read_all(link)) + time.time() -> True
         """)
 
+    def test_a_delay_holds_a_new_connection(self):
+        self.check("""
+            1 do server = listen(20001)
+            delay 0 1 500
+            0 do link = dial(20001); link.send(str(time.time()).encode())
+            1 show 0.5 <= -float(server.accept()[0].recv(99)) + time.time() -> True
+        """)
+
     def test_reset(self):
         self.check(f"""{CONNECT}
             reset 1 0

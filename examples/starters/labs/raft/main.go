@@ -77,6 +77,6 @@ func (s *Server) OnPeerDown(peer int) {
 
 func (s *Server) onTick() {
 	// TODO (election; section 5.2): A leader sends heartbeats. Any other server starts an election when
-	// its randomised timeout has passed.
+	// its randomised timeout has passed. Before Go 1.20, call rand.Seed first, or all servers draw the same timeouts.
 	// TODO (election): Messages can be lost. Forward unacknowledged messages to the leader again.
 }

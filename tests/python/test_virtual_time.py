@@ -1,0 +1,264 @@
+"""Labs in virtual time: servers see the same network as in real time, and a seed repeats a run."""
+
+import json
+import os
+import platform
+import shlex
+import shutil
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+from unittest import mock
+
+sys.path.insert(0, str(Path(__file__).resolve().parent))
+
+import test_relay
+from grading_support import CHECKOUT, grade, write_submission
+from probe_support import START, WithProbes
+from test_relay import CONNECT
+
+OVID = os.environ.get("OVID_BIN") or str(CHECKOUT / "target" / "debug" / "ovid")
+SPIN = '0 do exec("while True: pass")'
+
+
+@unittest.skipUnless(platform.machine() == "x86_64", "virtual time needs x86-64")
+class InVirtualTime(WithProbes):
+    master_options = ("--virtual-time",)
+
+    def setUp(self):
+        super().setUp()
+        # A version manager's wrapper around Python would start a dozen programs under ptrace.
+        write_submission(self.submission, f'exec {sys.executable} -S probe_server.py "$@"')
+        patch = mock.patch.dict(os.environ, OVID_BIN=OVID)
+        patch.start()
+        self.addCleanup(patch.stop)
+
+
+class Transparency(InVirtualTime, test_relay.Transparency):
+    pass
+
+
+class Faults(InVirtualTime, test_relay.Faults):
+    def test_without_the_relay_a_fault_is_an_error(self):
+        done = self.master("heal\n", "--isolate", "none")
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("--virtual-time needs the relay", done.stderr)
+
+
+class Sockets(InVirtualTime):
+    def test_blocking_calls_wait_in_virtual_time(self):
+        self.check(f"""{CONNECT}
+            1 do import struct; link.settimeout(None); server.settimeout(None); began = time.time()
+            1 do option = socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 4, 0)
+            1 do link.setsockopt(*option); server.setsockopt(*option)
+            1 show link.recv(9) -> BlockingIOError
+            1 show server.accept() -> BlockingIOError
+            1 show round(time.time() - began) -> 8
+            0 do import threading; link.send(b"ab"); threading.Timer(2, link.send, [b"cdef"]).start()
+            1 show link.recv(5, socket.MSG_WAITALL) -> b'abcde'
+        """)
+
+    def test_a_blocked_read_keeps_its_socket_when_the_number_is_reused(self):
+        self.check(f"""{CONNECT}
+            0 do import threading; link.settimeout(None); got = []; number = link.fileno()
+            0 do reader = threading.Thread(target=lambda: got.append(link.recv(9))); reader.start(); time.sleep(1)
+            0 show link.close(), (other := dial(20001)).fileno() == number -> (None, True)
+            1 do link.send(b"old"); second = server.accept()[0]; second.send(b"new")
+            0 show reader.join(), got, other.recv(9) -> (None, [b'old'], b'new')
+        """)
+
+    def test_small_writes_do_not_wait_for_a_real_delayed_acknowledgement(self):
+        for host in ("127.0.0.1", "::1"):
+            self.check(f"""
+                1 do server = listen(20001, "{host}")
+                0 do link = dial(20001, "{host}")
+                1 do import threading; link = server.accept()[0]
+                1 do echo = lambda: [(link.send(b"a"), link.send(b"b")) for _ in iter(lambda: link.recv(1), b"")]
+                1 do threading.Thread(target=echo).start()
+                0 do began = time.time(); read = link.makefile("rb").read
+                0 show all(link.send(b"?") and read(2) == b"ab" for _ in range(60)) -> True
+                0 show time.time() - began < 0.2 -> True
+            """)
+
+    def test_a_large_datagram_from_a_blocking_socket(self):
+        self.check("""
+            1 do sock = udp(20001)
+            0 do out = socket.socket(type=socket.SOCK_DGRAM); out.settimeout(None)
+            0 show out.sendto(b"x" * 30000, ("127.0.0.1", 20001)) -> 30000
+            1 show len(sock.recv(65536)) -> 30000
+        """)
+
+    def test_a_server_that_floods_its_standard_error_does_not_block_the_run(self):
+        self.check("0 show sys.stderr.write('x' * 500_000) -> 500000")
+
+
+class Replay(InVirtualTime):
+    STEPS = f"""{CONNECT}
+        0 do import random, threading; sock = udp(0); order = []
+        0 do threads = [threading.Thread(target=lambda n=n: (time.sleep(1), order.append(n))) for n in range(8)]
+        0 show [each.start() for each in threads] and [each.join() for each in threads] and order
+        0 show random.random(), os.getpid(), time.time(), link.getsockname(), sock.getsockname(), hash("a")
+        1 show link.getpeername(), master.getpeername(), id(link), time.time()
+        1 crash
+        sleep 500000
+        1 start 10003
+        1 show os.urandom(8), os.getpid(), time.time()
+    """
+
+    def run_with(self, *words):
+        done = self.master(self.split(self.STEPS)[0], "--limit", "600", *words)
+        self.assertEqual(done.returncode, 0, done.stderr)
+        self.assertRegex(done.stderr, r"^master: 501\.\d s of virtual time, seed \d, hash [0-9a-f]{12}\n$")
+        return [*done.stdout.splitlines(), done.stderr.split()[-1]]
+
+    def test_the_seed_decides_everything_and_a_trace_changes_nothing(self):
+        first = self.run_with()
+        self.assertEqual(self.run_with("--seed", "1", "--trace", self.folder / "trace"), first)
+        self.assertTrue((self.folder / "trace" / "run.jsonl").exists())
+        for one, other in zip(first, self.run_with("--seed", "2")):
+            self.assertNotEqual(one, other)
+
+    def test_the_time_limit_is_virtual(self):
+        done = self.master(f"{START}sleep 500000\n0 show 1\n", "--limit", "400")
+        self.assertEqual((done.stdout, done.returncode), ("", 1))
+        self.assertIn("reached its time limit", done.stderr)
+
+    def test_a_server_that_cannot_start_or_dies_is_reported(self):
+        self.assertIn("No such file", self.master(START, "--process", "./missing").stderr)
+        done = self.master(f"{START}0 do print('last words', file=sys.stderr); os._exit(3)\n")
+        self.assertIn("server 0: process died (exit status 3)\n    | last words", done.stderr)
+
+
+class PowerLoss(InVirtualTime):
+    STEPS = """
+        0 do new = lambda name, flags=0: os.open(name, os.O_WRONLY | os.O_CREAT | flags)
+        0 do f = new("appended", os.O_APPEND); os.write(f, b"ab"); os.fsync(f); os.write(f, b"cd")
+        0 do f = new("changed"); os.write(f, b"abcd"); os.fdatasync(f); os.pwrite(f, b"XY", 1); os.pwrite(f, b"123", 2)
+        0 do os.write(new("temporary"), b"ab"); os.rename("temporary", "renamed")
+        0 do os.write(new("direct", os.O_DSYNC), b"ab")
+        0 crash
+        0 start 10003
+        0 show [open(name).read() for name in ("appended", "changed", "renamed", "direct")] -> """
+
+    def test_only_synced_data_survives(self):
+        self.check(self.STEPS + "['ab', 'abcd', '', 'ab']", "--power-loss")
+
+    def test_without_the_option_all_data_survives(self):
+        self.check(self.STEPS + "['abcd', 'aX123', 'ab', 'ab']")
+
+    def test_the_grader_applies_it_and_never_falls_back_to_real_time(self):
+        options = ("--virtual-time", "--power-loss")
+        self.assertIn(
+            "test correct", self.grade_steps(self.STEPS + "['ab', 'abcd', '', 'ab']", *options).stdout
+        )
+        done = self.grade_steps(SPIN, *options)
+        self.assertIn(
+            "test not run\n    cannot run: --power-loss needs virtual time, but server 0", done.stdout
+        )
+        self.assertEqual(done.returncode, 1)
+
+
+class Grader(InVirtualTime):
+    def test_a_failure_names_its_seed_and_the_printed_command_repeats_it(self):
+        steps = "0 show __import__('random').random() -> never"
+        done = self.grade_steps(steps, "--virtual-time", "--seed", 7)
+        self.assertRegex(done.stdout, r"^test wrong \(0\.\d s virtual, hash [0-9a-f]{12}\)")
+        command = shlex.split(done.stdout.partition("to repeat just this test: ")[2].splitlines()[0])
+        again = subprocess.run(command, capture_output=True, text=True, cwd="/", check=False)
+        self.assertEqual(again.stdout.splitlines()[:-1], done.stdout.splitlines()[:-1])
+
+    def test_repetitions_use_consecutive_seeds(self):
+        pid = self.master(f"{START}0 show os.getpid()\n", "--seed", "4").stdout.strip()
+        done = self.grade_steps(f"0 show os.getpid() -> {pid}", "--virtual-time", "--seed", 4, "--repeat", 2)
+        self.assertIn("1 of them wrong", done.stdout)
+        self.assertIn("--seed 5 -k test", done.stdout)
+
+    def test_a_server_that_spins_is_graded_in_real_time(self):
+        wait = "0 do import threading; done = []; threading.Timer(0.1, done.append, [1]).start()\n"
+        done = self.grade_steps(
+            wait + '0 do exec("while not done: pass")\n0 show done -> [1]', "--virtual-time"
+        )
+        self.assertRegex(
+            done.stdout, r"^test correct \([0-9.]+ s\)\n    this test ran in real time .* a thread spins"
+        )
+
+    def test_a_failure_that_does_not_repeat_is_graded_in_real_time(self):
+        steps = "0 show open('new', 'w') and os.stat('new').st_mtime_ns -> never"
+        done = self.grade_steps(steps, "--virtual-time")
+        self.assertRegex(done.stdout, r"^test wrong \([0-9.]+ s\)")
+        self.assertIn(
+            "cannot be replayed: two runs with the same seed differed by script line 3", done.stdout
+        )
+
+    def test_a_refused_call_costs_no_points(self):
+        steps = "0 show __import__('ctypes').CDLL(None).signalfd(-1, bytes(128), 0) > 0 -> True"
+        done = self.grade_steps(steps, "--virtual-time")
+        self.assertRegex(
+            done.stdout, r"^test correct .*\n    this test ran in real time .* system call signalfd"
+        )
+
+    def test_the_servers_cannot_reach_the_program_that_steps_them(self):
+        done = self.grade_steps(
+            f"""
+            0 show os.path.isfile("{OVID}") and os.path.getsize("{OVID}") > 0 -> False
+            0 show [name for name in os.environ if "BIN" in name] -> []
+            0 show open("/proc/1/exe", "rb") -> PermissionError
+            0 show open("/proc/1/mem", "rb") -> PermissionError
+            0 show sorted(int(name) for name in os.listdir("/proc") if name.isdigit()) == [1, os.getpid()] -> True
+            0 show len(os.listdir("/proc/self/fd")) -> 5
+            """,
+            "--virtual-time",
+        )
+        self.assertRegex(done.stdout, r"^test correct \(.* virtual")
+
+    def test_a_program_that_cannot_step_gives_no_verdict(self):
+        done = self.grade_steps(
+            "0 show 1 -> 1", "--virtual-time", env={**os.environ, "OVID_BIN": "/bin/true"}
+        )
+        self.assertIn("test not run", done.stdout)
+        self.assertIn("virtual time needs a full and current build of ovid", done.stdout)
+
+    def test_options_that_contradict_each_other(self):
+        for words in (["--seed", 2], ["--power-loss"], ["--virtual-time", "--no-relay"]):
+            done = grade(*words)
+            self.assertEqual(done.returncode, 2)
+            self.assertIn("--virtual-time", done.stderr)
+
+
+class Labs(InVirtualTime):
+    def report(self, lab, submission, *tests):
+        path = self.folder / "report.json"
+        words = ["--lab", lab, submission, "--virtual-time", "--one-pace", "--report", f"json={path}"]
+        grade(*words, *(f"-k={test}" for test in tests))
+        return json.loads(path.read_text())["tests"]
+
+    def assert_repeats(self, verdicts, *arguments):
+        first = self.report(*arguments)
+        self.assertEqual([test["verdict"] for test in first], verdicts, first)
+        self.assertTrue(all("virtual, hash" in test["remark"] for test in first), first)
+        self.assertEqual(self.report(*arguments), first)
+
+    def test_python(self):
+        self.assert_repeats(["correct"], "raft", CHECKOUT / "labs/raft/solution", "unreliable-network")
+        self.assert_repeats(["correct"], "paxos", CHECKOUT / "labs/paxos/reference", "old-leader-returns")
+
+    @unittest.skipUnless(shutil.which("go"), "go is not installed")
+    def test_go_with_a_mistake(self):
+        for lab, tests in (
+            ("raft", ["1-election/leader-crashes", "outdated-candidate-loses"]),
+            ("paxos", ["catch-up-after-a-partition", "chosen-but-not-told"]),
+        ):
+            folder = self.folder / lab
+            init = [OVID, "lab", "init", folder, "--lab", lab, "--language", "go"]
+            subprocess.run(init, capture_output=True, check=True)
+            text = (Path(__file__).with_name("go_solutions") / lab / "main.go").read_text()
+            (folder / "main.go").write_text(text.replace("const mistake = false", "const mistake = true"))
+            # Here Go has a warm cache, which the sandbox lacks.
+            subprocess.run([folder / "build"], check=True)
+            (folder / "build").unlink()
+            self.assert_repeats(["correct", "wrong"], lab, folder, *tests)
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -25,7 +25,8 @@ def obstacle(record: Record, outcome: Outcome, is_strict: bool) -> str | None:
 
 def difference(first: Record, second: Record) -> str | None:
     """Where two runs with the same seed begin to differ, with the likely causes."""
-    for one, other in zip_longest(first.events, second.events, fillvalue={}):
+    missing: dict[str, object] = {}
+    for one, other in zip_longest(first.events, second.events, fillvalue=missing):
         if any(one.get(key) != other.get(key) for key in ("event", "at", "hash")):
             line = one.get("line") or other.get("line")
             place = f"by script line {line}" if line else "at the end"

@@ -97,6 +97,7 @@ class Result:
     runs: int = 0
     wrong_runs: int = 0
     seconds_max: float = 0.0
+    repetition: int = 0
 
     @property
     def score(self) -> float:
@@ -189,6 +190,10 @@ class Runner:
                 self._drop_traces(first)
                 return second
             why = second.obstacle or replay.difference(first.virtual, second.virtual)
+            if why and first.violation and not first.violation.is_timing:
+                # The run did happen, and a luckier one cannot excuse it.
+                first.lines.append(f"this run cannot be replayed: {why}")
+                return first
         if why is None:
             return first
         self._drop_traces(first)
@@ -438,12 +443,16 @@ class Runner:
             # Hidden tests run last. Without namespaces, a submission could save a hidden script in /tmp and print
             # it during a visible test.
             runs = [
-                (number, case if seed is None else dataclasses.replace(case, seed=seed + repetition))
+                (
+                    number,
+                    repetition,
+                    case if seed is None else dataclasses.replace(case, seed=seed + repetition),
+                )
                 for repetition in range(self.settings.repeat)
                 for number, case in enumerate(cases)
             ]
-            for number, case in sorted(runs, key=lambda run: run[1].is_hidden):
-                futures[pool.submit(self.grade, case)] = number
+            for number, repetition, case in sorted(runs, key=lambda run: run[2].is_hidden):
+                futures[pool.submit(self.grade, case)] = number, repetition
             waiting = set(futures)
             while waiting:
                 self.left = len(waiting)
@@ -453,7 +462,8 @@ class Runner:
                     waiting, timeout=0.2, return_when=concurrent.futures.FIRST_COMPLETED
                 )
                 for future in done:
-                    self.finished[futures[future]].append(future.result())
+                    number, future.result().repetition = futures[future]
+                    self.finished[number].append(future.result())
                     on_result(total - len(waiting), total, future.result())
                 on_result(total - len(waiting), total, None)
         except BaseException:
@@ -484,7 +494,7 @@ def merge(case: Case, results: list[Result]) -> Result:
     if len(ran) == 1:
         return ran[0]
     wrong = [result for result in ran if result.verdict == WRONG]
-    shown = wrong[0] if wrong else ran[0]
+    shown = min(wrong or ran, key=lambda result: result.repetition)
     merged = Result(case, shown.verdict, statistics.median(result.seconds for result in ran))
     merged.explanation, merged.came = shown.explanation, shown.came
     merged.runs, merged.wrong_runs = len(ran), len(wrong)

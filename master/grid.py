@@ -134,6 +134,9 @@ class Grid:
                     server.process.follow_errors()
             for key, _ in clock.current.select(self._selector, limit_seconds):
                 key.data()
+            if self.network.virtual:  # A step may have emptied the pipe before the selector saw it.
+                for server in self.servers.values():
+                    self._tell_refusals(server)
         if self.interrupted_by is not None:
             raise Interrupted(self.interrupted_by)
 
@@ -363,6 +366,9 @@ class Grid:
     def _drain(self, server: Server) -> None:
         if not server.process.drain_errors():
             self._forget_errors(server.process)
+        self._tell_refusals(server)
+
+    def _tell_refusals(self, server: Server) -> None:
         for words in server.process.take_refusals():
             self.out.problem(report.REFUSED, f"refused a broadcast\n    | {words}", server.id)
 

@@ -82,7 +82,7 @@ class SteppedProcess(ServerProcess):
                     env={
                         name: value for name, value in environment.items() if name not in UNSTABLE_VARIABLES
                     },
-                    stdin=theirs,
+                    stdin=theirs.fileno(),
                     stdout=out,
                     stderr=err,
                     preexec_fn=process.child_setup(),  # noqa: PLW1509 - no other thread runs while a server is started

@@ -13,6 +13,7 @@ from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 
+import test_grading_generated
 import test_relay
 from grading_support import CHECKOUT, grade, write_submission
 from probe_support import START, WithProbes
@@ -81,6 +82,15 @@ class Sockets(InVirtualTime):
                 0 show time.time() - began < 0.2 -> True
             """)
 
+    def test_reading_bytewise_is_fast_and_rereading_the_end_lets_time_pass(self):
+        self.check(f"""{CONNECT}
+            0 do link.send(b"x" * 2000); link.close()
+            1 do began = time.time()
+            1 show len([link.recv(1) for _ in range(2000)]), time.time() - began < 0.02 -> (2000, True)
+            1 do link.settimeout(None); began = time.time()
+            1 show len([link.recv(1) for _ in range(2000)]), time.time() - began > 0.2 -> (2000, True)
+        """)
+
     def test_a_large_datagram_from_a_blocking_socket(self):
         self.check("""
             1 do sock = udp(20001)
@@ -144,6 +154,9 @@ class PowerLoss(InVirtualTime):
     def test_only_synced_data_survives(self):
         self.check(self.STEPS + "['ab', 'abcd', '', 'ab']", "--power-loss")
 
+    def test_a_new_program_can_be_executed(self):
+        self.check('0 show os.system("cat /bin/true >new && chmod +x new && ./new") -> 0', "--power-loss")
+
     def test_without_the_option_all_data_survives(self):
         self.check(self.STEPS + "['abcd', 'aX123', 'ab', 'ab']")
 
@@ -189,6 +202,23 @@ class Grader(InVirtualTime):
         self.assertRegex(done.stdout, r"^test wrong \([0-9.]+ s\)")
         self.assertIn(
             "cannot be replayed: two runs with the same seed differed by script line 3", done.stdout
+        )
+
+    def test_a_safety_violation_counts_even_if_it_does_not_repeat(self):
+        (self.lab / "model.py").write_text(test_grading_generated.MODEL)
+        steps = """
+            0 do print(open("new", "w") and os.stat("new").st_mtime_ns, flush=True)
+            0 show 13 if time.gmtime().tm_year == 2024 else 1 -> 1
+        """
+        done = self.grade_steps(steps, "--virtual-time", "--seeds", 0)
+        self.assertRegex(done.stdout, r'(?s)^test wrong .*broken promise "Luck".*this run cannot be replayed')
+
+    def test_a_generated_failure_is_shrunk_and_the_saved_script_keeps_its_seed(self):
+        (self.lab / "model.py").write_text(test_grading_generated.MODEL)
+        words = ["--virtual-time", "--seed", 3, "--seeds", 1, "--failures", self.folder / "failed"]
+        done = self.grade_steps("0 show 1 -> 1", *words, "-k", "generated")
+        self.assertRegex(
+            done.stdout, r"(?s)shrunk from 16 to 4 lines.*to run it: [^\n]* --virtual-time --seed 3 "
         )
 
     def test_a_refused_call_costs_no_points(self):

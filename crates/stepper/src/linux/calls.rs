@@ -141,6 +141,8 @@ impl Stepper {
         let Wait { call, until, deadline_ns, closes, .. } = wait;
         // Another thread may have closed a descriptor of the call, and its number may be in use again.
         let may_be_stale = closes != self.closes;
+        // The wait may have held the last reference to a listener.
+        self.may_have_changed_ports |= may_be_stale;
         let remaining_ns = deadline_ns.map(|deadline| deadline.saturating_sub(self.clock.now()));
         match (until, wake) {
             (Until::Deadline, _) => time::end_sleep(&call, wake, remaining_ns.unwrap_or(FOREVER_NS)),
@@ -194,6 +196,12 @@ impl Stepper {
         if task.file_calls > FREE_FILE_CALLS {
             self.charge_poll(call);
         }
+    }
+
+    /// Charges for a call that gets something done, however many of them a thread makes in a row.
+    fn charge_work(&mut self, call: &Call) {
+        self.clock.spend(TICK_NS);
+        self.note_progress(call);
     }
 
     pub(super) fn note_progress(&mut self, call: &Call) {

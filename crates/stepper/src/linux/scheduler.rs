@@ -14,7 +14,7 @@ pub(super) struct Task {
     /// The thread's id as the program sees it.
     pub(super) inner_id: i32,
     pub(super) state: State,
-    /// The calls that only polled, and those on files, since the thread last waited or wrote output.
+    /// The calls that only polled, and those on files, since the thread last waited or moved data.
     pub(super) polls: u64,
     pub(super) file_calls: u64,
     /// The value of `Stepper::exits` when a wait for a child last found none, and the call's first arguments.

@@ -33,9 +33,8 @@ impl Unsynced {
         let key = (metadata.dev(), metadata.ino());
         if !self.0.contains_key(&key) {
             self.0.retain(|_, log| log.file.metadata().is_ok_and(|metadata| metadata.nlink() > 0));
-            // Opening the file again keeps the program's locks and `O_APPEND` out of this descriptor.
-            let path = format!("/proc/self/fd/{}", file.as_raw_fd());
-            let file = OpenOptions::new().read(true).write(true).open(path)?;
+            // A new, read-only descriptor holds none of the program's locks, and lets it execute the file.
+            let file = File::open(path_of(file))?;
             self.0.insert(key, UndoLog { file, durable_length: u64::MAX, overwritten: Vec::new() });
         }
         let log = self.0.get_mut(&key).expect("it has just been inserted");
@@ -61,11 +60,16 @@ impl Unsynced {
     pub(super) fn discard(self) -> io::Result<()> {
         for log in self.0.into_values() {
             let length = log.durable_length.min(log.file.metadata()?.len());
+            let file = OpenOptions::new().write(true).open(path_of(&log.file))?;
             for (offset, bytes) in log.overwritten.iter().rev() {
-                log.file.write_all_at(bytes, *offset)?;
+                file.write_all_at(bytes, *offset)?;
             }
-            log.file.set_len(length)?;
+            file.set_len(length)?;
         }
         Ok(())
     }
+}
+
+fn path_of(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
 }

@@ -72,6 +72,10 @@ impl Stepper {
     pub(super) fn accept(&mut self, call: &Call) -> Result<Action, Errno> {
         let file =
             self.descriptor(call, call.arguments()[0] as i32).inspect_err(|_| self.charge_poll(call))?;
+        if file.ready(POLLIN) == POLLIN {
+            self.charge_work(call);
+            return Ok(Action::Pass);
+        }
         if !file.is_blocking() {
             self.charge_poll(call);
             return Ok(Action::Pass);

@@ -29,11 +29,18 @@ impl Stepper {
             libc::SYS_pread64 | libc::SYS_preadv => true,
             _ => !kind.is_socket() || has_flag(call, libc::MSG_DONTWAIT),
         };
-        if never_blocks || !file.is_blocking() {
+        let blocks = !never_blocks && file.is_blocking();
+        // A loop that keeps reading nothing is polling, also if it reads the end of a closed connection.
+        if file.unread_bytes() > 0 {
+            self.charge_work(call);
+        } else if !blocks || file.ready(POLLRDHUP) != 0 {
             self.charge_poll(call);
+        } else {
+            self.clock.spend(TICK_NS);
+        }
+        if !blocks {
             return Ok(Action::Pass);
         }
-        self.clock.spend(TICK_NS);
         let waits_for_all = has_flag(call, libc::MSG_WAITALL) && file.is_stream_socket();
         let bytes_min = if waits_for_all { length(call)? as usize } else { 0 };
         if bytes_min > WAITALL_BYTES_MAX {
@@ -90,6 +97,9 @@ impl Stepper {
         // Netlink requests contain uninitialised padding.
         if socket.local_address()?.port().is_some() {
             (self.clock.now(), gather(call)?).hash(&mut self.digest);
+        }
+        if socket.ready(POLLOUT) == POLLOUT {
+            self.note_progress(call);
         }
         Ok(())
     }

@@ -29,6 +29,7 @@ JOBS = 4
 WRONG, WHY, SOLUTION, REFERENCE = "wrong", "WHY.md", "solution", "reference"
 CAUGHT_BY = re.compile(r"^Caught by:(.*)$", re.MULTILINE)
 BREAKS = re.compile(r"^Breaks:(.*)$", re.MULTILINE)
+BROKEN = re.compile(r'^broken promise "(.*?)"', re.MULTILINE)
 NAME = re.compile(r"[^\s,`]+")
 
 
@@ -45,6 +46,7 @@ class Row:
     trouble: str = ""
     promise: str = ""
     caught_by: list[str] = field(default_factory=list)  # all tests that it was seen to fail
+    broken: list[str] = field(default_factory=list)  # the promises that the grader named in those tests
 
     def line(self, width: int) -> str:
         """The row of the summary."""
@@ -86,6 +88,9 @@ def check(
         if row.should_fail and row.caught_by:
             breaks = f"breaks {printable(row.promise)}; " if row.promise else ""
             progress.say(f"    {breaks}caught by {', '.join(row.caught_by)}")
+            if row.promise and row.promise not in row.broken:
+                named = ", ".join(map(printable, row.broken)) or "no promise"
+                progress.say(f"    note: the grader names {named} instead")
         if row.otherwise and not row.should_fail:
             words = [*program_words(), *options, "--submission", row.folder, "-k", row.otherwise[0]]
             progress.say(f"    to see why: {shlex.join(words)}")
@@ -173,6 +178,9 @@ def _grade(row: Row, options: list[str], runs_all: bool, is_default: bool) -> No
             results = []
     verdicts = {result["name"]: result for result in results}
     row.caught_by = [name for name, result in verdicts.items() if result["verdict"] == "wrong"]
+    row.broken = sorted(
+        {found for name in row.caught_by for found in BROKEN.findall(verdicts[name]["explanation"])}
+    )
     for test in row.tests:
         verdict = verdicts.get(test, {}).get("verdict", "not run")
         if verdict == "not run":

@@ -1,6 +1,7 @@
 """A lab's model judges every run, and a failed generated test becomes a short, ordinary test."""
 
 import shlex
+import shutil
 import subprocess
 import sys
 import unittest
@@ -82,6 +83,16 @@ class Models(WithProbes):
         (self.lab / "model.py").write_text("def check(history): raise KeyError('oops')")
         self.write("0 show 1", "1\n")
         self.assertIn("test not run\n    the grader failed: KeyError", grade(*self.words).stdout)
+
+    def test_a_check_notes_a_wrong_submission_that_fails_for_another_reason(self):
+        self.write("0 show 13", "13\n")
+        shutil.copytree(self.submission, self.lab / "solution")
+        for name in ("Luck", "Order"):
+            shutil.copytree(self.submission, self.lab / "wrong" / name)
+            (self.lab / "wrong" / name / "WHY.md").write_text(f"Breaks: {name}\nCaught by: test\n")
+        done = grade("--lab", self.lab, "--check", "--seeds", 0)
+        self.assertIn("breaks Luck; caught by test\nwrong/Order", done.stdout)
+        self.assertIn("breaks Order; caught by test\n    note: the grader names Luck instead", done.stdout)
 
     def test_a_check_refuses_faults_outside_the_model(self):
         self.describe(faults=["delay"])

@@ -146,7 +146,7 @@ impl<'a> Session<'a> {
             (Validity::Valid, _) => {
                 format!("All {count} seeds from {first} on are valid. The last is shown.")
             }
-            (_, 0) => "This is the first seed that was tried.".to_owned(),
+            (_, 0) => "The search stopped at its first seed.".to_owned(),
             _ => format!("Before this seed, {} passed.", plural(place, "seed")),
         };
         let repeated = if recording.is_complete { self.repeat(&recording.case)? } else { None };

@@ -160,7 +160,7 @@ pub enum NetworkRequest {
     Frames {
         /// The connection. If it is closed, the bytes are dropped.
         conn: Conn,
-        /// The bytes.
+        /// The bytes. An empty value has a meaning of its own: see [`NetworkRequest::pace`].
         bytes: Bytes,
     },
     /// Close a connection after all data has been sent. [`NetworkEvent::Closed`] follows.
@@ -194,6 +194,23 @@ pub enum NetworkRequest {
         /// Whether this is the end of the body.
         last: bool,
     },
+}
+
+impl NetworkRequest {
+    /// Paces a connection with length-prefixed frames, for a peer that cannot reassemble or acknowledge them.
+    /// From now on:
+    /// - The bytes of each [`NetworkRequest::Frames`] stay in the host's queue until the peer has room for
+    ///   them, and do not share a TCP segment with later bytes. If they fit into one segment, a read of the
+    ///   peer does not end inside them.
+    /// - If the peer sends frames or closes while it may lack some of the bytes sent to it, the agent first
+    ///   gets a [`NetworkEvent::Frames`] without any frame.
+    ///
+    /// Only Linux reports what a peer has received. On other systems, bytes count as received once they have
+    /// left the host's queue. The simulator of agents ignores this request.
+    // Not a variant, because released programs match on the requests and events exhaustively.
+    pub fn pace(conn: Conn) -> Self {
+        Self::Frames { conn, bytes: Bytes::new() }
+    }
 }
 
 /// A network event from outside the grid.
@@ -233,7 +250,7 @@ pub enum NetworkEvent<'a> {
     Frames {
         /// The connection.
         conn: Conn,
-        /// The frames, in order.
+        /// The frames, in order. Empty only on a [paced](NetworkRequest::pace) connection.
         frames: LengthFrames<'a>,
     },
     /// The complete lines that arrived in one read from the socket.

@@ -31,6 +31,7 @@ mod http;
 mod listener;
 mod names;
 mod network;
+mod pacing;
 mod ports;
 mod socket;
 #[cfg(feature = "full")]
@@ -142,6 +143,8 @@ pub struct Reactor {
     waiting: Vec<ConnId>,
     buffer: Vec<u8>,
     peer_probe: PeerProbe,
+    /// The paced connections whose peer has no room, each with the time of the next attempt.
+    paced_retries: BTreeMap<ConnId, Time>,
     end_requested: Option<End>,
 }
 
@@ -151,13 +154,20 @@ impl Reactor {
         let poll = Poll::new().context("cannot poll")?;
         let links = Listener::open(addresses.links, PortKind::Links, LINKS_LISTENER, poll.registry())
             .with_context(|| format!("link port {}", addresses.links))?;
-        let mut listeners = vec![links];
-        if let Some(address) = addresses.masters {
-            let masters = Listener::open(address, PortKind::Masters, MASTERS_LISTENER, poll.registry());
-            listeners.push(masters.with_context(|| format!("master port {address}"))?);
-        }
         let signals = catch_signals(poll.registry()).context("cannot handle signals")?;
-        Ok(Self::with(poll, listeners, Some(signals)))
+        let mut reactor = Self::with(poll, vec![links], Some(signals));
+        if let Some(address) = addresses.masters {
+            reactor.listen_for_masters(address).with_context(|| format!("master port {address}"))?;
+        }
+        Ok(reactor)
+    }
+
+    /// Opens the port for masters, if the reactor was created without one.
+    #[doc(hidden)]
+    pub fn listen_for_masters(&mut self, address: SocketAddr) -> io::Result<()> {
+        let masters = Listener::open(address, PortKind::Masters, MASTERS_LISTENER, self.poll.registry())?;
+        self.listeners.push(masters);
+        Ok(())
     }
 
     /// Creates a reactor for embedding in another program. It has no ports for servers or masters, and leaves
@@ -187,6 +197,7 @@ impl Reactor {
             waiting: Vec::new(),
             buffer: vec![0; READ_BYTES],
             peer_probe: PeerProbe::default(),
+            paced_retries: BTreeMap::new(),
             end_requested: None,
         }
     }
@@ -267,6 +278,7 @@ impl Reactor {
             server.timeout(self.now());
             self.settle(server);
             self.close_dead_connections(server);
+            self.retry_paced(server);
             self.flush_outside(server);
             self.ready.extend(self.waiting.drain(..));
             self.park_paused(server);
@@ -313,7 +325,7 @@ impl Reactor {
         let now = self.now();
         let listeners = self.listeners.iter().filter_map(Listener::retry_at);
         let ports = self.ports.retry_at().into_iter().chain(self.http_retry_at(server));
-        let soonest = listeners.chain(ports).fold(server.deadline(), Time::min);
+        let soonest = listeners.chain(ports).chain(self.paced_retry_at()).fold(server.deadline(), Time::min);
         soonest.since(now).min(self.threads.sleep_max())
     }
 

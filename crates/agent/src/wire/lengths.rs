@@ -25,7 +25,7 @@ impl FrameTooLong {
 }
 
 /// A borrowed run of consecutive complete frames.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LengthFrames<'a> {
     whole: &'a [u8],
 }

@@ -38,6 +38,7 @@ mod quirks;
 mod remote;
 mod requests;
 mod searches;
+mod slow_readers;
 mod steps;
 mod throttle;
 mod token;
@@ -63,6 +64,7 @@ pub(super) use self::proposals::{REQUEST_TIMEOUT, Waiter};
 pub(super) use self::remote::TOO_FEW_SHARDS;
 pub(super) use self::searches::INDEX_TOKENS;
 use self::searches::Searches;
+use self::slow_readers::SlowReaders;
 use self::steps::Step;
 use self::throttle::Throttle;
 use super::message::MessengerMessage;
@@ -96,6 +98,7 @@ pub(super) struct Front {
     session_count: u64,
     proposals: Proposals,
     marks: Marks,
+    slow_readers: SlowReaders,
     /// The active steps (barriers and computations that block a client's later requests), by token.
     steps: BTreeMap<u64, Step>,
     delayed_steps: BTreeMap<(Time, u64), Step>,
@@ -173,6 +176,7 @@ impl Front {
             session_count: 0,
             proposals: Proposals::new(life),
             marks: Marks::default(),
+            slow_readers: SlowReaders::default(),
             steps: BTreeMap::new(),
             delayed_steps: BTreeMap::new(),
             computing: 0,
@@ -305,11 +309,14 @@ impl Front {
         for conn in std::mem::take(&mut self.touched) {
             let Some(client) = self.clients.get_mut(&conn) else { continue };
             client.is_touched = false;
-            let bytes = client.take_outgoing(self.settings.quirks);
             if client.is_internal {
+                let bytes = client.take_outgoing(self.settings.quirks);
                 self.internal_output.push(InternalOutput::Frames(conn, bytes));
-            } else if !bytes.is_empty() {
-                out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
+            } else {
+                client.send_outgoing(conn, self.settings.quirks, out);
+                if client.unread_bytes > 0 {
+                    self.slow_readers.insert(conn);
+                }
             }
         }
     }
@@ -329,6 +336,7 @@ impl Front {
             self.flush_at,
             self.proposals.deadline(),
             self.marks.deadline(),
+            self.slow_readers.deadline(),
             self.searches.deadline(),
             self.other_servers.deadline(),
             self.listen_retry_at,
@@ -361,6 +369,7 @@ impl Front {
         self.steps_expired(turn);
         self.steps_due(turn);
         self.searches_due(turn);
+        self.slow_readers_due(turn);
         self.propose_marks(turn);
         self.other_servers.send_changes(turn.now, self.session_count, turn.out);
     }

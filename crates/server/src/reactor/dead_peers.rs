@@ -17,6 +17,7 @@ use ovid_agent::time::Time;
 use rustix::fd::OwnedFd;
 
 use super::Reactor;
+use super::pacing::SendWindow;
 use crate::server::{ConnId, Server};
 
 /// A peer is dead if its kernel has not responded for this long, despite several retransmissions.
@@ -77,9 +78,13 @@ impl Reactor {
 }
 
 #[cfg(not(target_os = "linux"))]
+#[expect(clippy::unused_self, reason = "the same signature on all systems")]
 impl PeerProbe {
-    #[expect(clippy::unused_self, reason = "the same signature on all systems")]
     fn query(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<PeerHealth> {
+        None
+    }
+
+    pub(super) fn send_window(&mut self, _own: SocketAddr, _peer: SocketAddr) -> Option<SendWindow> {
         None
     }
 }
@@ -89,6 +94,20 @@ impl PeerProbe {
     /// The health of the peer on the connection from `own` to `peer`, or `None` if the kernel does not report
     /// it.
     fn query(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<PeerHealth> {
+        self.ask(own, peer, health_in)
+    }
+
+    /// The send window of the connection from `own` to `peer`, or `None` if the kernel does not report it.
+    /// Linux has reported it since 5.4.
+    pub(super) fn send_window(&mut self, own: SocketAddr, peer: SocketAddr) -> Option<SendWindow> {
+        self.ask(own, peer, |response| {
+            let (unacknowledged_bytes, info) = state_in(response)?;
+            let bytes = number(info, 228)? as usize;
+            Some(SendWindow { bytes, unacknowledged_bytes: unacknowledged_bytes as usize })
+        })
+    }
+
+    fn ask<T>(&mut self, own: SocketAddr, peer: SocketAddr, decode: fn(&[u8]) -> Option<T>) -> Option<T> {
         use rustix::net::{
             AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
         };
@@ -103,7 +122,7 @@ impl PeerProbe {
         let mut response = [0; 1024];
         // The kernel queues its response before `send` returns.
         let (_, length) = recv(netlink_socket, &mut response[..], RecvFlags::empty()).ok()?;
-        health_in(response.get(..length)?)
+        decode(response.get(..length)?)
     }
 }
 
@@ -146,33 +165,42 @@ const BY_FAMILY: u16 = 20;
 #[cfg(target_os = "linux")]
 const INFO: u8 = 2;
 
-/// Decodes `struct nlmsghdr`, `struct inet_diag_msg` and the attributes that follow them.
 #[cfg(target_os = "linux")]
 fn health_in(response: &[u8]) -> Option<PeerHealth> {
+    let (unacknowledged_bytes, info) = state_in(response)?;
+    if unacknowledged_bytes == 0 {
+        return Some(PeerHealth::CaughtUp);
+    }
+    let probes = (*info.get(2)?).max(*info.get(3)?);
+    let silent_ms = number(info, 52)?.min(number(info, 56)?);
+    let dead = probes >= PROBES_MIN && u128::from(silent_ms) >= DEAD_PEER_TIMEOUT.as_millis();
+    Some(if dead { PeerHealth::Dead } else { PeerHealth::IsBehind })
+}
+
+/// Decodes `struct nlmsghdr`, `struct inet_diag_msg` and the attributes that follow them. Returns the number
+/// of unacknowledged bytes, and the `struct tcp_info`.
+#[cfg(target_os = "linux")]
+fn state_in(response: &[u8]) -> Option<(u32, &[u8])> {
     const HEADER_BYTES: usize = 16;
     const MESSAGE_BYTES: usize = 72;
-    let number = |bytes: &[u8], at: usize| Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let short = |bytes: &[u8], at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
     let message = response.get(HEADER_BYTES..number(response, 0)? as usize)?;
     if short(response, 4)? != BY_FAMILY {
         return None;
     }
-    let unacknowledged_bytes = number(message, 60)?;
-    if unacknowledged_bytes == 0 {
-        return Some(PeerHealth::CaughtUp);
-    }
     let mut attributes = message.get(MESSAGE_BYTES..)?;
     loop {
         let length = usize::from(short(attributes, 0)?);
         if short(attributes, 2)? == u16::from(INFO) {
-            let info = attributes.get(4..length)?;
-            let probes = (*info.get(2)?).max(*info.get(3)?);
-            let silent_ms = number(info, 52)?.min(number(info, 56)?);
-            let dead = probes >= PROBES_MIN && u128::from(silent_ms) >= DEAD_PEER_TIMEOUT.as_millis();
-            return Some(if dead { PeerHealth::Dead } else { PeerHealth::IsBehind });
+            return Some((number(message, 60)?, attributes.get(4..length)?));
         }
         attributes = attributes.get(length.max(4).next_multiple_of(4)..)?;
     }
+}
+
+#[cfg(target_os = "linux")]
+fn number(bytes: &[u8], at: usize) -> Option<u32> {
+    Some(u32::from_ne_bytes(bytes.get(at..at + 4)?.try_into().ok()?))
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -15,6 +15,7 @@ use mio::{Interest, Registry, Token};
 use ovid_agent::time::Time;
 use socket2::{SockRef, TcpKeepalive};
 
+use super::pacing::Pacer;
 use super::tls::Session;
 use crate::server::OutQueue;
 
@@ -76,6 +77,7 @@ pub(super) struct Socket {
     broken: Option<io::Error>,
     /// The time of the first write since the peer last sent anything.
     unanswered_since: Option<Time>,
+    pub(super) pacer: Pacer,
 }
 
 impl Socket {
@@ -127,6 +129,7 @@ impl Socket {
             writable,
             broken: None,
             unanswered_since: None,
+            pacer: Pacer::default(),
         })
     }
 
@@ -331,12 +334,30 @@ impl Socket {
         if self.tls.is_some() {
             return self.write_encrypted(queue);
         }
-        while self.writable && !queue.is_empty() {
-            let written = match queue.only_part() {
-                Some(part) => self.stream.write(part),
-                None => self.stream.write_vectored(&queue.slices()),
-            };
-            match written {
+        if queue.is_empty() {
+            return 0;
+        }
+        self.write_with(|stream| match queue.only_part() {
+            Some(part) => stream.write(part),
+            None => stream.write_vectored(&queue.slices()),
+        })
+    }
+
+    /// Like [`Socket::write`], but on Linux later bytes do not share a segment with `record`. Not for TLS.
+    pub(super) fn write_record(&mut self, record: &[u8]) -> usize {
+        #[cfg(target_os = "linux")]
+        let write = |stream: &mut TcpStream| {
+            use rustix::net::{SendFlags, send};
+            send(&*stream, record, SendFlags::EOR | SendFlags::NOSIGNAL).map_err(io::Error::from)
+        };
+        #[cfg(not(target_os = "linux"))]
+        let write = |stream: &mut TcpStream| stream.write(record);
+        self.write_with(write)
+    }
+
+    fn write_with(&mut self, write: impl Fn(&mut TcpStream) -> io::Result<usize>) -> usize {
+        while self.writable {
+            match write(&mut self.stream) {
                 Ok(count) => return count,
                 Err(error) => match error.kind() {
                     ErrorKind::Interrupted => {}

@@ -58,6 +58,7 @@ impl Reactor {
         }
         for _ in 0..READS_PER_TURN {
             let now = self.now();
+            self.report_paced_peer(conn, server);
             let Some(socket) = self.sockets.get_mut(&conn) else { return };
             if !server.may_read(conn, now) {
                 self.waiting.push(conn);
@@ -134,6 +135,9 @@ impl Reactor {
             }
             return;
         }
+        if server.is_paced(conn) && self.sockets.get(&conn).is_some_and(|socket| !socket.is_encrypted()) {
+            return self.flush_paced(conn, server);
+        }
         loop {
             let (Some(socket), Some(queue)) = (self.sockets.get_mut(&conn), server.outgoing(conn)) else {
                 return;
@@ -154,7 +158,7 @@ impl Reactor {
     }
 
     /// After a write error, keeps reading the connection to its end before closing it.
-    fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
+    pub(super) fn handle_broken(&mut self, conn: ConnId, server: &mut Server) {
         let Some(socket) = self.sockets.get_mut(&conn).filter(|socket| socket.is_broken()) else { return };
         // Close the connection now if it has ended or is paused. A paused one would never be read again: a
         // master stays paused until its replies are sent, and a broken connection cannot send them.

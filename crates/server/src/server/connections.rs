@@ -70,6 +70,25 @@ pub(super) struct Connection {
     unannounced_bytes: usize,
     /// Whether a write has blocked since the agent last received a `Drained` event.
     write_blocked: bool,
+    pub(super) pacing: Pacing,
+}
+
+/// Whether a connection is [paced](ovid_agent::NetworkRequest::pace).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pacing {
+    /// The connection's framing does not allow it.
+    Unsupported,
+    Off,
+    On {
+        /// Whether the host has last reported that the peer may lack bytes that have left the queue.
+        is_peer_behind: bool,
+    },
+}
+
+impl Pacing {
+    fn initial(framing: Framing) -> Self {
+        if matches!(framing, Framing::Lengths { .. }) { Self::Off } else { Self::Unsupported }
+    }
 }
 
 /// All ports and connections of the agents of one server.
@@ -415,7 +434,14 @@ impl Connection {
             touched: false,
             unannounced_bytes: 0,
             write_blocked: false,
+            pacing: Pacing::initial(framing),
         }
+    }
+
+    /// Whether the connection is open and paced, and its peer may lack some of the agent's bytes.
+    pub(super) fn is_backlogged(&self) -> bool {
+        let Pacing::On { is_peer_behind } = self.pacing else { return false };
+        self.stage == Stage::Open && (is_peer_behind || !self.queue.is_empty())
     }
 
     /// Whether the agent has received `Opened` for this connection but not yet `Closed`.
@@ -443,13 +469,17 @@ impl Connection {
         (self.agent, self.port, self.naming) = (port.agent, Some(port.id), None);
         if let Traffic::Connections(stream) = port.carries {
             self.cutter = Some(StreamCutter::new(stream.framing));
+            self.pacing = Pacing::initial(stream.framing);
         }
     }
 
     fn push(&mut self, conn: ConnId, bytes: Bytes, out: &mut Outputs) {
+        if bytes.is_empty() && self.pacing == Pacing::Off {
+            self.pacing = Pacing::On { is_peer_behind: false };
+        }
         self.unannounced_bytes += bytes.len();
         // Copying a short frame into the tail buffer is cheaper than a separate slice in each vectored write.
-        if bytes.len() < SHORT_BYTES {
+        if bytes.len() < SHORT_BYTES && !matches!(self.pacing, Pacing::On { .. }) {
             self.queue.push_short(&bytes);
         } else {
             self.queue.push(bytes);

@@ -14,6 +14,7 @@ use std::net::SocketAddr;
 use bytes::Bytes;
 use log::warn;
 use ovid_agent::time::Time;
+use ovid_agent::wire::LengthFrames;
 use ovid_agent::wire::is_tls;
 use ovid_agent::{Conn, Framing, NetworkEvent, Opening, Peer, Stream, Why, log_throttle};
 
@@ -232,6 +233,7 @@ impl<R: Role> Core<R> {
             match cutter.cut(&mut bytes) {
                 Ok(None) => {}
                 Ok(Some(pieces)) => {
+                    self.announce_backlog(conn, now);
                     self.deliver_event(agent, NetworkEvent::of_pieces(conn_of(conn), pieces), now);
                 }
                 Err(error) => {
@@ -257,8 +259,17 @@ impl<R: Role> Core<R> {
         }
     }
 
+    /// Tells the agent of a paced connection if the peer may lack some of its bytes.
+    fn announce_backlog(&mut self, conn: ConnId, now: Time) {
+        if let Some(connection) = self.connections.get(conn).filter(|connection| connection.is_backlogged()) {
+            let event = NetworkEvent::Frames { conn: conn_of(conn), frames: LengthFrames::default() };
+            self.deliver_event(connection.agent, event, now);
+        }
+    }
+
     /// Handles the end of the peer's stream, which closes the connection. Queued data is still sent.
     pub(super) fn connection_ended(&mut self, conn: ConnId, now: Time) {
+        self.announce_backlog(conn, now);
         let Some(connection) = self.connections.get(conn) else { return };
         let (agent, known_to_agent, all_sent) =
             (connection.agent, connection.is_known_to_agent(), connection.queue.is_empty());

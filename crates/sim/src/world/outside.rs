@@ -155,6 +155,8 @@ impl<A: Agent> World<A> {
             }
             NetworkRequest::Respond { to, response } => self.respond(peer, to, response),
             NetworkRequest::HttpBody { to, bytes, last } => self.continue_response(peer, to, bytes, last),
+            // The request to pace a connection.
+            NetworkRequest::Frames { bytes, .. } if bytes.is_empty() => {}
             NetworkRequest::Frames { conn, bytes } => self.send_frames(peer, conn, bytes),
             NetworkRequest::HangUp { conn } => self.hang_up(peer, conn),
             NetworkRequest::Datagram { port, to, bytes } => {

@@ -59,6 +59,8 @@ struct ClassPull {
     marks: BTreeMap<(UserId, ConversationId), Sequence>,
     /// Whether the current request was answered.
     is_answered: bool,
+    /// Whether the peer sent its next request, or closed, while it may have lacked some of the messages.
+    is_backlogged: bool,
 }
 
 #[derive(Debug, Default)]
@@ -165,11 +167,15 @@ impl Publisher {
         state: &State,
         out: &mut Outbox<M>,
     ) {
+        let is_backlogged = frames.is_empty();
         for bytes in frames {
             match read_route(bytes) {
                 Ok((route, _)) => self.on_route(conn, &route, state, out),
                 Err(_) => self.reject(conn, out),
             }
+        }
+        if let Some(pulled) = self.sessions.get_mut(&conn).and_then(|session| session.pulled.as_mut()) {
+            pulled.is_backlogged = is_backlogged;
         }
     }
 
@@ -196,6 +202,7 @@ impl Publisher {
     /// Handles a class server's request to pull a user's unread messages. The class server gets a response
     /// even if there are none.
     fn pull<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
+        out.outside(NetworkRequest::pace(conn));
         let before = self.marks.len();
         self.mark_pulled_as_read(conn);
         let Some(session) = self.sessions.get_mut(&conn) else { return };
@@ -214,15 +221,18 @@ impl Publisher {
         self.pump(conn, user, state, out);
     }
 
-    /// Marks pulled messages as read, because class servers never acknowledge.
+    /// Marks pulled messages as read if they have arrived, because class servers never acknowledge.
     fn mark_pulled_as_read(&mut self, conn: Conn) {
         let session = self.sessions.get_mut(&conn);
         if let Some(pulled) = session.and_then(|session| session.pulled.as_mut()) {
+            pulled.is_answered = false;
+            if pulled.is_backlogged {
+                return;
+            }
             let marks = std::mem::take(&mut pulled.marks).into_iter();
             let marks =
                 marks.map(|((user, conversation), sequence)| (user, Place { conversation, sequence }));
             self.marks.extend(marks);
-            pulled.is_answered = false;
         }
     }
 

@@ -8,9 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use ovid_agent::time::Time;
+use ovid_agent::{Conn, NetworkRequest, Outbox};
 
-use super::super::{ClientInstance, ConversationId, Kind, Place, Sequence, Stored, UserId};
-use super::wire;
+use super::super::{ClientInstance, ConversationId, Kind, MessengerMessage, Place, Sequence, Stored, UserId};
+use super::slow_readers::UNREAD_BYTES_MAX;
+use super::{quirks, wire};
 use crate::proto::{
     GroupNews, Numbering, Position, Presence, ReadBy, Route, messages_request, presence, route,
     swap_numbering,
@@ -43,6 +45,18 @@ pub(super) struct Client {
     pub(super) shows_messages_only: Option<String>,
     /// Whether this is an internal client, acting for an IRC or HTTP user.
     pub(super) is_internal: bool,
+    pub(super) pacing: Pacing,
+    /// The bytes that a client that displays only messages is assumed not to have read yet.
+    pub(super) unread_bytes: usize,
+}
+
+/// The connection of a class client is [paced](NetworkRequest::pace).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pacing {
+    Off,
+    On,
+    /// The client sent its next frames while it may have lacked some of its messages.
+    Backlogged,
 }
 
 /// Where a client's current step is stored.
@@ -120,6 +134,8 @@ impl Client {
             numbering: Numbering::default(),
             shows_messages_only: None,
             is_internal: false,
+            pacing: Pacing::Off,
+            unread_bytes: 0,
         }
     }
 
@@ -175,7 +191,9 @@ impl Client {
     /// Whether so much output is pending that pushing messages must pause.
     pub(super) fn is_congested(&self) -> bool {
         let outgoing_messages = self.session().map_or(0, |session| session.outgoing_messages.len());
-        self.sent_bytes + self.outgoing.len() + outgoing_messages >= CONGESTED_BYTES
+        let queued = self.outgoing.len() + outgoing_messages;
+        self.sent_bytes + queued >= CONGESTED_BYTES
+            || (self.shows_messages_only.is_some() && self.unread_bytes + queued >= UNREAD_BYTES_MAX)
     }
 
     /// Queues a message for the end of this turn.
@@ -188,14 +206,38 @@ impl Client {
         quirks: bool,
     ) {
         let Self { identity: Identity::User(session), outgoing, .. } = self else { return };
+        let before = session.outgoing_messages.len();
         wire::put_message(kind, to, conversation, message, &mut session.outgoing_messages);
         if !session.has_extensions {
             let pushed_upto = session.outgoing_upto.entry(conversation).or_default();
             *pushed_upto = message.sequence.max(*pushed_upto);
         }
-        let batch_bytes = if quirks { BATCH_BYTES_QUIRKS } else { BATCH_BYTES };
-        if session.outgoing_messages.len() >= batch_bytes {
+        let route_bytes = PUSH_HEAD_BYTES + session.name.len() + session.outgoing_messages.len();
+        if quirks && !session.has_extensions && before > 0 && route_bytes > quirks::SHORT_ROUTE_BYTES_MAX {
+            let latest = session.outgoing_messages.split_off(before);
             session.encode_messages(quirks, outgoing);
+            session.outgoing_messages.extend(latest);
+        }
+        if session.outgoing_messages.len() >= BATCH_BYTES {
+            session.encode_messages(quirks, outgoing);
+        }
+    }
+
+    /// Sends all queued output on the client's connection.
+    pub(super) fn send_outgoing(&mut self, conn: Conn, quirks: bool, out: &mut Outbox<MessengerMessage>) {
+        let bytes = self.take_outgoing(quirks);
+        if self.shows_messages_only.is_some() {
+            self.unread_bytes += bytes.len();
+        }
+        if self.is_class_client() && self.pacing == Pacing::Off {
+            self.pacing = Pacing::On;
+            out.outside(NetworkRequest::pace(conn));
+        }
+        if quirks && self.is_class_client() {
+            quirks::segments(bytes.into())
+                .for_each(|bytes| out.outside(NetworkRequest::Frames { conn, bytes }));
+        } else if !bytes.is_empty() {
+            out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
         }
     }
 
@@ -345,6 +387,6 @@ const OVERLOADED_BYTES: usize = 4 * 1024 * 1024;
 /// No more messages are added to a frame once it reaches this size, so a frame can exceed it by at most one
 /// message.
 const BATCH_BYTES: usize = 32 * 1024;
-/// The frame size for clients that assume that one `recv` returns a whole frame.
-const BATCH_BYTES_QUIRKS: usize = 1024;
+/// The bytes that a short push adds to its messages and the user's name.
+const PUSH_HEAD_BYTES: usize = 11;
 const BATCH_BYTES_KEPT: usize = 4096;

@@ -5,14 +5,16 @@
 
 use std::net::SocketAddr;
 
+use log::warn;
 use ovid_agent::time::Time;
 use ovid_agent::wire::LengthFrames;
-use ovid_agent::{Conn, NetworkRequest};
+use ovid_agent::{Conn, NetworkRequest, log_throttle};
+use prost::DecodeError;
 
-use super::connection::{Client, Identity, Session};
+use super::connection::{Client, Identity, Pacing, Session};
 use super::internal::InternalOutput;
 use super::{Front, Turn, touch, wire};
-use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Response, Route, read_route, route};
+use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Response, Route, read_envelope, read_route, route};
 use crate::service::State;
 
 impl Front {
@@ -49,19 +51,52 @@ impl Front {
 
     /// Handles frames received from a client.
     pub(in crate::service) fn frames(&mut self, turn: &mut Turn<'_>, conn: Conn, frames: LengthFrames<'_>) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        if frames.is_empty() {
+            client.pacing = Pacing::Backlogged;
+            return;
+        }
+        // The user of such a client can write while its listener is stuck in the backlog.
+        let is_catching_up = client.shows_messages_only.is_some()
+            && client.session().is_some_and(|session| !session.behind.is_empty());
+        if client.pacing == Pacing::Backlogged {
+            client.pacing = Pacing::On;
+        } else if let Some(session) = client.session_mut().filter(|_| !is_catching_up) {
+            // A class client never acknowledges, so a request confirms the messages that have reached it.
+            // They are taken now, because a request may be held while further messages are sent.
+            let pushed_upto = std::mem::take(&mut session.pushed_upto);
+            self.record_read_marks(turn, conn, pushed_upto);
+        }
         for frame in frames {
             // An earlier frame may have caused the connection to be closed.
-            if !self.clients.contains_key(&conn) {
-                return;
+            let Some(client) = self.clients.get_mut(&conn) else { return };
+            match read_route(frame) {
+                Ok((route, numbering)) => {
+                    client.numbering = numbering.unwrap_or(client.numbering);
+                    self.on_request(turn, conn, route, frame.len());
+                }
+                Err(error) => self.refuse_frame(turn, conn, frame, &error),
             }
-            let Ok((route, numbering)) = read_route(frame) else {
-                self.counts.not_understood += 1;
-                return self.hang_up(turn, conn);
-            };
-            if let (Some(numbering), Some(client)) = (numbering, self.clients.get_mut(&conn)) {
-                client.numbering = numbering;
-            }
-            self.on_request(turn, conn, route, frame.len());
+        }
+    }
+
+    /// Rejects a frame that cannot be decoded. If it does not even have a request's id, the peer probably
+    /// speaks another protocol, and the connection is closed.
+    fn refuse_frame(&mut self, turn: &mut Turn<'_>, conn: Conn, frame: &[u8], error: &DecodeError) {
+        let Some(client) = self.clients.get_mut(&conn) else { return };
+        if log_throttle::should_log(&mut self.counts.not_understood) {
+            let (peer, so_far) = (client.peer, self.counts.not_understood);
+            warn!(
+                "messenger: refused a request that cannot be decoded peer={peer} why=\"{error}\" so_far={so_far}"
+            );
+        }
+        let (id, numbering) = read_envelope(frame);
+        client.numbering = numbering.unwrap_or(client.numbering);
+        client.unanswered += 1;
+        let why = format!("the request does not match chat.proto: {error}");
+        self.answer(turn.now, conn, &wire::failed(id.unwrap_or(0), ErrorCode::Invalid, why));
+        if id.is_none() {
+            self.hang_up(turn, conn);
         }
     }
 
@@ -101,15 +136,13 @@ impl Front {
     /// Flushes a connection's queued output and closes it.
     pub(in crate::service) fn hang_up(&mut self, turn: &mut Turn<'_>, conn: Conn) {
         if let Some(client) = self.clients.get_mut(&conn) {
-            let bytes = client.take_outgoing(self.settings.quirks);
             if client.is_internal {
+                let bytes = client.take_outgoing(self.settings.quirks);
                 self.internal_output
                     .extend([InternalOutput::Frames(conn, bytes), InternalOutput::Closed(conn)]);
                 self.flush_at.get_or_insert(turn.now);
             } else {
-                if !bytes.is_empty() {
-                    turn.out.outside(NetworkRequest::Frames { conn, bytes: bytes.into() });
-                }
+                client.send_outgoing(conn, self.settings.quirks, turn.out);
                 turn.out.outside(NetworkRequest::HangUp { conn });
             }
         }

@@ -13,7 +13,30 @@
 //! schema defines it. If the schema gives it another type, the parser drops the value. If it is the `Route`'s
 //! id or path, the real value follows and overwrites it.
 //!
+//! The length 512 is skipped too: b2 and b3 then parse as an empty length-delimited field 0. It is the only
+//! skipped length above 127 that fits into one TCP segment.
+//!
 //! A frame of any other length is padded with an unknown field until it has a skipped length.
+//!
+//! A legacy client also fails if a `recv` ends inside a frame, so frames are sent in [`segments`].
+
+use bytes::Bytes;
+use ovid_agent::wire::LengthFrames;
+
+/// The longest `Route` that [`pad`] leaves short enough for one TCP segment.
+pub(super) const SHORT_ROUTE_BYTES_MAX: usize = SHORT_FRAME_BYTES - HEAD_BYTES;
+
+/// Splits whole frames into runs that fit into one TCP segment each. A longer frame is a run of its own.
+pub(super) fn segments(mut frames: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        let (whole, _) = LengthFrames::split(&frames[..frames.len().min(SEGMENT_BYTES)], usize::MAX).ok()?;
+        let length = match whole.map(|frame| 4 + frame.len()).sum() {
+            0 => 4 + u32::from_be_bytes(*frames.first_chunk()?) as usize,
+            length => length,
+        };
+        Some(frames.split_to(length))
+    })
+}
 
 /// Frames of this size or more are not padded by [`pad`].
 pub(super) const FRAME_BYTES_MAX: usize = 0x80_0000 - PAD_BYTES_MAX;
@@ -57,11 +80,14 @@ pub(super) fn hide(bytes: &mut Vec<u8>, start: usize) -> bool {
 /// Whether a legacy client's parser skips the four-byte prefix that encodes this length.
 fn is_skipped(length: usize) -> bool {
     let [b0, b1, b2, b3] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
-    b0 == 0 && b1 < 128 && b2 < 128 && b2 % 8 == 0 && b3 < 128
+    length == SHORT_FRAME_BYTES || (b0 == 0 && b1 < 128 && b2 < 128 && b2 % 8 == 0 && b3 < 128)
 }
 
 /// The smallest length that is at least `length` and whose prefix legacy clients skip.
 fn next_skipped(length: usize) -> usize {
+    if (0x80..=SHORT_FRAME_BYTES).contains(&length) {
+        return SHORT_FRAME_BYTES;
+    }
     let mut length = length;
     if length & 0x80 != 0 {
         length = (length | 0xff) + 1;
@@ -79,6 +105,9 @@ fn low_byte(number: usize) -> u8 {
     number.to_le_bytes()[0]
 }
 
+/// What one TCP segment carries on any path, even with the minimum MTU of IPv6.
+const SEGMENT_BYTES: usize = 1200;
+const SHORT_FRAME_BYTES: usize = 0x200;
 /// The tag of the unused length-delimited field 1,000,000.
 const TAG: [u8; 4] = [0x82, 0xa4, 0xe8, 0x03];
 const HEAD_BYTES: usize = TAG.len() + 3;
@@ -145,6 +174,15 @@ mod tests {
             least = if is_skipped(length) { length } else { least };
             assert_eq!(next_skipped(length), least);
         }
+    }
+
+    #[test]
+    fn segments_hold_whole_frames() {
+        let frame = |length: u32| [length.to_be_bytes().to_vec(), vec![7; length as usize]].concat();
+        let frames = [512, 512, 512, 2048, 10, 0].map(frame).concat();
+        let parts: Vec<Bytes> = segments(frames.clone().into()).collect();
+        assert_eq!(parts.iter().map(Bytes::len).collect::<Vec<_>>(), [1032, 516, 2052, 18]);
+        assert_eq!(parts.concat(), frames);
     }
 
     #[test]

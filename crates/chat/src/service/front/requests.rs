@@ -68,7 +68,8 @@ impl Front {
         if turn.state.shards().is_some() && !turn.state.is_view() {
             return self.hang_up(turn, conn);
         }
-        self.record_read_marks(turn, conn, &route.acknowledged);
+        let place = |at: &Position| (ConversationId(at.conversation), Sequence(at.sequence));
+        self.record_read_marks(turn, conn, route.acknowledged.iter().map(place));
         let id = route.id;
         let logged_in = matches!(self.clients.get(&conn), Some(Client { identity: Identity::User(_), .. }));
         if is_ping(&route) {
@@ -264,6 +265,11 @@ impl Front {
     ) {
         let Some(session) = self.session(conn) else { return };
         let (by, id) = (session.user, route.id);
+        // `Group::action` would turn an unknown action into `Create`.
+        if group::Action::try_from(group.action).is_err() {
+            let why = format!("there is no group action {}", group.action);
+            return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
+        }
         let found = turn.state.find_group(&group.gname);
         let name = group.username.as_deref().filter(|name| !name.is_empty());
         let user = name.map_or(Some(by), |name| turn.state.find_user(name));
@@ -303,18 +309,19 @@ impl Front {
         }
     }
 
-    /// Advances the user's read marks to the positions that the client acknowledges. For a client that never
-    /// acknowledges, all messages sent to it before this request count as read. If an acknowledgement does
-    /// not advance the read mark, the current mark is sent back to this session, and no other session is
-    /// notified.
-    fn record_read_marks(&mut self, turn: &mut Turn<'_>, conn: Conn, acknowledged: &[Position]) {
+    /// Advances the user's read marks to the positions in `read`. If an acknowledgement does not advance the
+    /// read mark, the current mark is sent back to this session, and no other session is notified.
+    pub(super) fn record_read_marks(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        read: impl IntoIterator<Item = (ConversationId, Sequence)>,
+    ) {
         let Some(client) = self.clients.get_mut(&conn) else { return };
         let (is_overloaded, mut is_notified) = (client.is_overloaded(), false);
         let Some(session) = client.session_mut() else { return };
-        let acknowledged =
-            acknowledged.iter().map(|at| (ConversationId(at.conversation), Sequence(at.sequence)));
-        let mut upto: BTreeMap<ConversationId, Sequence> = std::mem::take(&mut session.pushed_upto);
-        for (conversation, sequence) in acknowledged {
+        let mut upto: BTreeMap<ConversationId, Sequence> = BTreeMap::new();
+        for (conversation, sequence) in read {
             let mark = upto.entry(conversation).or_default();
             *mark = sequence.max(*mark);
         }

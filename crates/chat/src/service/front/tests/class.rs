@@ -4,12 +4,13 @@
 //! A *class client* is a legacy client that a university class wrote in 2017; see "The 2017 chat" in
 //! `docs/compatibility.md`.
 
+use ovid_agent::wire::LengthFrames;
 use proptest::prelude::*;
 use prost::Message as _;
 use prost::encoding::{WireType, decode_key, decode_varint};
 
 use super::super::test_cluster::*;
-use crate::proto::{ErrorCode, Message, Route, message, messages_request};
+use crate::proto::{ErrorCode, Message, Route, message, messages_request, route, swap_numbering};
 
 const QUIRKS: &str = r#"{"quirks": true}"#;
 
@@ -99,7 +100,7 @@ fn class_clients_may_report_reading_but_not_delete_messages() {
     let mut update = post("ann", "1", None);
     let mut delete = update.clone();
     for (route, action) in [(&mut update, message::Action::Update), (&mut delete, message::Action::Delete)] {
-        if let Some(crate::proto::route::Payload::Message(message)) = &mut route.payload {
+        if let Some(route::Payload::Message(message)) = &mut route.payload {
             message.action = action.into();
             message.status = Some(message::Status::Stale.into());
         }
@@ -143,4 +144,101 @@ proptest! {
         let texts: Vec<String> = messages_of(lenient(&bytes)).into_iter().map(|Message { payload, .. }| payload).collect();
         prop_assert_eq!(texts, batches.concat());
     }
+}
+
+#[test]
+fn a_request_confirms_nothing_while_messages_are_on_their_way() {
+    let mut cluster = TestCluster::new(1);
+    let (ann, mut bob) = (cluster.user(0, "ann"), cluster.connect(0));
+    cluster.ask(bob, registration("bob", None));
+    cluster.ask(ann, post("bob", "1", None));
+    for (is_backlogged, expected) in [(true, &["1"][..]), (false, &[])] {
+        if is_backlogged {
+            cluster.send_bytes(bob, b"");
+        }
+        cluster.ask(bob, post("ann", "hello", None));
+        cluster.advance(100);
+        cluster.close(bob);
+        bob = cluster.connect(0);
+        cluster.ask(bob, access("bob", PASSWORD, None));
+        assert_eq!(cluster.texts(bob), expected);
+    }
+}
+
+#[test]
+fn a_held_request_does_not_confirm_the_messages_that_were_sent_after_it_arrived() {
+    let mut cluster = TestCluster::with(1, r#"{"limits": {"in_flight_max": 1}}"#);
+    let (ann, bob) = (cluster.user(0, "ann"), cluster.connect(0));
+    cluster.ask(bob, registration("bob", None));
+    cluster.send(ann, &post("bob", "1", None));
+    for _ in 0..3 {
+        cluster.send(bob, &post("ann", "hello", None));
+    }
+    cluster.advance(100);
+    cluster.close(bob);
+    let bob = cluster.connect(0);
+    cluster.ask(bob, access("bob", PASSWORD, None));
+    assert_eq!(cluster.texts(bob), ["1"]);
+}
+
+#[test]
+fn a_backlog_of_short_messages_is_sent_in_frames_that_fit_into_a_segment() {
+    let mut cluster = TestCluster::with(1, QUIRKS);
+    let (ann, bob) = (cluster.user(0, "ann"), cluster.connect(0));
+    cluster.ask(bob, registration("bob", None));
+    cluster.close(bob);
+    let texts: Vec<String> = (0..400).map(|length| "x".repeat(length % 100 * (1 + length / 100))).collect();
+    for text in &texts {
+        cluster.ask(ann, post("bob", text, None));
+    }
+    let bob = cluster.connect(0);
+    cluster.send(bob, &access("bob", PASSWORD, None));
+    let bytes = cluster.bytes(bob);
+    let (frames, _) = LengthFrames::split(&bytes, usize::MAX).expect("frames");
+    assert_eq!(frames.skip(1).map(<[u8]>::len).max(), Some(512));
+    assert!(messages_of(lenient(&bytes)).iter().map(|message| &message.payload).eq(&texts));
+}
+
+/// Sends a request with id 7, a `Header` in field 9, and the fields `group` as its `Group`. Returns the
+/// response, which must be in field 10.
+fn ask_as_other_team(cluster: &mut TestCluster, client: TestClient, group: &[u8]) -> Route {
+    let length = |bytes: &[u8]| u8::try_from(bytes.len()).expect("short");
+    let route = [&[0x08, 7, 0x10, 4, 0x32, length(group)][..], group, &[0x4a, 2, 0x08, 2]].concat();
+    cluster.send_bytes(client, &[&[0, 0, 0, length(&route)][..], &route].concat());
+    let mut answer = cluster.bytes(client).split_off(4);
+    swap_numbering(&mut answer);
+    let answer = Route::decode(&*answer).expect("a Route");
+    assert!(answer.id == 7 && matches!(answer.payload, Some(route::Payload::Response(_))), "{answer:?}");
+    answer
+}
+
+#[test]
+fn group_requests_of_the_team_that_swaps_user_and_action_are_served_or_refused_with_a_reason() {
+    let mut cluster = TestCluster::new(1);
+    let (ann, bob) = (cluster.connect(0), cluster.user(0, "bob"));
+    cluster.ask(ann, registration("ann", None));
+    for (group, expected) in [
+        // Two users, a name that is a number, and an unknown action.
+        (&b"\x0a\x04team\x1a\x03ann\x1a\x03bob\x20\x00"[..], ErrorCode::Invalid),
+        (b"\x08\x01\x20\x00", ErrorCode::Invalid),
+        (b"\x0a\x04team\x20\x09", ErrorCode::Invalid),
+        // Create, and add bob.
+        (b"\x0a\x04team\x1a\x03ann\x20\x00", ErrorCode::None),
+        (b"\x0a\x04team\x1a\x03bob\x20\x02", ErrorCode::None),
+    ] {
+        assert_eq!(code(&ask_as_other_team(&mut cluster, ann, group)), expected, "{group:?}");
+    }
+    assert_eq!(code(&cluster.ask(bob, post_group("team", "hello"))), ErrorCode::None);
+    assert_eq!(cluster.texts(ann), ["hello"]);
+    assert_eq!(code(&ask_as_other_team(&mut cluster, ann, b"\x0a\x04team\x20\x01")), ErrorCode::None);
+    assert_eq!(code(&cluster.ask(bob, post_group("team", "gone"))), ErrorCode::NotFound);
+}
+
+#[test]
+fn a_frame_that_is_no_request_gets_an_error_before_the_connection_is_closed() {
+    let mut cluster = TestCluster::new(1);
+    let client = cluster.connect(0);
+    cluster.send_bytes(client, b"\0\0\0\x02\xff\xff");
+    assert_eq!(cluster.routes(client).iter().map(code).collect::<Vec<_>>(), [ErrorCode::Invalid]);
+    assert!(cluster.is_hung_up(client));
 }

@@ -146,6 +146,34 @@ fn requests_that_the_class_client_sends_too_fast_are_held_back() {
 }
 
 #[test]
+fn a_long_backlog_is_paced_and_stays_unread_until_it_is_complete() {
+    let mut cluster = TestCluster::with(1, QUIRKS);
+    let ann = cluster.user(0, "ann");
+    let log_in = |cluster: &mut TestCluster| {
+        let bob = cluster.connect(0);
+        cluster.send(bob, &registers("bob"));
+        (bob, texts(&cluster.bytes(bob)).len())
+    };
+    let (bob, _) = log_in(&mut cluster);
+    cluster.close(bob);
+    for _ in 0..100 {
+        cluster.ask(ann, post("bob", &"x".repeat(8000), None));
+    }
+    let (bob, at_once) = log_in(&mut cluster);
+    assert!((1..50).contains(&at_once), "{at_once} messages at once");
+    cluster.send(bob, &post("ann", "hello", None));
+    cluster.advance(100);
+    cluster.close(bob);
+    let (bob, at_once) = log_in(&mut cluster);
+    cluster.advance(5000);
+    assert_eq!(at_once + texts(&cluster.bytes(bob)).len(), 100);
+    cluster.send(bob, &post("ann", "seen", None));
+    cluster.advance(100);
+    cluster.close(bob);
+    assert_eq!(log_in(&mut cluster).1, 0);
+}
+
+#[test]
 fn the_class_client_gets_no_answers_to_accepted_messages() {
     let mut cluster = TestCluster::with(1, QUIRKS);
     let ann = cluster.connect(0);
@@ -234,7 +262,10 @@ fn servers_of_the_class_in_other_clusters_pull_unread_messages() {
     cluster.send(stranger, &pull);
     assert_eq!(cluster.routes(stranger).iter().map(code).collect::<Vec<_>>(), [ErrorCode::NotLoggedIn]);
     let west = cluster.connect_from(0, Ipv4Addr::new(10, 0, 0, 7));
-    for expected in [&["1", "2"][..], &[]] {
+    for (is_backlogged, expected) in [(false, &["1", "2"][..]), (true, &["1", "2"]), (false, &[])] {
+        if is_backlogged {
+            cluster.send_bytes(west, b"");
+        }
         cluster.send(west, &pull);
         cluster.advance(100);
         let answers = cluster.routes(west);

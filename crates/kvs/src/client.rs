@@ -2,6 +2,8 @@
 //! control port. It turns each command into a request, which it retries until it gets a response or times
 //! out.
 
+mod pool;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{Agent, Configure, Input, Mistake, Outbox, Peer, Request, Setup, Text, Wire, WireError};
 
+pub(super) use self::pool::ClientPool;
 use super::command::{Refused, parse};
 use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 

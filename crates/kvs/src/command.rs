@@ -21,7 +21,8 @@ pub(super) fn parse(line: &str) -> Result<Operation, Refused> {
         "delete" => Operation::Delete { key: only_key(verb, rest)? },
         "help" => return Err(Refused(HELP.to_owned())),
         "" => return Err(invalid(&format!("an empty command; {HELP}"))),
-        other => return Err(invalid(&format!("unknown command {other:?}; {HELP}"))),
+        // Not "unknown command": other agents reply `error unknown` when a write may have taken effect.
+        other => return Err(invalid(&format!("no such command {other:?}; {HELP}"))),
     };
     operation.check().map_err(|why| invalid(&why))?;
     Ok(operation)
@@ -75,7 +76,7 @@ mod tests {
         assert_eq!(error("put k"), "error put needs a key and a value: put <key> <value>");
         assert_eq!(error("get"), "error get needs a key: get <key>");
         assert_eq!(error("get a b"), "error get takes one key; unexpected \"b\"");
-        assert_eq!(error("fetch k"), format!("error unknown command \"fetch\"; {HELP}"));
+        assert_eq!(error("fetch k"), format!("error no such command \"fetch\"; {HELP}"));
         let long = "k".repeat(257);
         assert_eq!(error(&format!("get {long}")), "error a key has at most 256 bytes, not 257");
         let long = "v".repeat(64 * 1024 + 1);

@@ -7,7 +7,7 @@ use ovid_agent::{ErasedAgent, Outcome, Routed, WireError};
 use ovid_log::shard::Divisible;
 
 use super::Kvs;
-use super::client::{Client, RetryPolicy};
+use super::client::ClientPool;
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
 
 impl Divisible for Kvs {
@@ -36,7 +36,7 @@ impl Divisible for Kvs {
     }
 
     fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
-        Some(<dyn ErasedAgent>::of(Client::new(rng, RetryPolicy::default(), &["kvs".to_owned()])))
+        Some(<dyn ErasedAgent>::of(ClientPool::new(rng)))
     }
 
     fn first_shards(&self) -> u32 {

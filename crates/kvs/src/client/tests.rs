@@ -99,7 +99,7 @@ fn a_session_is_opened_once_and_commands_are_sent_one_at_a_time() {
     assert_eq!((get.number, harness.answers.as_slice()), (2, &["ok".to_owned()][..]));
     harness.answer(&get, Answer::Value("v".into()));
     assert_eq!(harness.answers[1], "value v");
-    assert!(harness.answers[2].starts_with("error unknown command"));
+    assert!(harness.answers[2].starts_with("error no such command"));
     assert_eq!(harness.client.deadline(), None);
 }
 

@@ -103,3 +103,34 @@ fn a_wrong_key_and_a_skipped_file_are_reported() {
     let log = std::fs::read_to_string(log).expect("readable");
     assert!(log.contains(&warning) && log.contains("web.hcl is skipped"), "{log}");
 }
+
+#[test]
+fn commands_fail_if_their_request_has_no_effect() {
+    let (network, folder) = (loopback_network(), temp_dir());
+    let (first, line) = Daemon::start(network, 21, folder.path(), &[]);
+    let key: Vec<&str> = line.split_whitespace().skip_while(|word| *word != "--key").collect();
+    let (second, _) = Daemon::start(network, 22, folder.path(), &key);
+    let (stranger, _) = Daemon::start(network, 23, folder.path(), &[]);
+    second.wait_for(&["members"], |output| output.contains("alive"));
+    let run = |words: &[&str]| {
+        ovid(&["gossip"]).args(words).env("OVID_GOSSIP", format!("{}:8080", second.ip)).run()
+    };
+    let dead = format!("{}:7947", first.ip);
+    let join_in_vain = |contact: &str| {
+        run(&["join", "--timeout-ms", "300", contact]).fails(1, &["no live member", contact]);
+    };
+    join_in_vain(&dead);
+    join_in_vain(&stranger.ip);
+    run(&["join", &second.ip]).fails(1, &["this daemon itself"]);
+    assert_eq!(
+        run(&["join", "--timeout-ms", "100000", &first.ip, &second.ip]).ok(),
+        "joined; 2 members are alive\n"
+    );
+    join_in_vain(&dead);
+    let query =
+        |node: &str| run(&["query", "uptime", "--timeout-ms", "300", "--node", "host22", "--node", node]);
+    query("host22").ok();
+    query("nobody").fails(1, &["not acknowledged by nobody"]);
+    let empty = temp_dir();
+    run(&["register", empty.path().to_str().expect("text")]).fails(2, &["defines no service"]);
+}

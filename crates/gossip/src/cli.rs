@@ -4,6 +4,7 @@ pub mod bench;
 pub mod chaos;
 mod client;
 mod commands;
+mod join;
 mod monitor;
 mod serve;
 mod services;
@@ -35,15 +36,15 @@ pub enum GossipCommand {
     Register(commands::RegisterArgs),
     /// Publish an event, which is delivered once to each member
     Event(commands::EventArgs),
-    /// Send a query to the members and print their responses
+    /// Send a query to the members and print their responses; the exit status is 1 if it reaches nobody
     Query(commands::QueryArgs),
     /// Stream cluster changes until Ctrl-C
     Monitor(monitor::MonitorArgs),
     /// List, rotate or remove the cluster's encryption keys
     #[command(subcommand)]
     Keys(commands::KeysCommand),
-    /// Tell the daemon to join through additional members
-    Join(commands::JoinArgs),
+    /// Join through additional members; the exit status is 1 if none of them responds
+    Join(join::JoinArgs),
     /// Gracefully leave all clusters and stop the daemon
     Leave(commands::LeaveArgs),
     /// Remove a failed member that will not come back
@@ -57,10 +58,10 @@ pub fn run(command: &GossipCommand, registry: &Registry) -> anyhow::Result<ExitC
         GossipCommand::Services(args) => commands::services(args)?,
         GossipCommand::Register(args) => commands::register(args)?,
         GossipCommand::Event(args) => commands::event(args)?,
-        GossipCommand::Query(args) => commands::query(args)?,
+        GossipCommand::Query(args) => return commands::query(args),
         GossipCommand::Monitor(args) => monitor::run(args)?,
         GossipCommand::Keys(command) => commands::keys(command)?,
-        GossipCommand::Join(args) => commands::join(args)?,
+        GossipCommand::Join(args) => return join::run(args),
         GossipCommand::Leave(args) => commands::leave(args)?,
         GossipCommand::ForceLeave(args) => commands::force_leave(args)?,
     }

@@ -1,10 +1,12 @@
 //! The commands that send requests to a running daemon.
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _, stdin};
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use ovid_agent::text::{print_note, printable, stdout};
@@ -108,15 +110,6 @@ pub struct RemoveKeyArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct JoinArgs {
-    #[command(flatten)]
-    daemon: DaemonArgs,
-    /// Members to join through: `host` or `host:port`
-    #[arg(required = true)]
-    contacts: Vec<String>,
-}
-
-#[derive(Debug, Args)]
 pub struct LeaveArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
@@ -176,7 +169,13 @@ fn warn_of_problems(daemon: &DaemonArgs) {
 }
 
 pub(super) fn register(args: &RegisterArgs) -> anyhow::Result<()> {
-    for command in read_services(&args.path)? {
+    let commands = read_services(&args.path)?;
+    ensure!(
+        !commands.is_empty(),
+        "{} defines no service: expected .json or .toml files",
+        args.path.display()
+    );
+    for command in commands {
         let Command::Register { service, checks, .. } = command else {
             bail!("host-level checks can only be registered with `ovid gossip serve --services`");
         };
@@ -194,7 +193,7 @@ pub(super) fn event(args: &EventArgs) -> anyhow::Result<()> {
     args.daemon.send("POST", target, payload(args.payload.as_deref())?).map(drop)
 }
 
-pub(super) fn query(args: &QueryArgs) -> anyhow::Result<()> {
+pub(super) fn query(args: &QueryArgs) -> anyhow::Result<ExitCode> {
     let mut target = Target::new(&["api", "query", &args.name]);
     for node in &args.node {
         target = target.with("node", node);
@@ -205,22 +204,31 @@ pub(super) fn query(args: &QueryArgs) -> anyhow::Result<()> {
     if let Some(ms) = args.timeout_ms {
         target = target.with("timeout_ms", &ms.to_string());
     }
-    let mut lines = Vec::new();
+    let (mut lines, mut reached, mut acknowledged) = (Vec::new(), BTreeSet::new(), None);
     args.daemon.stream("POST", target, payload(args.payload.as_deref())?, |part| {
         lines.extend_from_slice(part);
         while let Some(end) = lines.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = lines.drain(..=end).collect();
-            print_answer(&line, args.json)?;
+            let answer: Value = serde_json::from_slice(&line)?;
+            reached.extend(answer["from"].as_str().map(str::to_owned));
+            acknowledged = answer["acknowledged"].as_u64();
+            if args.json { print(&String::from_utf8_lossy(&line)) } else { print_answer(&answer) }?;
         }
         Ok(())
-    })
+    })?;
+    acknowledged.context("the daemon ended the query before its deadline")?;
+    // A tag filter may exclude a member on purpose.
+    let missed = args.node.iter().filter(|name| args.tag.is_empty() && !reached.contains(*name));
+    let missed: Vec<&str> = missed.map(String::as_str).collect();
+    if !reached.is_empty() && missed.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let who = if missed.is_empty() { "any member".to_owned() } else { missed.join(", ") };
+    print_note(&format!("ovid: the query was not acknowledged by {who}; see `ovid gossip members`"));
+    Ok(ExitCode::FAILURE)
 }
 
-fn print_answer(line: &[u8], json: bool) -> anyhow::Result<()> {
-    if json {
-        return print(&String::from_utf8_lossy(line));
-    }
-    let answer: Value = serde_json::from_slice(line)?;
+fn print_answer(answer: &Value) -> anyhow::Result<()> {
     match (answer["from"].as_str(), answer["payload"].as_str()) {
         (Some(from), Some(payload)) => print(&format!("{from}: {}\n", payload.trim_end())),
         (Some(_), None) => Ok(()),
@@ -277,13 +285,6 @@ fn rotate(args: &KeysArgs) -> anyhow::Result<()> {
     )
 }
 
-pub(super) fn join(args: &JoinArgs) -> anyhow::Result<()> {
-    for contact in &args.contacts {
-        args.daemon.send("POST", Target::new(&["api", "join", contact]), Bytes::new())?;
-    }
-    Ok(())
-}
-
 pub(super) fn leave(args: &LeaveArgs) -> anyhow::Result<()> {
     args.daemon.send("POST", Target::new(&["api", "leave"]), Bytes::new()).map(drop)
 }
@@ -334,7 +335,7 @@ fn print_json(value: &impl serde::Serialize) -> anyhow::Result<()> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a command may wait for the daemon")]
-fn wait(time: Duration) {
+pub(super) fn wait(time: Duration) {
     std::thread::sleep(time);
 }
 

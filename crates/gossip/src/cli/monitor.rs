@@ -1,5 +1,6 @@
 //! `ovid gossip monitor`: streams cluster changes.
 
+use anyhow::bail;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::Value;
@@ -17,8 +18,9 @@ pub struct MonitorArgs {
 }
 
 pub(super) fn run(args: &MonitorArgs) -> anyhow::Result<()> {
-    let mut received = Vec::new();
-    args.daemon.stream("GET", Target::new(&["ui", "events"]), Bytes::new(), |part| {
+    let (mut received, mut has_begun) = (Vec::new(), false);
+    let ended = args.daemon.stream("GET", Target::new(&["ui", "events"]), Bytes::new(), |part| {
+        has_begun = true;
         received.extend_from_slice(part);
         // A server-sent event ends with an empty line.
         while let Some(end) = received.windows(2).position(|pair| pair == b"\n\n") {
@@ -26,8 +28,15 @@ pub(super) fn run(args: &MonitorArgs) -> anyhow::Result<()> {
             show(&String::from_utf8_lossy(&event), args.json)?;
         }
         Ok(())
-    })
+    });
+    match ended {
+        Ok(()) => bail!(ENDED),
+        Err(error) if has_begun => Err(error.context(ENDED)),
+        Err(error) => Err(error),
+    }
 }
+
+const ENDED: &str = "monitoring has ended, so later changes are not shown";
 
 fn show(event: &str, json: bool) -> anyhow::Result<()> {
     let data: String = event.lines().filter_map(|line| line.strip_prefix("data: ")).collect();

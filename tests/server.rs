@@ -9,6 +9,7 @@ mod chat_page;
 mod chat_tls;
 #[cfg(target_os = "linux")]
 mod disks;
+mod exit_status;
 mod gen_hypar;
 mod gossip;
 #[cfg(target_os = "linux")]

@@ -95,15 +95,11 @@ fn print_remark(remark: &str) {
     text::print_note(&format!("ovid: {}", printable(remark, "")));
 }
 
-/// Calls `fill` to write to `path`. The path `-` means standard output, on which a broken pipe is not an
-/// error.
+/// Calls `fill` to write to `path`. The path `-` means standard output.
 fn write(path: &Path, fill: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> anyhow::Result<()> {
     if path == Path::new("-") {
         let mut out = BufWriter::new(text::stdout());
-        return match fill(&mut out).and_then(|()| out.flush()) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            written => written.context("standard output"),
-        };
+        return fill(&mut out).and_then(|()| out.flush()).context("standard output");
     }
     let place = || format!("cannot write {}", path.display());
     let mut out = BufWriter::new(File::create(path).with_context(place)?);

@@ -114,7 +114,7 @@ impl Boxes {
         command
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.program();
         command.arg("grid").args(arguments);
         command

@@ -38,14 +38,15 @@ pub struct VerifyArgs {
 
 pub fn run(command: &LogCommand) -> anyhow::Result<ExitCode> {
     match command {
-        LogCommand::Inspect(InspectArgs { folder, json: true }) => {
+        LogCommand::Inspect(InspectArgs { folder, json }) => {
             let seen = inspect(folder)?;
-            show(&[serde_json::to_string(&seen).context("cannot write JSON")?])?;
-            Ok(ExitCode::SUCCESS)
-        }
-        LogCommand::Inspect(InspectArgs { folder, json: false }) => {
-            show(&describe(&inspect(folder)?))?;
-            Ok(ExitCode::SUCCESS)
+            if *json {
+                show(&[serde_json::to_string(&seen).context("cannot write JSON")?])?;
+            } else {
+                show(&describe(&seen))?;
+            }
+            // Without segments, the folder holds no log to inspect.
+            Ok(ExitCode::from(u8::from(seen.segments.is_empty() && seen.is_damaged())))
         }
         LogCommand::Verify(VerifyArgs { folder }) => {
             let seen = inspect(folder)?;

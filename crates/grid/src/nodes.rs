@@ -2,7 +2,7 @@
 //! `ovid chat` and `ovid grid` read nodes files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crossbeam_channel::{after, bounded, select};
 use ovid_agent::Registry;
 use ovid_agent::grid::{BoxAddress, hosts};
 use ovid_server::cli::names::resolve_host;
-use ovid_server::config::{BoxSettings, CONTROL_PORT_ABOVE, Configuration, Format, NodesFile, read};
+use ovid_server::config::{BoxSettings, Configuration, Format, NodesFile, read};
 
 /// Options of `ovid chat serve` that are not in the nodes file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,9 +38,11 @@ pub fn configuration_of(
             findings.iter().map(|finding| format!("{}: {}", finding.field.join("."), finding.what)).collect();
         anyhow!("{} cannot be used: {}", file.display(), what.join("; "))
     })?;
-    // Give a control port to each server whose host name resolves to loopback, as if the file had the
-    // loopback address itself.
-    let is_open = |(on, settings): &(&BoxAddress, &BoxSettings)| on.is_named() && settings.control.is_none();
+    // If a server's host name resolves to loopback, put its control port where it would be if the file had
+    // the loopback address itself.
+    let is_open = |(on, _): &(&BoxAddress, &BoxSettings)| {
+        hosts::name_of(on.ip()).is_some_and(|name| !hosts::is_localhost(&name))
+    };
     let named = configuration.settings.iter().filter(is_open).map(|(on, _)| on.ip()).collect();
     for (host, at) in resolve_all(&named) {
         let Some(ip) = at.first().filter(|ip| ip.is_loopback()) else { continue };
@@ -49,11 +51,6 @@ pub fn configuration_of(
         }
     }
     Ok(configuration)
-}
-
-/// The address of a server's control port on `127.0.0.1`, regardless of the IP address in `on`.
-pub fn control_on_loopback(on: BoxAddress) -> SocketAddr {
-    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), on.port().saturating_add(CONTROL_PORT_ABOVE))
 }
 
 /// Parses an IP address. For a host name, returns the placeholder IP address that stands for the name until

@@ -121,6 +121,9 @@ fn an_export_is_complete_and_users_get_only_their_own_data() {
     }
     assert!(part == anns, "{part:?}");
     check_files(folder);
+    let closed = std::io::pipe().expect("a pipe").1;
+    let cut_short = chat(&["export", "--folder", folder]).stdout(closed).start().finish();
+    assert_eq!(cut_short.code, Some(141), "an export that nobody has read is no success");
 }
 
 /// Checks that an export replaces no file unless told to.

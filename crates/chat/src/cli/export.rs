@@ -9,7 +9,6 @@ mod session;
 mod shards;
 mod stopped_server;
 
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -58,17 +57,12 @@ pub(super) enum Format {
 
 pub(super) fn run(args: &ExportArgs) -> anyhow::Result<ExitCode> {
     let Format::Jsonl = args.format;
-    let exported = match (&args.folder[..], &args.server, &args.user) {
-        (folders @ [_, ..], ..) => stopped_server::export(folders, args),
-        ([], Some(server), Some(user)) => running_server::export(server, user, args),
+    match (&args.folder[..], &args.server, &args.user) {
+        (folders @ [_, ..], ..) => stopped_server::export(folders, args)?,
+        ([], Some(server), Some(user)) => running_server::export(server, user, args)?,
         _ => bail!("name the data folder of a stopped server with --folder, or a server and a user"),
-    };
-    match exported {
-        // The reader closed the pipe early, as `head` does.
-        Err(error) if is_broken_pipe(&error) => Ok(ExitCode::SUCCESS),
-        Err(error) => Err(error),
-        Ok(()) => Ok(ExitCode::SUCCESS),
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Returns the header line. `user` is set if the export contains only that user's data.
@@ -101,8 +95,4 @@ fn finish(out: Output, args: &ExportArgs, notes: &[String]) -> anyhow::Result<()
 
 pub(super) fn remark(text: &str) {
     print_note(&printable(text, ""));
-}
-
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }

@@ -19,7 +19,7 @@ use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
 use ovid_grid::grid::control::{self, Control, ControlError, Status};
 use ovid_grid::grid::{read_as, shell_quote, show, table};
-use ovid_grid::nodes::{ServeOptions, configuration_of, control_on_loopback};
+use ovid_grid::nodes::{ServeOptions, configuration_of};
 use ovid_server::config::{AgentId, Configuration, Nodes, NodesFile, read_nodes_file};
 
 use super::serve::serve_also;
@@ -124,7 +124,8 @@ pub(super) fn remove(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<E
     let cluster = Cluster::ask(&args.nodes, registry)?;
     let agent = Nodes::agent(&args.id);
     let mut voters = cluster.voters()?;
-    if voters.contains(&agent) {
+    let was_member = voters.contains(&agent);
+    if was_member {
         voters.retain(|voter| *voter != agent);
         ensure!(!voters.is_empty(), "server {} is the last one: stop it to end the chat", args.id);
         cluster.change(&voters)?;
@@ -138,7 +139,8 @@ pub(super) fn remove(args: &ChangeArgs, registry: &Registry) -> anyhow::Result<E
     } else {
         cluster.reload()?;
     }
-    succeed(&format!("server {} is no longer a member of the chat; stop it if it is still running", args.id))
+    let state = if was_member { "is no longer" } else { "is not" };
+    succeed(&format!("server {} {state} a member of the chat; stop it if it is still running", args.id))
 }
 
 fn print_line(line: &str) -> anyhow::Result<()> {
@@ -153,13 +155,13 @@ impl Cluster {
     /// Reads the nodes file and queries every server that can be reached.
     fn ask(file: &Path, registry: &Registry) -> anyhow::Result<Self> {
         let nodes = read_as(file, read_nodes_file)?;
-        let mut configuration = configured(file, &nodes, ServeOptions::default(), registry)?;
+        let mut configuration = configuration_of(file, &nodes, ServeOptions::default(), registry)?;
         let asked: BTreeMap<_, _> = control::status_of_all(&configuration).into_iter().collect();
         // `Cluster::reload` may later send this configuration to the servers. Build it with the options that
         // they were started with, so that the reload does not change those options.
         let options = options_of(asked.values().flatten());
         if options != ServeOptions::default() {
-            configuration = configured(file, &nodes, options, registry)?;
+            configuration = configuration_of(file, &nodes, options, registry)?;
         }
         for agent in asked.values().flatten().flat_map(|status| &status.agents) {
             for (attribute, served) in [("irc", IRC_SERVED), ("http", PAGE_SERVED)] {
@@ -349,35 +351,20 @@ impl Cluster {
             ));
         }
         for agent in self.asked.values().flatten().flat_map(|status| &status.agents) {
+            if let Some(problem) = agent.problem() {
+                is_healthy = false;
+                hints.push(format!("server {} {problem}", agent.id.trim_start_matches("chat-")));
+            }
             if let Some((_, state)) =
                 agent.about.as_deref().and_then(|about| about.split_once(ARCHIVE_STATUS))
             {
                 hints.push(format!("the archive {state}"));
-                is_healthy &= agent.counters.get("archive_failing") != Some(&1);
             }
         }
         let mut lines = table::lines(&rows);
         lines.extend(hints);
         (lines, is_healthy)
     }
-}
-
-/// Builds the configuration that a nodes file describes, with a control port for every server.
-fn configured(
-    file: &Path,
-    nodes: &NodesFile,
-    options: ServeOptions,
-    registry: &Registry,
-) -> anyhow::Result<Configuration> {
-    let mut configuration = configuration_of(file, nodes, options, registry)?;
-    for on in configuration.boxes() {
-        let mut settings = configuration.settings_of(on);
-        // For a remote server, this is a loopback address on its own machine, so it cannot be reached from
-        // here.
-        settings.control.get_or_insert_with(|| control_on_loopback(on));
-        configuration.settings.insert(on, settings);
-    }
-    Ok(configuration)
 }
 
 /// The options of `ovid chat serve` with which these servers were started.

@@ -10,7 +10,7 @@ use clap::Args;
 use log::warn;
 use ovid_agent::Registry;
 use ovid_grid::grid::{RunArgs, read_as, run_box};
-use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, control_on_loopback, resolve_all};
+use ovid_grid::nodes::{ServeOptions, address_of, configuration_of, resolve_all};
 use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, Configuration, Nodes, read_nodes_file};
 
@@ -73,9 +73,6 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         serve_also(&mut configuration, &agent, attribute, at);
     }
     let on = configuration.agents.get(&agent).context("every server has an agent")?.on;
-    let mut settings = configuration.settings_of(on);
-    settings.control.get_or_insert_with(|| control_on_loopback(on));
-    configuration.settings.insert(on, settings);
     let mut run = RunArgs::plain(args.nodes.clone(), on);
     run.data.clone_from(&args.data);
     run.die_with_parent = args.die_with_parent;

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use ovid_agent::Registry;
 use ovid_agent::text::{self, Utf8Reader};
@@ -27,11 +27,15 @@ pub(super) struct AttachArgs {
     /// this many milliseconds
     #[arg(long, default_value_t = 1000, value_name = "MS", value_parser = clap::value_parser!(u64).range(0..=3_600_000))]
     linger: u64,
+    /// When standard input is not a terminal, fail if responses are missing and no output has arrived for
+    /// this many seconds after the end of the input
+    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    timeout: u64,
 }
 
 pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<ExitCode> {
     let configuration = file::read_running(&args.file, registry)?;
-    let control = attach_any(&configuration, &args.agent)?;
+    let Attached { agent, control, uptime_ms } = attach_any(&configuration, &args.agent)?;
     let stream = control.into_stream().context("cannot use the connection")?;
     if io::stdin().is_terminal() && io::stdout().is_terminal() {
         let opened = terminal::Terminal::open();
@@ -40,11 +44,48 @@ pub(super) fn run(args: &AttachArgs, registry: &Registry) -> anyhow::Result<Exit
         }
     }
     let input = Utf8Reader::new(io::stdin());
-    pipe::run_session(stream, input, &mut text::stdout(), Duration::from_millis(args.linger))
+    let (linger, timeout) = (Duration::from_millis(args.linger), Duration::from_secs(args.timeout));
+    let waiting =
+        pipe::Waiting { linger, timeout, relays_responses: relays_responses(&configuration, &agent) };
+    let failures = pipe::run_session(stream, input, &mut text::stdout(), waiting)?;
+    // A box that dies closes the connection just like one that has sent all responses.
+    let on = configuration.agents[&agent].on;
+    ensure!(
+        Control::connect_with_status(&configuration, on)
+            .is_ok_and(|(_, status)| status.uptime_ms >= uptime_ms),
+        "box {on} stopped during the session; {}",
+        pipe::MAY_TAKE_EFFECT
+    );
+    if failures == 0 {
+        return Ok(ExitCode::SUCCESS);
+    }
+    text::print_note(&format!("ovid: commands that failed or whose outcome is unknown: {failures}"));
+    Ok(ExitCode::FAILURE)
+}
+
+/// A connection that is attached to an agent.
+#[derive(Debug)]
+struct Attached {
+    agent: AgentId,
+    control: Control,
+    /// The uptime of the agent's box when the connection was opened.
+    uptime_ms: u64,
+}
+
+/// Whether `agent` is the terminal of a store's client, which answers every line. The box does not know that
+/// such lines are responses, so it cannot tell whether one is missing.
+fn relays_responses(configuration: &Configuration, agent: &AgentId) -> bool {
+    let answers_here = |id: &AgentId| {
+        configuration.agents.get(id).is_some_and(|app| {
+            app.kind == "client" && app.routes.get("tty").is_none_or(|shown| shown.0.contains_key(agent))
+        })
+    };
+    let entry = &configuration.agents[agent];
+    entry.kind == "tty" && entry.routes.get("app").is_some_and(|apps| apps.0.keys().any(answers_here))
 }
 
 /// Attaches to `agent`. If `agent` names a service on several boxes, uses the first box that responds.
-fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
+fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Attached> {
     let parts = configuration.parts_of(agent.as_str());
     if configuration.agents.contains_key(agent) || parts.is_empty() {
         return attach(configuration, agent);
@@ -52,7 +93,7 @@ fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<
     let mut errors = Vec::new();
     for (part, _) in parts {
         match attach(configuration, part) {
-            Ok(control) => return Ok(control),
+            Ok(attached) => return Ok(attached),
             Err(error) => errors.push(format!("{error:#}")),
         }
     }
@@ -60,21 +101,21 @@ fn attach_any(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<
 }
 
 /// Connects to the box that hosts `agent`, and attaches the connection to the agent.
-fn attach(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Control> {
+fn attach(configuration: &Configuration, agent: &AgentId) -> anyhow::Result<Attached> {
     let Some(entry) = configuration.agents.get(agent) else {
         let known: Vec<&str> = configuration.agents.keys().map(AgentId::as_str).collect();
         bail!("the configuration has no agent {agent}; its agents are {}", known.join(", "));
     };
     let on = entry.on;
-    let asked = Control::connect(configuration, on).and_then(|mut control| {
+    let asked = Control::connect_with_status(configuration, on).and_then(|(mut control, status)| {
         let answer = control.ask(&format!("attach {agent}"))?;
-        Ok((control, answer))
+        Ok((Attached { agent: agent.clone(), control, uptime_ms: status.uptime_ms }, answer))
     });
-    let (control, answer) = asked.with_context(|| format!("box {on}, which hosts {agent}"))?;
+    let (attached, answer) = asked.with_context(|| format!("box {on}, which hosts {agent}"))?;
     if answer != format!("attached {agent}") {
         bail!("box {on}, which hosts {agent}, sent an unexpected response: {answer:?}");
     }
-    Ok(control)
+    Ok(attached)
 }
 
 #[cfg(test)]
@@ -94,8 +135,13 @@ mod tests {
 
     #[test]
     fn an_agent_that_cannot_be_attached_is_an_error() {
-        let control =
-            fake::start(|line| Some(if line == "attach a" { "error gone\n" } else { "?\n" }.to_owned()));
+        let control = fake::start(|line| {
+            Some(if line == "attach a" {
+                "error gone\n".to_owned()
+            } else {
+                fake::status("127.0.0.1:1", &[])
+            })
+        });
         let configuration = configuration(control);
         let error = |agent: &str| {
             let agent = agent.parse().expect("an id");
@@ -107,7 +153,10 @@ mod tests {
 
     #[test]
     fn attaching_to_a_service_uses_the_first_box_that_responds() {
-        let control = fake::start(|line| Some(format!("{}\n", line.replacen("attach", "attached", 1))));
+        let control = fake::start(|line| match line {
+            "status" => Some(fake::status("127.0.0.1:2", &[])),
+            _ => Some(format!("{}\n", line.replacen("attach", "attached", 1))),
+        });
         let unused = std::net::TcpListener::bind("127.0.0.1:0").and_then(|socket| socket.local_addr());
         let unused = unused.expect("a port");
         let text = format!(
@@ -122,32 +171,12 @@ mod tests {
         assert!(attach("stor").is_err());
     }
 
-    /// Runs a session and returns its output and result. The agent echoes lines, and closes the connection
-    /// when it receives `bye`.
-    fn run_session(input: &'static str, linger: Duration) -> (String, anyhow::Result<ExitCode>) {
-        let control = fake::start(|line| match line {
-            "attach a" => Some("attached a\n".to_owned()),
-            "bye" => None,
-            _ => Some(format!("<{line}>\n")),
+    #[test]
+    fn another_box_at_the_same_control_address_gets_no_command() {
+        let control = fake::start(|line| {
+            Some(if line == "status" { fake::status("127.0.0.1:9", &[]) } else { "attached a\n".to_owned() })
         });
-        let attached = attach(&configuration(control), &"a".parse().expect("an id")).expect("attached");
-        let mut shown = Vec::new();
-        let stream = attached.into_stream().expect("a stream");
-        let ended = pipe::run_session(stream, input.as_bytes(), &mut shown, linger);
-        (String::from_utf8(shown).expect("UTF-8"), ended)
-    }
-
-    #[test]
-    fn lines_are_sent_and_answers_are_printed() {
-        // The last line has no newline. The end of the input races with the close of the connection, so the
-        // session's result is not checked.
-        let (shown, _) = run_session("one\ntwo\nbye", Duration::from_secs(60));
-        assert_eq!(shown, "<one>\n<two>\n");
-    }
-
-    #[test]
-    fn the_session_with_a_silent_agent_ends_after_the_time_limit() {
-        let (shown, ended) = run_session("", Duration::ZERO);
-        assert_eq!((shown.as_str(), ended.expect("a clean exit")), ("", ExitCode::SUCCESS));
+        let error = attach(&configuration(control), &"a".parse().expect("an id")).expect_err("another box");
+        assert!(format!("{error:#}").ends_with("it is the box 127.0.0.1:9"), "{error:#}");
     }
 }

@@ -211,8 +211,8 @@ mod tests {
             [
                 "2 boxes, 3 agents",
                 "",
-                "box 10.0.0.1:1: control none, status page http://10.0.0.1:80/, data in \"ovid-data\", loss \
-                 0.5, delay up to 3 ms, seed 4",
+                "box 10.0.0.1:1: control 127.0.0.1:10001, status page http://10.0.0.1:80/, data in \
+                 \"ovid-data\", loss 0.5, delay up to 3 ms, seed 4",
                 "  b  dummy",
                 "",
                 "box 127.0.0.1:1: control 127.0.0.1:10001, data in \"ovid-data\"",

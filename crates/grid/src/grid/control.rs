@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ovid_agent::LogStatus;
 use ovid_agent::grid::BoxAddress;
-use ovid_server::cli::names::resolve_host;
+use ovid_server::cli::names::{is_local_host, resolve_host};
 use ovid_server::config::{Configuration, Reported};
 use serde::Deserialize;
 use thiserror::Error;
@@ -24,6 +24,9 @@ pub enum ControlError {
     /// The configuration gives the box no control port.
     #[error("has no control port")]
     NoPort,
+    /// The box runs on another machine, and its control port is on that machine's loopback interface.
+    #[error("is on another machine")]
+    Elsewhere,
     /// No process listens at the address, or this machine cannot reach it.
     #[error("cannot be reached at {0}: {1}")]
     Unreachable(SocketAddr, io::Error),
@@ -75,6 +78,40 @@ pub struct AgentStatus {
     pub about: Option<String>,
     #[serde(default)]
     pub(crate) log: Option<LogStatus>,
+    /// `false` while the agent's log is being replayed.
+    #[serde(default)]
+    started: Option<bool>,
+    /// The error of the agent's local log.
+    #[serde(default)]
+    trouble: Option<String>,
+}
+
+impl AgentStatus {
+    /// Why the agent does not do its work, as the end of a sentence about it.
+    pub fn problem(&self) -> Option<String> {
+        let log_trouble = self.log.as_ref().and_then(|log| log.trouble.as_ref());
+        if let Some(why) = self.trouble.as_ref().or(log_trouble) {
+            return Some(format!("reports trouble: {why}"));
+        }
+        let lacks_majority = |log: &LogStatus| {
+            let voters = log.members.iter().filter(|member| member.votes);
+            voters.clone().filter(|voter| voter.reachable).count() <= voters.count() / 2
+        };
+        let problem = match &self.log {
+            _ if self.started == Some(false) => "has not started yet",
+            Some(log) if log.role == "failed" => "has failed",
+            Some(log) if log.role == "waiting" => "is waiting for its log",
+            Some(log) if log.role == "repairing" => "is repairing its log",
+            Some(log) if log.leader.is_none() => "knows no leader",
+            Some(log) if log.role == "leader" && lacks_majority(log) => "cannot reach a majority",
+            _ if self.about.as_ref().is_some_and(|about| about.contains("backup=failing")) => {
+                "cannot write its backup"
+            }
+            _ if self.counters.get("archive_failing") == Some(&1) => "cannot write its archive",
+            _ => return None,
+        };
+        Some(problem.to_owned())
+    }
 }
 
 /// One box's view of another box.
@@ -109,7 +146,34 @@ pub struct Control {
 impl Control {
     /// Connects to the box that has the address `on` in `configuration`.
     pub fn connect(configuration: &Configuration, on: BoxAddress) -> Result<Self, ControlError> {
-        let address = configuration.settings_of(on).control_of(on).ok_or(ControlError::NoPort)?;
+        Self::connect_with_status(configuration, on).map(|(control, _)| control)
+    }
+
+    /// Like [`Self::connect`], and also returns the status that identified the box. Another box may be
+    /// listening at the same control address, and must never get this box's commands.
+    pub(super) fn connect_with_status(
+        configuration: &Configuration,
+        on: BoxAddress,
+    ) -> Result<(Self, Status), ControlError> {
+        let settings = configuration.settings_of(on);
+        let address = settings.control_of(on).ok_or(ControlError::NoPort)?;
+        let identify = |address| {
+            let mut control = Self::dial(on, address)?;
+            control.status().map(|status| (control, status))
+        };
+        // The spare address goes first, because if the box uses it, the default belongs to another program.
+        // Only Linux has more than one IPv4 loopback address.
+        let spare = settings.spare_control_of(on).filter(|_| cfg!(target_os = "linux"));
+        let found = match spare.map(identify) {
+            None | Some(Err(ControlError::Unreachable(..))) => identify(address),
+            Some(found) => found,
+        };
+        found.map_err(|error| {
+            if address.ip().is_loopback() && is_elsewhere(on) { ControlError::Elsewhere } else { error }
+        })
+    }
+
+    fn dial(on: BoxAddress, address: SocketAddr) -> Result<Self, ControlError> {
         let open = |ip| {
             let stream = TcpStream::connect_timeout(&SocketAddr::new(ip, address.port()), CONNECT_TIMEOUT)?;
             stream.set_nodelay(true)?;
@@ -159,6 +223,8 @@ impl Control {
     /// request-response.
     pub fn into_stream(self) -> io::Result<BufReader<TcpStream>> {
         self.stream.get_ref().set_read_timeout(None)?;
+        // A box stops reading from a session while the session's earlier commands are pending.
+        self.stream.get_ref().set_write_timeout(None)?;
         Ok(self.stream)
     }
 
@@ -192,6 +258,11 @@ impl Control {
     }
 }
 
+/// Whether the box's address does not belong to this machine.
+pub(super) fn is_elsewhere(on: BoxAddress) -> bool {
+    !is_local_host(on.ip())
+}
+
 /// Quotes the start of a long text for an error message.
 fn short(text: &str) -> String {
     let begin: String = text.chars().take(60).collect();
@@ -200,7 +271,7 @@ fn short(text: &str) -> String {
 
 /// Requests the status of all boxes of `configuration` in parallel.
 pub fn status_of_all(configuration: &Configuration) -> Vec<(BoxAddress, Result<Status, ControlError>)> {
-    let ask = |on| Control::connect(configuration, on).and_then(|mut control| control.status());
+    let ask = |on| Control::connect_with_status(configuration, on).map(|(_, status)| status);
     std::thread::scope(|scope| {
         let asked: Vec<_> =
             configuration.boxes().into_iter().map(|on| (on, scope.spawn(move || ask(on)))).collect();

@@ -9,7 +9,6 @@ use anyhow::ensure;
 use clap::Args;
 use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
-use ovid_server::cli::names::is_local_host;
 use ovid_server::config::Configuration;
 
 use super::control::{self, Control, ControlError};
@@ -30,16 +29,14 @@ pub(super) fn run(args: &ReloadArgs, registry: &Registry) -> anyhow::Result<Exit
     let configuration = file::read(&args.file, registry)?;
     let (lines, all_ok) = reload(&configuration, &args.file.display().to_string());
     show(&lines)?;
-    if args.wait && all_ok {
-        wait(&configuration)?;
-    }
-    Ok(if all_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let is_done = all_ok && (!args.wait || wait(&configuration)?);
+    Ok(if is_done { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Polls the boxes until all data has moved to its new shards and boxes. Prints each pending move when it
-/// first appears.
+/// first appears. Returns `false` if a shard cannot be observed while a box does not respond.
 #[expect(clippy::disallowed_methods, reason = "the boxes move their data in real time")]
-fn wait(configuration: &Configuration) -> anyhow::Result<()> {
+fn wait(configuration: &Configuration) -> anyhow::Result<bool> {
     let mut shown = Vec::new();
     loop {
         std::thread::sleep(Duration::from_secs(1));
@@ -50,12 +47,15 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
         let pending = configuration.pending_moves(&reports);
         if pending.is_empty() {
             let mut lines = configuration.unseen_shards(&reports);
+            let is_silent =
+                |response: &Result<_, _>| !matches!(response, Ok(_) | Err(ControlError::Elsewhere));
+            let is_confirmed = lines.is_empty() || !responses.iter().any(|(_, response)| is_silent(response));
             let which = if lines.is_empty() { "all data" } else { "all other data" };
             lines.push(format!(
                 "{which} is where the configuration places it, according to {answered} of {} boxes",
                 responses.len()
             ));
-            return show(&lines);
+            return show(&lines).map(|()| is_confirmed);
         }
         show(&pending.iter().filter(|line| !shown.contains(*line)).cloned().collect::<Vec<_>>())?;
         shown = pending;
@@ -63,7 +63,7 @@ fn wait(configuration: &Configuration) -> anyhow::Result<()> {
 }
 
 /// Sends the configuration to every reachable box. Returns one result line per box, and whether every box
-/// that should be running was reloaded.
+/// that should be running was reloaded, apart from those that only their own machine can reach.
 fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
     let (mut lines, mut all_ok) = (Vec::new(), true);
     let responses = control::status_of_all(configuration);
@@ -97,14 +97,13 @@ fn reload(configuration: &Configuration, file: &str) -> (Vec<String>, bool) {
                 return (lines, false);
             }
             Err(ControlError::NoPort) => {
+                all_ok = false;
                 format!("{on} has no control port; it keeps its old configuration until it is restarted")
             }
-            Err(ControlError::Unreachable(..)) if !known.is_empty() && !known.contains(&on) => {
+            Err(ControlError::Unreachable(..) | ControlError::Elsewhere) if !known.is_empty() && !known.contains(&on) => {
                 format!("{on} is new; start it with: ovid grid run {file} {on}")
             }
-            Err(ControlError::Unreachable(port, _) | ControlError::InvalidResponse(port, _))
-                if !known.is_empty() && port.ip().is_loopback() && !is_local_host(on.ip()) =>
-            {
+            Err(ControlError::Elsewhere) => {
                 format!("{on} is on another machine, and its control port is on loopback; run the reload on that machine too")
             }
             Err(error) => {
@@ -235,6 +234,13 @@ mod tests {
     #[test]
     fn a_reload_that_reaches_no_box_fails() {
         let (lines, all_ok) = reload(&fake::configuration(&[(ONE, None), (TWO, None)]), "f");
+        assert!(!all_ok, "{lines:?}");
+    }
+
+    #[test]
+    fn a_box_without_a_control_port_is_not_reloaded() {
+        let (control, _) = running(&[TWO], "reloaded added= removed= rerouted= restarted=");
+        let (lines, all_ok) = reload(&fake::configuration(&[(ONE, Some(control)), (TWO, None)]), "f");
         assert!(!all_ok, "{lines:?}");
     }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{Context, anyhow, bail};
 use clap::Args;
 use log::{info, warn};
 use ovid_agent::grid::{BoxAddress, hosts};
@@ -88,14 +88,14 @@ pub fn run_box(
     args.faults.apply(&mut own);
     let seed = own.seed.unwrap_or_else(random_seed);
     let data = PathBuf::from(args.data.clone().unwrap_or_else(|| own.data.clone()));
-    let control = args.control.or(own.control);
     let experiment = args.faults.setup();
     configuration.settings.insert(args.on, own);
     let place = resolve_own_address(args.on.socket());
     let settings = settings(args, place, &configuration)?;
     crate::backup::check_start(&data, &configuration, args.on)?;
 
-    let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: control })?;
+    let mut reactor = Reactor::new(&ListenAddresses { links: place, masters: None })?;
+    let control = open_control_port(&mut reactor, args, &configuration)?;
     // This process now holds the box's port, so no other process can be running the same box.
     super::data::prepare(&data, &configuration, args.on)?;
     reactor.keep_logs_in(data);
@@ -125,6 +125,35 @@ pub fn run_box(
         server.attach(conn, &agent);
     }
     ovid_server::cli::run_server(&mut reactor, &mut server)
+}
+
+/// Opens the control port and returns its address. A box also starts if its default address is taken.
+fn open_control_port(
+    reactor: &mut Reactor,
+    args: &RunArgs,
+    configuration: &Configuration,
+) -> anyhow::Result<Option<SocketAddr>> {
+    let own = configuration.settings_of(args.on);
+    let Some(address) = args.control.or(own.control) else { return Ok(None) };
+    let Some(spare) = own.spare_control_of(args.on).filter(|_| args.control.is_none()) else {
+        reactor.listen_for_masters(address).with_context(|| format!("control port {address}"))?;
+        return Ok(Some(address));
+    };
+    let why = if configuration.needs_default_control_port(args.on) {
+        "the configuration uses it for something else".to_owned()
+    } else {
+        let Err(error) = reactor.listen_for_masters(address) else { return Ok(Some(address)) };
+        error.to_string()
+    };
+    if reactor.listen_for_masters(spare).is_ok() {
+        warn!("server: the control port is at {spare}, because {address} is not available: {why}");
+        return Ok(Some(spare));
+    }
+    warn!(
+        "server: this box has no control port, because {address} is not available: {why}; set \"control\" in \
+         the settings of the box to a free address"
+    );
+    Ok(None)
 }
 
 /// Prints the URL of the status page. `ovid grid up` relays this line.

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use ovid_agent::Registry;
 use ovid_agent::grid::BoxAddress;
+use ovid_server::config::{AgentId, Configuration};
 
 use super::control::{self, ControlError, Status};
 use super::{file, show, table};
@@ -25,9 +26,50 @@ pub(super) fn run(args: &StatusArgs, registry: &Registry) -> anyhow::Result<Exit
     if !pending.is_empty() {
         show(&[String::new(), pending.join("\n")])?;
     }
-    let all_ok = responses.iter().all(|(_, response)| matches!(response, Ok(_) | Err(ControlError::NoPort)));
-    let any_ok = responses.iter().any(|(_, response)| response.is_ok());
-    Ok(if all_ok && any_ok { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let problems = problems(&configuration, &responses);
+    if problems.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    let lines = problems.iter().map(|problem| format!("problem: {problem}"));
+    show(&std::iter::once(String::new()).chain(lines).collect::<Vec<_>>())?;
+    Ok(ExitCode::FAILURE)
+}
+
+/// What is wrong with the grid. A box that cannot be queried from here is judged by its links to the boxes
+/// that can.
+fn problems(
+    configuration: &Configuration,
+    responses: &[(BoxAddress, Result<Status, ControlError>)],
+) -> Vec<String> {
+    let statuses: Vec<&Status> = responses.iter().flat_map(|(_, response)| response).collect();
+    if statuses.is_empty() {
+        return vec!["no box can be queried from this machine".to_owned()];
+    }
+    let mut problems = Vec::new();
+    for (on, response) in responses {
+        match response {
+            Ok(status) => {
+                let running = |id: &AgentId| status.agents.iter().any(|agent| agent.id == id.as_str());
+                let missing = configuration.agents_on(*on).filter(|(id, _)| !running(id));
+                problems.extend(
+                    missing.map(|(id, _)| format!("{id} is in the file, but box {on} does not run it")),
+                );
+                let failing = status.agents.iter().filter_map(|agent| Some((&agent.id, agent.problem()?)));
+                problems.extend(failing.map(|(id, problem)| format!("{id} {problem}")));
+            }
+            Err(ControlError::NoPort | ControlError::Elsewhere) => {}
+            Err(_) => {
+                problems.push(format!("box {on} does not respond"));
+                continue;
+            }
+        }
+        let sees_it =
+            |status: &Status| status.boxes.iter().any(|peer| peer.address == *on && peer.state == "alive");
+        if let Some(other) = statuses.iter().find(|status| status.on != *on && !sees_it(status)) {
+            problems.push(format!("box {} has no live link to box {on}", other.on));
+        }
+    }
+    problems
 }
 
 fn describe(responses: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<String> {
@@ -73,8 +115,60 @@ fn describe(responses: &[(BoxAddress, Result<Status, ControlError>)]) -> Vec<Str
 
 #[cfg(test)]
 mod tests {
+    use ovid_server::config::{Format, read};
+    use serde_json::{Value, json};
+
     use super::super::control::fake;
     use super::*;
+
+    /// The problems of a grid whose first box runs the agent `a` and sees the second box, which is on another
+    /// machine, in the state `peer`. `fields` replaces fields of the agent's status.
+    fn problems_with(peer: &str, fields: &Value) -> Vec<String> {
+        let (here, there) = ("10.0.0.1:1", "10.0.0.2:1");
+        let text = json!({"a": {"type": "dummy", "box": here}, "b": {"type": "dummy", "box": there}});
+        let configuration = read(&text.to_string(), Format::Json, &ovid::agent::Registry::builtin());
+        let mut agent = json!({"id": "a", "type": "dummy", "started": true});
+        agent.as_object_mut().expect("an object").extend(fields.as_object().expect("an object").clone());
+        let status = json!({"box": here, "uptime_ms": 1, "agents": [agent], "boxes": [{"address": there, "state": peer}]});
+        let responses = [
+            (here.parse().expect("an address"), Ok(serde_json::from_value(status).expect("a status"))),
+            (there.parse().expect("an address"), Err(ControlError::Elsewhere)),
+        ];
+        problems(&configuration.expect("valid"), &responses)
+    }
+
+    #[test]
+    fn a_box_on_another_machine_is_judged_by_its_link() {
+        assert_eq!(problems_with("alive", &json!({})), [""; 0]);
+        assert_eq!(
+            problems_with("absent", &json!({})),
+            ["box 10.0.0.1:1 has no live link to box 10.0.0.2:1"]
+        );
+    }
+
+    #[test]
+    fn an_agent_that_does_not_do_its_work_is_a_problem() {
+        let log = |role: &str, leader: Option<&str>, reachable: bool, trouble: Option<&str>| {
+            let member = |name, reachable| json!({"name": name, "votes": true, "reachable": reachable});
+            let members = [member("a", true), member("b", reachable)];
+            json!({"log": {"role": role, "term": 1, "leader": leader, "last": 1, "stored": 1, "committed": 1,
+                "applied": 1, "changing": false, "members": members, "trouble": trouble}})
+        };
+        assert_eq!(problems_with("alive", &log("leader", Some("a"), true, None)), [""; 0]);
+        for (fields, problem) in [
+            (json!({"id": "c"}), "a is in the file, but box 10.0.0.1:1 does not run it"),
+            (json!({"started": false}), "a has not started yet"),
+            (json!({"trouble": "no space"}), "a reports trouble: no space"),
+            (json!({"about": "backup=failing backup_trouble=\"gone\""}), "a cannot write its backup"),
+            (json!({"counters": {"archive_failing": 1}}), "a cannot write its archive"),
+            (log("failed", Some("b"), true, Some("no space")), "a reports trouble: no space"),
+            (log("repairing", Some("b"), true, None), "a is repairing its log"),
+            (log("follower", None, true, None), "a knows no leader"),
+            (log("leader", Some("a"), false, None), "a cannot reach a majority"),
+        ] {
+            assert_eq!(problems_with("alive", &fields), [problem]);
+        }
+    }
 
     #[test]
     fn boxes_and_agents_are_listed_in_tables() {

@@ -1,11 +1,13 @@
 //! The address of a box's control port, and the detection of conflicts between the ports of boxes.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ovid_agent::grid::{BoxAddress, hosts};
+use ovid_agent::hash::{fnv, scramble};
+use serde_json::Value;
 
-use super::{BoxSettings, Configuration};
+use super::{BoxSettings, CONTROL_PORT_ABOVE, Configuration};
 
 impl BoxSettings {
     /// The address at which clients reach the control port of the box at `on`. A wildcard IP address is
@@ -14,6 +16,65 @@ impl BoxSettings {
         let control = self.control?;
         let ip = if control.ip().is_unspecified() { on.ip() } else { control.ip() };
         Some(SocketAddr::new(ip, control.port()))
+    }
+
+    /// Where the box at `on` opens its control port if the default address is taken. `None` if the settings
+    /// name another address, or none.
+    #[doc(hidden)]
+    pub fn spare_control_of(&self, on: BoxAddress) -> Option<SocketAddr> {
+        (self.control == Some(default_of(on))).then(|| spare_of(on))
+    }
+}
+
+impl Configuration {
+    /// Whether the default control port of the box at `on` would get in the way of a port that the file names
+    /// for the same machine: a box, a box's setting, or an address among an agent's attributes.
+    #[doc(hidden)]
+    pub fn needs_default_control_port(&self, on: BoxAddress) -> bool {
+        let control = default_of(on);
+        let clashes =
+            |at: SocketAddr| at == control || (at.port() == control.port() && at.ip().is_unspecified());
+        let is_near = |other: BoxAddress| other.ip() == on.ip() || loopback_of(other).is_some();
+        let settings = self.settings.iter().filter(|(other, _)| is_near(**other));
+        let ports = settings.flat_map(|(other, settings)| {
+            let control = settings.control.filter(|at| *at != default_of(*other));
+            [control, settings.http.as_ref().map(|http| http.at)]
+        });
+        let agents = self.agents.values().filter(|entry| is_near(entry.on));
+        // A box on loopback has always had this port, so addresses in the file may well refer to it.
+        loopback_of(on).is_none()
+            && (ports.flatten().chain(self.boxes().into_iter().map(BoxAddress::socket)).any(clashes)
+                || agents.flat_map(|entry| entry.attrs.0.values()).any(|value| mentions(value, &clashes)))
+    }
+}
+
+/// The default address of the control port of the box at `on`.
+pub(super) fn default_of(on: BoxAddress) -> SocketAddr {
+    let ip = loopback_of(on).unwrap_or(Ipv4Addr::LOCALHOST.into());
+    on.port().checked_add(CONTROL_PORT_ABOVE).map_or_else(|| spare_of(on), |port| SocketAddr::new(ip, port))
+}
+
+/// An address in 127.128.0.0/9 that depends on the box's address, so that boxes on one machine get different
+/// ones. It has the box's own port number, on which no program can be listening on all addresses.
+fn spare_of(on: BoxAddress) -> SocketAddr {
+    let [b, c, d, ..] = scramble(fnv(&on.to_string())).to_be_bytes();
+    SocketAddr::new(Ipv4Addr::new(127, b | 128, c, d.clamp(1, 254)).into(), on.port())
+}
+
+/// The box's IP address, if it is on loopback.
+fn loopback_of(on: BoxAddress) -> Option<IpAddr> {
+    match hosts::name_of(on.ip()) {
+        Some(name) if hosts::is_localhost(&name) => Some(Ipv4Addr::LOCALHOST.into()),
+        _ => Some(on.ip()).filter(IpAddr::is_loopback),
+    }
+}
+
+fn mentions(value: &Value, is_wanted: &impl Fn(SocketAddr) -> bool) -> bool {
+    match value {
+        Value::String(text) => text.parse().is_ok_and(is_wanted),
+        Value::Array(values) => values.iter().any(|value| mentions(value, is_wanted)),
+        Value::Object(members) => members.values().any(|value| mentions(value, is_wanted)),
+        _ => false,
     }
 }
 
@@ -32,16 +93,22 @@ pub(super) fn conflicts(
     boxes: impl Iterator<Item = BoxAddress>,
 ) -> Vec<Conflict> {
     let boxes: Vec<BoxAddress> = boxes.collect();
-    let mut taken: BTreeMap<SocketAddr, String> =
-        boxes.iter().map(|on| (on.socket(), format!("the box {on} itself"))).collect();
+    // Each machine has its own loopback interface, so a loopback address is paired with the box's host.
+    let place = |on: BoxAddress, at: SocketAddr| {
+        (at, (at.ip().is_loopback() && loopback_of(on).is_none()).then(|| on.ip()))
+    };
+    let mut taken: BTreeMap<_, String> =
+        boxes.iter().map(|on| (place(*on, on.socket()), format!("the box {on} itself"))).collect();
     let mut conflicts = Vec::new();
     for on in boxes {
         let settings = configuration.settings_of(on);
         let http = settings.http.as_ref().map(|http| http.reached_at(on));
-        for (setting, at) in [("control", settings.control_of(on)), ("http", http)] {
+        // The default of a box that is not on loopback gives way: see `needs_default_control_port`.
+        let control = settings.control_of(on).filter(|at| loopback_of(on).is_some() || *at != default_of(on));
+        for (setting, at) in [("control", control), ("http", http)] {
             let Some(at) = at else { continue };
-            let Some(other) = taken.get(&at) else {
-                taken.insert(at, format!("the {setting} port of box {on}"));
+            let Some(other) = taken.get(&place(on, at)) else {
+                taken.insert(place(on, at), format!("the {setting} port of box {on}"));
                 continue;
             };
             let remedy = match setting {
@@ -56,4 +123,55 @@ pub(super) fn conflicts(
         }
     }
     conflicts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Format, read};
+    use super::*;
+
+    const ONE: &str = "10.0.0.1:4000";
+
+    /// A configuration with boxes on two machines. `one` and `two` are their settings.
+    fn configuration(one: &str, two: &str) -> Configuration {
+        let text = format!(
+            r#"{{"s": {{"type": "box", "box": "{ONE}", "attrs": {{{one}}}}},
+                "t": {{"type": "box", "box": "10.0.0.2:4000", "attrs": {{{two}}}}}}}"#
+        );
+        read(&text, Format::Json, &ovid_agent::Registry::empty()).expect("valid")
+    }
+
+    fn on(text: &str) -> BoxAddress {
+        BoxAddress::read(text).expect("an address")
+    }
+
+    #[test]
+    fn every_box_has_a_control_port_on_loopback_and_a_spare_address_of_its_own() {
+        assert_eq!(default_of(on(ONE)).to_string(), "127.0.0.1:14000");
+        let boxes = [ONE, "10.0.0.2:4000", "[fd00::1]:4000", "store.example:4000", "10.0.0.1:60000"].map(on);
+        let spares = std::collections::BTreeSet::from(boxes.map(spare_of));
+        assert_eq!(spares.len(), boxes.len());
+        assert!(spares.into_iter().chain(boxes.map(default_of)).all(|at| at.ip().is_loopback()));
+    }
+
+    #[test]
+    fn boxes_on_different_machines_may_use_the_same_loopback_addresses() {
+        let settings = r#""control": "127.0.0.1:7000", "http": "127.0.0.1:8080""#;
+        assert_eq!(configuration(settings, settings).settings_of(on(ONE)).spare_control_of(on(ONE)), None);
+    }
+
+    #[test]
+    fn the_default_gives_way_to_a_port_that_the_file_names_for_the_same_machine() {
+        let is_needed = |one, two| configuration(one, two).needs_default_control_port(on(ONE));
+        assert!(is_needed(r#""http": "127.0.0.1:14000""#, "") && is_needed(r#""http": "0.0.0.0:14000""#, ""));
+        assert!(!is_needed("", "") && !is_needed("", r#""http": "127.0.0.1:14000""#));
+        assert!(mentions(&serde_json::json!({"a": [1, "0.0.0.0:14000"]}), &|at| at.port() == 14_000));
+    }
+
+    /// Earlier versions refuse a configuration that names one control address for several boxes.
+    #[test]
+    fn a_reload_does_not_spell_out_the_default() {
+        let line = configuration("", r#""control": false"#).to_line();
+        assert!(!line.contains("14000") && line.contains(r#""control":false"#), "{line}");
+    }
 }

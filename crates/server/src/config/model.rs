@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ovid_agent::grid::{BoxAddress, hosts};
+use ovid_agent::grid::BoxAddress;
 use ovid_agent::rng::Probability;
 use ovid_agent::{Attrs, Port};
 use thiserror::Error;
 
-use super::{HttpPort, LogChoice};
+use super::{HttpPort, LogChoice, control};
 
 /// The maximum length of an agent id, in bytes.
 const ID_BYTES_MAX: usize = 64;
@@ -113,17 +113,11 @@ pub struct TlsSettings {
 }
 
 impl BoxSettings {
-    /// The defaults: no fault injection, and data in `ovid-data`. A box on loopback accepts control
-    /// connections on its own port plus 10,000. Other boxes have no control port by default, since access to
-    /// it gives full control of the box.
+    /// The defaults: no fault injection, data in `ovid-data`, and a control port on loopback at the box's own
+    /// port plus 10,000.
     pub fn default_of(address: BoxAddress) -> Self {
-        let ip = match hosts::name_of(address.ip()) {
-            Some(name) if hosts::is_localhost(&name) => Ipv4Addr::LOCALHOST.into(),
-            _ => address.ip(),
-        };
-        let control = address.port().checked_add(CONTROL_PORT_ABOVE).filter(|_| ip.is_loopback());
         Self {
-            control: control.map(|port| SocketAddr::new(ip, port)),
+            control: Some(control::default_of(address)),
             data: "ovid-data".to_owned(),
             loss: Probability::NEVER,
             duplicate: Probability::NEVER,

@@ -1,9 +1,10 @@
 //! Writes a configuration as one line of JSON, the form in which it is sent to running servers.
 
+use ovid_agent::grid::BoxAddress;
 use ovid_log::replicated::LOG_ROUTE;
 use serde_json::{Map, Value, json};
 
-use super::{BOX_TYPE, BoxSettings, Configuration, Entry, TlsSettings};
+use super::{BOX_TYPE, BoxSettings, Configuration, Entry, TlsSettings, control};
 
 impl Configuration {
     /// The configuration as one line of JSON, which [`super::read`] accepts.
@@ -20,7 +21,8 @@ impl Configuration {
                     break id;
                 }
             };
-            entries.insert(id, json!({"type": BOX_TYPE, "box": on.to_string(), "attrs": attrs(settings)}));
+            entries
+                .insert(id, json!({"type": BOX_TYPE, "box": on.to_string(), "attrs": attrs(*on, settings)}));
         }
         Value::Object(entries).to_string()
     }
@@ -53,14 +55,17 @@ impl TlsSettings {
     }
 }
 
-fn attrs(settings: &BoxSettings) -> Value {
+fn attrs(on: BoxAddress, settings: &BoxSettings) -> Value {
     let mut attrs = json!({
-        "control": settings.control.map_or(Value::Bool(false), |control| Value::String(control.to_string())),
         "data": settings.data,
         "loss": settings.loss.to_string(),
         "duplicate": settings.duplicate.to_string(),
         "delay_ms": u64::try_from(settings.delay.as_millis()).unwrap_or(u64::MAX),
     });
+    // Boxes of earlier versions refuse a configuration that names one control address for several machines.
+    if settings.control != Some(control::default_of(on)) {
+        attrs["control"] = settings.control.map_or(Value::Bool(false), |at| Value::String(at.to_string()));
+    }
     if let Some(seed) = settings.seed {
         attrs["seed"] = seed.into();
     }

@@ -12,7 +12,6 @@ use ovid_agent::Registry;
 use ovid_agent::text::listed;
 use ovid_grid::grid::control::{Control, ControlError};
 use ovid_grid::grid::read_running;
-use ovid_grid::nodes::control_on_loopback;
 use ovid_server::config::{AgentId, Configuration};
 
 use super::sender::Sender;
@@ -28,12 +27,7 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn connect(file: &Path, only: Option<&str>, registry: &Registry) -> anyhow::Result<Self> {
-        let mut configuration = read_running(file, registry)?;
-        for on in configuration.boxes() {
-            let mut settings = configuration.settings_of(on);
-            settings.control.get_or_insert_with(|| control_on_loopback(on));
-            configuration.settings.insert(on, settings);
-        }
+        let configuration = read_running(file, registry)?;
         let all = configuration.agents.iter().filter(|(id, entry)| {
             [CHAT, CHAT_FRONT].contains(&entry.kind.as_str())
                 && !entry.is_standby(id)
@@ -146,8 +140,6 @@ impl Server {
 
 fn attach(configuration: &Configuration, agent: &AgentId) -> Result<Control, ControlError> {
     let mut control = Control::connect(configuration, configuration.agents[agent].on)?;
-    // Fails if a different server is listening on this port.
-    control.status()?;
     control.ask(&format!("attach {agent}"))?;
     Ok(control)
 }

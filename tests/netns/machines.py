@@ -1,0 +1,233 @@
+#!/usr/bin/env python3
+"""Tests what loopback hides: a store on three machines, and a 2017 chat client on another machine than its server.
+
+Takes a few seconds, in namespaces like those of `overlay.py`:
+
+    cargo build && python3 tests/netns/machines.py --server target/debug/ovid
+
+Exit status: 0 passed, 1 failed, 2 wrong arguments, 3 namespaces are not available.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import socket
+import struct
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Callable
+
+from overlay import (
+    NETWORK,
+    STATUS_FAILED,
+    STATUS_IMPOSSIBLE,
+    Failed,
+    Network,
+    end_with_parent,
+    host,
+    impossible,
+    in_namespaces,
+    ip,
+)
+
+LIMIT_SECONDS = 120.0
+CHAT_PORT = 4201
+BACKLOG = 5000
+# Longer than the kernel's delay before it probes a nearly closed window with a part of a frame.
+STALL_SECONDS = 0.7
+
+
+class Machines:
+    """Runs `ovid` in the namespaces of a network. Processes end with the namespaces."""
+
+    def __init__(self, program: Path) -> None:
+        self.program, self.network = program, Network(3)
+        ip("address", "add", f"{NETWORK}1/24", "dev", "whole")
+        # Deliver single segments, as a real network does.
+        ip("-n", "server0", "link", "set", "eth0", "gso_max_segs", "1")
+
+    def words(self, machine: int, line: str) -> list[str]:
+        return ["ip", "netns", "exec", f"server{machine}", str(self.program), *line.split()]
+
+    def start(self, machine: int, line: str) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(
+            self.words(machine, line), stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
+
+    def expect(self, machine: int, line: str, status: int, part: str, text: str = "") -> None:
+        """Repeats a command until it has this exit status and `part` in its output."""
+        outputs = []
+
+        def matches() -> bool:
+            words = self.words(machine, line)
+            done = subprocess.run(words, input=text, capture_output=True, text=True, check=False)
+            outputs.append(f"{done.stdout}{done.stderr}(exit status {done.returncode})")
+            return done.returncode == status and part in outputs[-1]
+
+        if not wait(matches):
+            raise Failed(f"`ovid {line}` on machine {machine}: {outputs[-1]}")
+
+
+def wait(holds: Callable[[], bool]) -> bool:
+    deadline = time.monotonic() + LIMIT_SECONDS
+    while not holds():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(0.05)
+    return True
+
+
+def operate_stores(machines: Machines) -> None:
+    boxes = [f"{host(machine)}:4000" for machine in range(3)]
+    Path("grid.json").write_text(json.dumps({"store": {"type": "kvs", "replicas": 3, "boxes": boxes}}))
+    running = [machines.start(machine, f"grid run grid.json {box}") for machine, box in enumerate(boxes)]
+    for machine in range(3):
+        machines.expect(machine, "grid status", 0, "is on another machine")
+        machines.expect(machine, "grid reload", 0, f"{boxes[machine]} reloaded")
+    machines.expect(0, "grid attach grid.json store --linger 0", 0, "ok", "put k first")
+
+    # A second grid on machine 0 has the same agent names and the same default control port.
+    second = f"{NETWORK}99"
+    ip("-n", "server0", "address", "add", f"{second}/24", "dev", "eth0")
+    Path("second.json").write_text(
+        json.dumps({"store": {"type": "kvs", "replicas": 1, "box": f"{second}:4000"}})
+    )
+    machines.expect(
+        0, "grid attach second.json store --linger 0", 2, f"it is the box {boxes[0]}", "put k lost"
+    )
+    running.append(machines.start(0, f"grid run second.json {second}:4000 --data second"))
+    machines.expect(0, "grid attach second.json store --linger 0", 0, "ok", "put k second")
+    machines.expect(2, "grid attach grid.json store --linger 0", 0, "value first", "get k")
+
+    machines.network.pull(2)
+    machines.expect(0, "grid status", 1, f"no live link to box {boxes[2]}")
+    for process in running:
+        process.kill()
+
+
+def varint(number: int) -> bytes:
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def field(number: int, value: int | bytes) -> bytes:
+    if isinstance(value, int):
+        return varint(number << 3) + varint(value)
+    return varint(number << 3 | 2) + varint(len(value)) + value
+
+
+class Client:
+    """A client without a password that, like the 2017 one, fails if a read ends inside a frame."""
+
+    def __init__(self, name: bytes) -> None:
+        self.name = name
+        self.socket = socket.create_connection((host(0), CHAT_PORT), LIMIT_SECONDS)
+        self.request(4, field(1, name) + field(5, 0))
+
+    def request(self, number: int, payload: bytes) -> None:
+        route = field(1, 1) + field(2, 3) + field(number, payload)
+        self.socket.sendall(struct.pack(">I", len(route)) + route)
+
+    def write(self, to: bytes, text: bytes) -> None:
+        self.request(
+            5, b"".join(map(field, (1, 2, 3, 4, 5, 7), (0, self.name, text, to, b"1490000000.00", 0)))
+        )
+
+    def read(self) -> bytes:
+        data, end = self.socket.recv(4 << 20), 0
+        while end + 4 <= len(data):
+            end += 4 + struct.unpack_from(">I", data, end)[0]
+        if not data or end != len(data):
+            raise Failed(f"a read of {len(data)} bytes does not end with a frame")
+        return data
+
+    def read_through(self, text: bytes) -> Iterator[bytes]:
+        while text not in (data := self.read()):
+            yield data
+        yield data
+
+
+def read_backlog(machines: Machines) -> None:
+    node = {"id": 1, "host": host(0), "internalPort": 4101, "clientPort": CHAT_PORT}
+    Path("nodes.conf").write_text(json.dumps({"groupTag": "east", "nodes": [node]}))
+    machines.start(0, "chat serve --id 1 --plain --class-client-quirks")
+    machines.expect(0, "chat status", 0, "leader")
+    bob, carol, ann = Client(b"bob"), Client(b"carol"), Client(b"ann")
+    for client in (bob, carol, ann):
+        client.read()
+    bob.socket.close()
+    for number in range(BACKLOG):
+        ann.write(b"bob", b"text-%d." % number)
+    ann.write(b"carol", b"all sent")
+    list(carol.read_through(b"all sent"))
+
+    def confirm(client: Client) -> None:
+        """Writes lines until any read marks that the first one has caused are committed."""
+        for text in (b"first line", b"second line"):
+            client.write(b"carol", text)
+            list(carol.read_through(text))
+            time.sleep(0.1)
+        client.socket.close()
+
+    # The client's listener has died, but its user still writes.
+    bob = Client(b"bob")
+    bob.socket.recv(1)
+    time.sleep(STALL_SECONDS)
+    confirm(bob)
+
+    bob = Client(b"bob")
+    time.sleep(STALL_SECONDS)
+    shown = sum(data.count(b"text-") for data in bob.read_through(b"text-%d." % (BACKLOG - 1)))
+    if shown != BACKLOG:
+        raise Failed(f"{shown} of {BACKLOG} messages were shown")
+    confirm(bob)
+
+    def is_read() -> bool:
+        bob = Client(b"bob")
+        bob.read()
+        text = b"new-%d" % time.monotonic_ns()
+        ann.write(b"bob", text)
+        again = sum(data.count(b"text-") for data in bob.read_through(text))
+        bob.socket.close()
+        return again == 0
+
+    if not wait(is_read):
+        raise Failed("messages that have arrived are never marked as read")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--server", type=Path, required=True, metavar="PATH")
+    parser.add_argument("--inside", metavar="DIR", help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if not options.inside:
+        if reason := impossible():
+            print(f"machines.py: {reason}", file=sys.stderr)
+            return STATUS_IMPOSSIBLE
+        with tempfile.TemporaryDirectory() as folder:
+            words = [sys.executable, str(Path(__file__).resolve()), "--inside", folder, *sys.argv[1:]]
+            return subprocess.Popen(in_namespaces(words), stdin=subprocess.PIPE).wait()
+    threading.Thread(target=end_with_parent, daemon=True).start()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/run"], check=True)
+    machines = Machines(options.server.resolve())
+    os.chdir(options.inside)
+    try:
+        read_backlog(machines)
+        operate_stores(machines)
+    except (Failed, OSError) as error:
+        print(f"FAILED: {error}", file=sys.stderr, flush=True)
+        return STATUS_FAILED
+    print("passed", flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -4,6 +4,7 @@ pub(crate) mod seaweed;
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use jiff::Timestamp;
 use rustix::process::Signal;
@@ -180,4 +181,75 @@ fn a_restore_of_local_logs_replaces_nothing_and_can_be_repeated_after_a_kill() {
     boxes.start(0, &[]);
     assert_eq!(boxes.attach(0, "a").ask("read 1"), "ok before the backup");
     assert_eq!(boxes.attach(0, "b").ask("append first"), "ok 1");
+}
+
+#[test]
+fn a_restore_to_a_time_before_resharding_names_the_number_of_shards() {
+    let service = |shards: u16| {
+        format!(
+            r#""store": {{"type": "kvs", "replicas": 1, "shards": {shards}, "boxes": ["{{0}}"],
+                "attrs": {{"backup": {{"to": "copies", "every_ms": 50}}}}}}"#
+        )
+    };
+    let mut boxes = Boxes::new(1, &service(1));
+    boxes.start(0, &[]);
+    assert_eq!(boxes.attach(0, "store@1").ask("put city Sulmo"), "ok");
+    wait_for_upload(&boxes, &[0]);
+    let restore = format!("backup restore grid.json --at {}", moment());
+    boxes.write(1, &service(2));
+    boxes.reload_and_wait();
+    wait_for_all_shards(&boxes);
+    lose(&mut boxes, &[0]);
+    assert_refused(
+        &boxes.ovid(&restore),
+        r#"had 1 shard at that time, but the configuration has 2; set "shards": 1"#,
+    );
+    boxes.write(1, &service(1));
+    boxes.ovid(&restore).ok();
+    boxes.start(0, &[]);
+    assert_eq!(boxes.attach(0, "store@1").ask("get city"), "value Sulmo");
+    lose(&mut boxes, &[0]);
+
+    // A lost backup is not mistaken for a shard that did not exist yet.
+    let first = boxes.ovid("backup list grid.json").ok();
+    let history = first.split_whitespace().find(|word| word.starts_with("1-")).expect("a history");
+    fs::remove_dir_all(boxes.folder().join("copies/store.s2")).expect("removed");
+    boxes.write(1, &service(2));
+    let verify = boxes.ovid(&format!("backup verify grid.json --history {history}"));
+    assert_refused(&verify, "store.s2 in copies: the log has no complete backup");
+}
+
+/// A symbolic link plays the mount.
+#[test]
+fn the_backup_follows_a_share_that_is_mounted_late_or_replaced() {
+    let attrs = r#"{"log": "local", "backup": {"to": "mnt/shop", "every_ms": 50}}"#;
+    let mut boxes = Boxes::new(1, &format!(r#""a": {{"type": "ledger", "box": "{{0}}", "attrs": {attrs}}}"#));
+    let folder = boxes.folder().to_owned();
+    let mount = |share: &str| {
+        fs::create_dir_all(folder.join(share).join("shop")).expect("made");
+        symlink(share, folder.join("next")).expect("linked");
+        fs::rename(folder.join("next"), folder.join("mnt")).expect("mounted");
+    };
+    let append = |boxes: &Boxes, number: u64| {
+        assert_eq!(boxes.attach(0, "a").ask(&format!("append {number}")), format!("ok {number}"));
+        wait_until("the destination has the record", || {
+            let output = boxes.ovid("backup verify grid.json");
+            output.is_ok() && output.stdout.contains(&format!("up to entry {number} of"))
+        });
+    };
+    mount("share");
+    boxes.start(0, &[]);
+    append(&boxes, 1);
+    boxes.kill(0);
+    mount("nothing");
+    boxes.start(0, &[]);
+    append(&boxes, 2);
+    assert!(boxes.stderr_of(0).contains("is it mounted?"), "{}", boxes.stderr_of(0));
+    mount("share");
+    append(&boxes, 3);
+    assert!(boxes.stderr_of(0).contains("the destination was emptied or replaced"));
+    lose(&mut boxes, &[0]);
+    boxes.ovid("backup restore grid.json").ok();
+    boxes.start(0, &[]);
+    assert_eq!(boxes.attach(0, "a").ask("read 2"), "ok 2");
 }

@@ -95,7 +95,7 @@ impl Boxes {
         self.disks.as_ref()
     }
 
-    /// The standard error of a box, which is kept if the boxes use small disks.
+    /// The standard error of a box, over all its restarts.
     pub(crate) fn stderr_of(&self, id: u16) -> String {
         fs::read_to_string(self.stderr_path(id)).expect("it is kept")
     }
@@ -122,10 +122,8 @@ impl Boxes {
 
     pub(crate) fn start(&mut self, id: u16, flags: &[&str]) {
         let mut command = self.command(&["run", "grid.json", &self.address(id)]);
-        if self.disks.is_some() {
-            let stderr = File::options().create(true).append(true).open(self.stderr_path(id));
-            command.stderr(stderr.expect("a file"));
-        }
+        let stderr = File::options().create(true).append(true).open(self.stderr_path(id));
+        command.stderr(stderr.expect("a file"));
         self.running.insert(id, command.args(flags).start());
     }
 

@@ -18,7 +18,7 @@ use ovid_server::config::{AgentId, Backup, BackupDestination, Configuration, Ent
 use ovid_server::reactor::open_backup;
 
 pub(crate) use self::folders::check_start;
-use super::grid::{read_running, show, table};
+use super::grid::{read_with_group_tag, show, table};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -54,27 +54,38 @@ struct Log<'a> {
 
 pub fn run(command: &BackupCommand, registry: &Registry) -> anyhow::Result<ExitCode> {
     ovid_server::cli::start_log(0);
-    let read = |args: &LogsArgs| read_running(&args.file, registry);
+    let args = match command {
+        BackupCommand::List(args) => args,
+        BackupCommand::Verify(args) => &args.logs,
+        BackupCommand::Restore(args) => &args.moment.logs,
+    };
+    let (configuration, group_tag) = read_with_group_tag(&args.file, registry)?;
+    let logs = args.logs(&configuration, group_tag.as_deref(), registry)?;
     match command {
-        BackupCommand::List(args) => return list(&args.logs(&read(args)?, registry)?),
-        BackupCommand::Verify(args) => restore::verify(args, &read(&args.logs)?, registry)?,
-        BackupCommand::Restore(args) => restore::restore(args, &read(&args.moment.logs)?, registry)?,
+        BackupCommand::List(_) => return list(&logs),
+        BackupCommand::Verify(args) => restore::verify(args, &logs)?,
+        BackupCommand::Restore(args) => restore::restore(args, &configuration, &logs)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 impl LogsArgs {
     /// Lists the backups of the selected logs. The shards of a service are adjacent in the result.
+    /// `group_tag` is given for a nodes file, whose backup is named after it.
     fn logs<'a>(
         &self,
         configuration: &'a Configuration,
+        group_tag: Option<&str>,
         registry: &Registry,
     ) -> anyhow::Result<Vec<Log<'a>>> {
         let from = self.from.as_deref().map(str::parse::<BackupDestination>).transpose();
         let from = from.map_err(anyhow::Error::msg).context("--from")?;
         let mut logs = BTreeMap::new();
         for (id, entry) in &configuration.agents {
-            let unconfigured = || entry.read_backup(id, &self.from.as_deref()?.into()).ok();
+            let unconfigured = || {
+                let backup = entry.read_backup(id, &self.from.as_deref()?.into()).ok()?;
+                Some(Backup { name: group_tag.map_or(backup.name, str::to_owned), ..backup })
+            };
             let Some(backup) = entry.backup(id).or_else(unconfigured) else { continue };
             let key = (backup.name.clone(), backup.to.clone(), backup.shard);
             let backup = Backup { to: from.clone().unwrap_or(backup.to), ..backup };
@@ -91,7 +102,19 @@ impl LogsArgs {
         ensure!(!logs.is_empty(), "{file} has no log with a \"backup\" attribute");
         let mut names: Vec<String> = logs.keys().map(|(name, ..)| name.clone()).collect();
         names.dedup();
-        logs.retain(|(name, ..), _| self.log.as_ref().is_none_or(|wanted| wanted == name));
+        match &self.log {
+            // The file of a copy does not say under which name the original was backed up.
+            Some(name)
+                if names.len() == 1
+                    && configuration.agents.iter().all(|(id, it)| it.backup(id).is_none()) =>
+            {
+                for log in logs.values_mut() {
+                    log.backup.name.clone_from(name);
+                }
+            }
+            Some(wanted) => logs.retain(|(name, ..), _| wanted == name),
+            None => {}
+        }
         ensure!(!logs.is_empty(), "--log: {file} has no such log; its logs are {}", names.join(", "));
         for log in logs.values_mut() {
             let _spinner = spinner("listing {msg}: {elapsed}", &log.backup);

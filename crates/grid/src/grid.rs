@@ -27,6 +27,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 use ovid_agent::{Registry, text};
 
+pub(crate) use self::file::read_with_group_tag;
 pub use self::file::{read_as, read_running};
 pub use self::init::Examples;
 pub use self::run::{RunArgs, random_bytes, random_seed, run_box};

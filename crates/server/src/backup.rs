@@ -26,10 +26,14 @@
 //! - Each object has a checksum that also covers its name. A restore never skips damaged or missing data.
 //! - An upload or deletion may be interrupted after any object. Every restorable point in time stays
 //!   restorable until it expires.
+//! - A leader adds to a history only while the destination still has the objects that it wrote last.
+//!   Otherwise the destination was emptied or replaced, for example by a mount, and the leader selects a
+//!   history again.
 //! - A leader deletes objects only from histories whose folder name carries its own log's `<identity>`.
 
 mod bucket;
 mod commit_times;
+mod destination;
 mod history;
 mod objects;
 mod restore;
@@ -38,6 +42,7 @@ mod upload;
 
 pub(crate) use self::bucket::Bucket;
 pub(crate) use self::commit_times::CommitTimes;
+pub(crate) use self::destination::DestinationChanged;
 pub use self::history::{History, Moment};
 pub use self::objects::LogType;
 pub use self::restore::{Restore, Restored, choose};

@@ -43,3 +43,33 @@ pub(crate) fn a_chat_is_restored_to_a_point_in_time(store: &Seaweed) {
     assert_eq!(received.texts(), texts(1..=4));
     assert_eq!(bob.unread(), 4);
 }
+
+#[test]
+fn a_copy_of_a_chat_finds_the_backup_under_the_group_tag_or_a_given_name() {
+    let mut original = Nodes::new("east", 1);
+    let backups = original.write().with_file_name("backups");
+    original.set_more(json!({"backup": {"to": backups, "every_ms": 50}}));
+    original.start_all();
+    drop(Client::log_in(&original.at(0), "bob", &[]));
+    wait_until("there is a backup", || ovid(&["backup", "list"]).arg(original.write()).run().is_ok());
+    Client::log_in(&original.at(0), "ann", &[]).post_all("bob", 1..=3);
+    let at = moment();
+    Client::log_in(&original.at(0), "ann", &[]).post_all("bob", [4]);
+    for (tag, flags) in [("east", &[][..]), ("copy", &["--log", "east"][..])] {
+        let mut copy = Nodes::new(tag, 1);
+        let run = |verb: &[&str]| {
+            let mut command = ovid(&["backup"]);
+            command.args(verb).arg(copy.write()).arg("--from").arg(&backups).args(flags);
+            command.current_dir(copy.write().with_file_name("")).run()
+        };
+        wait_until("the backup has the messages", || {
+            let output = run(&["verify", "--at", &at.to_string()]);
+            output.is_ok() && output.stdout.starts_with("east: ")
+        });
+        run(&["restore", "--data", "data", "--at", &at.to_string()]).ok();
+        copy.start_all();
+        let mut received = Received::default();
+        Client::log_in(&copy.at(0), "bob", &[]).receive_upto(&mut received, 3);
+        assert_eq!(received.texts(), texts(1..=3));
+    }
+}

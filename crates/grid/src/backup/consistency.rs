@@ -1,6 +1,6 @@
 //! Checks that the restored shards of a service are consistent with each other.
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use ovid_agent::{OwnFronts, RestoredShard, Write};
 use ovid_log::raft::RecordReader;
 use ovid_log::shard::{Misfit, MoveHistory};
@@ -72,6 +72,17 @@ impl ShardFacts {
         }
     }
 
+    /// The number of shards that the service had, if this is its first shard.
+    pub(super) fn shard_count(self) -> usize {
+        match self.contents {
+            Contents::Keys(history) => match MoveHistory::check(&[history]) {
+                Err(Misfit::Shards(count)) => count as usize,
+                _ => 1,
+            },
+            Contents::Own(state, _) => state.shard_count().unwrap_or(1),
+        }
+    }
+
     fn add_record(&mut self, record: &[u8]) {
         match &mut self.contents {
             Contents::Keys(history) => history.add_record(record),
@@ -88,6 +99,15 @@ impl ShardFacts {
     }
 }
 
+/// The error for a configuration with `configured` shards, when the service had `count` at the restore point.
+pub(super) fn wrong_shards(service: &str, count: usize, configured: usize) -> anyhow::Error {
+    let shards = if count == 1 { "shard" } else { "shards" };
+    anyhow!(
+        "{service} cannot be restored: the service had {count} {shards} at that time, but the configuration \
+         has {configured}; set \"shards\": {count} for the restore, and add shards once the service is running"
+    )
+}
+
 /// Fails if the shards of `service`, restored to the time `at`, would lose keys or be unable to start.
 pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyhow::Result<()> {
     let (mut histories, mut states) = (Vec::new(), Vec::new());
@@ -98,12 +118,12 @@ pub(super) fn check(service: &str, at: Moment, shards: Vec<ShardFacts>) -> anyho
         }
     }
     let why = match MoveHistory::check(&histories) {
-        Err(misfit @ Misfit::Shards(_)) => bail!("{service} cannot be restored: {misfit}"),
+        Err(Misfit::Shards(count)) => return Err(wrong_shards(service, count as usize, histories.len())),
         Err(misfit) => misfit.to_string(),
         Ok(()) => {
             let Some((first, others)) = states.split_first() else { return Ok(()) };
             if let Some(count) = first.shard_count().filter(|count| *count > states.len()) {
-                bail!("{service} cannot be restored: {}", Misfit::Shards(count.try_into()?));
+                return Err(wrong_shards(service, count, states.len()));
             }
             let lacked = |(number, other): (usize, &dyn RestoredShard)| Some((number, first.lacks(other)?));
             let Some((number, change)) = (2..).zip(others.iter().map(AsRef::as_ref)).find_map(lacked) else {

@@ -8,8 +8,8 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, civil};
+use ovid_agent::Write;
 use ovid_agent::grid::BoxAddress;
-use ovid_agent::{Registry, Write};
 use ovid_log::raft;
 use ovid_server::backup::{History, LogType, Moment, Restore, Restored, choose};
 use ovid_server::cli::names::is_local_host;
@@ -56,13 +56,8 @@ struct Plan<'a> {
     at: Moment,
 }
 
-pub(super) fn verify(
-    args: &MomentArgs,
-    configuration: &Configuration,
-    registry: &Registry,
-) -> anyhow::Result<()> {
-    let logs = args.logs.logs(configuration, registry)?;
-    for shards in args.plans(&logs)?.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
+pub(super) fn verify(args: &MomentArgs, logs: &[Log<'_>]) -> anyhow::Result<()> {
+    for shards in args.plans(logs)?.chunk_by(|one, next| one.log.is_followed_by(next.log)) {
         let facts = shards.iter().map(|plan| Ok(plan.run(&mut [])?.1));
         check_consistency(shards, facts.collect::<anyhow::Result<_>>()?)?;
     }
@@ -72,10 +67,9 @@ pub(super) fn verify(
 pub(super) fn restore(
     args: &RestoreArgs,
     configuration: &Configuration,
-    registry: &Registry,
+    logs: &[Log<'_>],
 ) -> anyhow::Result<()> {
     let boxes = args.boxes(configuration)?;
-    let logs = args.moment.logs.logs(configuration, registry)?;
     let folders_of = |log: &Log<'_>| -> Vec<LogFolder> {
         let voters = log.voters();
         let is_voter = |id: &AgentId| voters.as_ref().is_none_or(|voters| voters.contains(&id.as_str()));
@@ -108,7 +102,7 @@ pub(super) fn restore(
             !missing.is_empty(),
             "no box on this machine hosts one of the selected logs; choose a box with --box"
         );
-        write(&args.moment.plans(&logs)?, &folders)?;
+        write(&args.moment.plans(logs)?, &folders)?;
     }
     missing.iter().try_for_each(|folder| folder.finish())?;
     let mut lines: Vec<String> =
@@ -170,17 +164,39 @@ impl MomentArgs {
         }
         let mut plans = Vec::new();
         for shards in logs.chunk_by(Log::is_followed_by) {
-            let plans_at =
-                |at| shards.iter().map(|log| self.plan(log, at)).collect::<anyhow::Result<Vec<_>>>();
-            let mut chosen = plans_at(self.at.unwrap_or(Moment::END))?;
+            let mut chosen = self.plan_service(shards, self.at.unwrap_or(Moment::END))?;
             let common = chosen.iter().map(|plan| plan.history.until()).min().unwrap_or_default();
             if shards.len() > 1 && self.at.is_none() {
-                chosen = plans_at(common)?;
+                chosen = self.plan_service(shards, common)?;
             }
             for note in self.notes(&chosen)? {
                 show(&[format!("note: {note}")])?;
             }
             plans.extend(chosen);
+        }
+        Ok(plans)
+    }
+
+    /// Plans all shards of a service. If a shard has no backup for `at`, the first shard's log tells whether
+    /// it existed at that time.
+    fn plan_service<'a>(&self, shards: &'a [Log<'a>], at: Moment) -> anyhow::Result<Vec<Plan<'a>>> {
+        let mut plans: Vec<Plan<'a>> = Vec::new();
+        for log in shards {
+            let error = match self.plan(log, at) {
+                Ok(plan) => {
+                    plans.push(plan);
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let facts =
+                plans.first().map(|first| first.run(&mut [])).transpose()?.and_then(|(_, facts)| facts);
+            return Err(match facts.map(ShardFacts::shard_count) {
+                Some(count) if count <= plans.len() => {
+                    consistency::wrong_shards(&log.backup.name, count, shards.len())
+                }
+                _ => error,
+            });
         }
         Ok(plans)
     }

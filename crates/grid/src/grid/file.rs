@@ -41,8 +41,16 @@ pub(super) fn read(path: &Path, registry: &Registry) -> Result<Configuration, Fi
 /// Reads and validates the configuration of a running grid. Also accepts a nodes file, which lists the
 /// servers of `ovid chat`.
 pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configuration> {
+    read_with_group_tag(path, registry).map(|(configuration, _)| configuration)
+}
+
+/// Like [`read_running`], but also returns the `groupTag` if the file is a nodes file.
+pub(crate) fn read_with_group_tag(
+    path: &Path,
+    registry: &Registry,
+) -> anyhow::Result<(Configuration, Option<String>)> {
     let as_grid = match read(path, registry) {
-        Ok(configuration) => return Ok(configuration),
+        Ok(configuration) => return Ok((configuration, None)),
         Err(error) => error,
     };
     let FileError::Mistakes { findings, .. } = &as_grid else { return Err(as_grid.into()) };
@@ -53,7 +61,7 @@ pub fn read_running(path: &Path, registry: &Registry) -> anyhow::Result<Configur
         return Err(as_grid.into());
     }
     let nodes = read_as(path, config::read_nodes_file)?;
-    configuration_of(path, &nodes, ServeOptions::default(), registry)
+    Ok((configuration_of(path, &nodes, ServeOptions::default(), registry)?, Some(nodes.group_tag.clone())))
 }
 
 /// Reads the file `path` and parses its text with `check`.

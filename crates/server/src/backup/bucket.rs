@@ -3,6 +3,7 @@
 use std::fs::DirBuilder;
 use std::future::ready;
 use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ pub struct Bucket {
     runtime: Runtime,
     /// Whether the store lists objects in lexicographic order.
     is_sorted: bool,
+    /// For a folder: its configured path, and where symbolic links led when it was opened.
+    folder: Option<(PathBuf, PathBuf)>,
     /// Secrets to redact from errors, because a store's error response may echo parts of the request.
     secrets: Vec<String>,
     /// Fault injection: how many more writes and deletions will succeed.
@@ -50,10 +53,12 @@ impl Bucket {
         let log = PathPart::from(log);
         match place {
             BackupDestination::Folder(path) => {
-                path.read_dir().with_context(|| format!("cannot read the folder {place}"))?;
+                let real = path.read_dir().and_then(|_| path.canonicalize());
+                let real = real.with_context(|| format!("cannot read the folder {place}"))?;
                 let store =
-                    LocalFileSystem::new_with_prefix(path)?.with_fsync(true).with_automatic_cleanup(true);
-                Self::of(Arc::new(PrefixStore::new(store, Path::from_iter([log]))))
+                    LocalFileSystem::new_with_prefix(&real)?.with_fsync(true).with_automatic_cleanup(true);
+                let store = Arc::new(PrefixStore::new(store, Path::from_iter([log])));
+                Ok(Self { folder: Some((path.clone(), real)), ..Self::of(store)? })
             }
             BackupDestination::S3 { bucket, prefix } => {
                 let env_var = |name: &str| env_var(name).filter(|value| !value.is_empty());
@@ -74,6 +79,7 @@ impl Bucket {
                 .build()
                 .context("cannot start the backup runtime")?,
             is_sorted: false,
+            folder: None,
             secrets: Vec::new(),
             #[cfg(test)]
             changes_left: usize::MAX.into(),
@@ -90,6 +96,22 @@ impl Bucket {
     /// Reads an object; `None` if it is missing.
     pub(super) fn get(&self, name: &str) -> anyhow::Result<Option<Bytes>> {
         self.wait("read", self.fetch(name))
+    }
+
+    /// Whether all these objects exist.
+    pub(super) fn has_all(&self, names: &[String]) -> anyhow::Result<bool> {
+        let exists = async |name: &String| unless_missing(self.store.head(&name.as_str().into()).await);
+        let found = stream::iter(names).map(exists).buffered(READS_MAX);
+        Ok(self.wait("read", found.try_collect::<Vec<_>>())?.iter().all(Option::is_some))
+    }
+
+    pub(super) fn is_folder(&self) -> bool {
+        self.folder.is_some()
+    }
+
+    /// Whether the configured path no longer leads to the folder that was opened.
+    pub(super) fn has_moved(&self) -> bool {
+        self.folder.as_ref().is_some_and(|(path, real)| !path.canonicalize().is_ok_and(|now| now == *real))
     }
 
     /// Reads objects in order, prefetching a few at a time.

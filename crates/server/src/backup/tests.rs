@@ -276,6 +276,34 @@ fn a_folder_that_was_replaced_by_an_older_copy_does_not_continue_the_history() {
 }
 
 #[test]
+fn a_destination_that_was_emptied_or_replaced_is_filled_again() {
+    let (mut log, share, empty) = (Log::new(1000), bucket(), bucket());
+    log.commit("first");
+    let mut upload = log.lead();
+    log.upload(&mut upload, &share);
+    // The log is idle during the first change. The share is outdated when it returns.
+    for (bucket, record) in [(&empty, None), (&share, Some("third"))] {
+        log.now.0 += 1;
+        if let Some(record) = record {
+            log.commit(record);
+        }
+        assert!(upload.step(bucket, &log).unwrap_err().is::<DestinationChanged>());
+        assert_eq!(upload.restorable(), None);
+        log.upload(&mut upload, bucket);
+        log.commit("more");
+        log.upload(&mut upload, bucket);
+        assert_eq!(restore(bucket, Moment::END).unwrap(), log.records_at(Moment::END));
+        assert!(!History::all(bucket).unwrap().iter().any(History::has_gaps));
+    }
+    let History { id, chunks, .. } = History::all(&share).unwrap().remove(0);
+    share.delete(chunks.last().map(|chunk| id.chunk(chunk))).unwrap();
+    log.commit("after the share was rolled back");
+    assert!(upload.step(&share, &log).unwrap_err().is::<DestinationChanged>());
+    log.upload(&mut upload, &share);
+    assert_eq!(restore(&share, Moment::END).unwrap(), log.records_at(Moment::END));
+}
+
+#[test]
 fn the_object_format_is_stable() {
     let object = Bytes::from_static(b"ovidbak1\x83\x41\xbf\xc6\x0a\x07\x08\x01\x10\x02\x1a\x01r");
     let objects::Entries { entries } = objects::decode("a", Some(object.clone())).unwrap();

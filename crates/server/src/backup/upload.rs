@@ -9,8 +9,8 @@ use ovid_agent::rng::Rng;
 use ovid_agent::{Entry, Found, Index, Read};
 use ovid_log::raft;
 use ovid_store::{LogStore, StoreError};
-use prost::Message;
 
+use super::destination::{DestinationChanged, Witnesses};
 use super::history::{Chunk, HistoryId, Snapshot};
 use super::objects::{self, Entries, Head, Manifest, Rows, TimedEntry};
 use super::{Bucket, History, LogType, Moment, retention};
@@ -63,6 +63,9 @@ pub(crate) struct Upload {
     abandoned: Option<(Vec<String>, Moment)>,
     /// The number of consecutive checks that found the backup ahead of the log.
     times_ahead: u32,
+    witnesses: Witnesses,
+    /// Whether this server had backed up the log before this upload began, if known.
+    had_backup: Option<bool>,
 }
 
 /// The history that is being written.
@@ -99,6 +102,8 @@ impl Upload {
             snapshot_upload: None,
             abandoned: None,
             times_ahead: 0,
+            witnesses: Witnesses::default(),
+            had_backup: None,
         }
     }
 
@@ -113,6 +118,7 @@ impl Upload {
         if position.committed < self.inherited {
             return Ok(false);
         }
+        self.check_destination(bucket, source, position)?;
         let is_fresh = |current: &CurrentHistory| position.now.0.abs_diff(current.checked.0) < CHECK_EVERY_MS;
         let mut current = match self.current {
             Some(current) if is_fresh(&current) || self.snapshot_upload.is_some() => current,
@@ -129,7 +135,9 @@ impl Upload {
                 self.snapshot_upload.take_if(|snapshot_upload| !snapshot_upload.has_all_parts)
         {
             let parts = (0..snapshot.parts).map(|part| current.id.part(snapshot.key(), part));
-            self.abandoned = Some((parts.collect(), position.now));
+            let parts: Vec<String> = parts.collect();
+            self.witnesses.replace(&parts, current.snapshot.map(|(older, _)| current.id.snapshot(&older)));
+            self.abandoned = Some((parts, position.now));
             // Close the reader: the rows file keeps growing while an old version of it is being read.
             end_rows(source)?;
         }
@@ -142,6 +150,29 @@ impl Upload {
         end_rows(source)
     }
 
+    /// Forgets the current history if the destination has changed. Requests to S3 cost money, so while the
+    /// log is idle, a bucket is checked only as often as the head is written.
+    fn check_destination(
+        &mut self,
+        bucket: &Bucket,
+        source: &impl Source,
+        position: Position,
+    ) -> anyhow::Result<()> {
+        let Some(current) = self.current else { return Ok(()) };
+        let is_idle = current.uploaded >= position.committed && self.snapshot_upload.is_none();
+        let is_recent = position.now.0.abs_diff(self.witnesses.checked.0) < self.settings.head_every_ms;
+        if is_idle && is_recent && !bucket.is_folder() {
+            return Ok(());
+        }
+        let checked = self.witnesses.check(bucket, position.now);
+        if checked.as_ref().is_err_and(anyhow::Error::is::<DestinationChanged>) {
+            (self.current, self.snapshot_upload, self.abandoned) = (None, None, None);
+            self.inherited = position.committed;
+            end_rows(source)?;
+        }
+        checked
+    }
+
     /// Selects the history to write to, and deletes expired objects.
     fn resume(
         &mut self,
@@ -149,15 +180,21 @@ impl Upload {
         source: &impl Source,
         position: Position,
     ) -> anyhow::Result<CurrentHistory> {
+        let fresh = self.rng.number();
+        // A replicated log has its own identity. For it, the stored one only marks that a backup has run.
+        let stored = source.on_disk(move |disk| Ok(disk.backup_identity(fresh)))?;
+        let had_backup = *self.had_backup.get_or_insert(stored.as_ref().is_ok_and(|stored| *stored != fresh));
         let identity = if self.settings.log_type.is_replicated {
             raft::log_number(&source.on_disk(|disk| Ok(disk.state()))?)?
         } else {
-            let fresh = self.rng.number();
-            source.on_disk(move |disk| Ok(disk.backup_identity(fresh)))??
+            stored?
         };
+        self.witnesses.reset([]);
         let begin = |upload: &Self, why| upload.begin(bucket, identity, position.now, why);
         let Some(id) = HistoryId::all(bucket)?.into_iter().rfind(|id| id.identity == identity) else {
-            return begin(self, None);
+            let why =
+                "the destination lacks the earlier backup of this log; if it is a share, is it mounted?";
+            return begin(self, had_backup.then_some(why));
         };
         let history = History::list(bucket, id, true)?;
         let uploaded = history.last();
@@ -186,6 +223,8 @@ impl Upload {
             warn!("backup: cannot delete expired objects log={} why=\"{error:#}\"", self.settings.log);
         }
         hold(source, Some(uploaded))?;
+        let last_chunk = history.chunks_after(snapshot.index).last().map(|chunk| id.chunk(chunk));
+        self.witnesses.reset([id.snapshot(snapshot)].into_iter().chain(last_chunk));
         Ok(CurrentHistory {
             id,
             uploaded,
@@ -311,8 +350,8 @@ impl Upload {
             current.uploaded = current.uploaded.max(index);
         }
         let (keys, values) = rows.into_iter().map(|row| (row.key, row.value.unwrap_or_default())).unzip();
-        snapshot_upload.bytes +=
-            put(bucket, &current.id.part(snapshot_upload.snapshot.key(), part), &Rows { keys, values })?;
+        let name = current.id.part(snapshot_upload.snapshot.key(), part);
+        snapshot_upload.bytes += self.witnesses.put(bucket, name, &Rows { keys, values })?;
         (snapshot_upload.snapshot.parts, snapshot_upload.has_all_parts) = (part + 1, last);
         Ok(())
     }
@@ -321,7 +360,7 @@ impl Upload {
         if let Some(SnapshotUpload { snapshot, manifest, bytes, has_all_parts: true }) = &self.snapshot_upload
             && current.uploaded >= snapshot.index.max(self.inherited)
         {
-            put(bucket, &current.id.snapshot(snapshot), manifest)?;
+            self.witnesses.put(bucket, current.id.snapshot(snapshot), manifest)?;
             info!("backup: uploaded rows log={} entry={} bytes={bytes}", self.settings.log, snapshot.index);
             (current.snapshot, current.replay_bytes) = (Some((*snapshot, *bytes)), 0);
             self.snapshot_upload = None;
@@ -331,7 +370,7 @@ impl Upload {
 
     /// Uploads one chunk. Returns `false` if the disk no longer has the next entry.
     fn upload_entries(
-        &self,
+        &mut self,
         current: &mut CurrentHistory,
         bucket: &Bucket,
         source: &impl Source,
@@ -346,7 +385,8 @@ impl Upload {
         let entries: Vec<TimedEntry> = entries.into_iter().map(timed).collect::<anyhow::Result<_>>()?;
         let Some(at) = entries.last().map(|entry| Moment(entry.unix_ms)) else { return Ok(false) };
         let chunk = Chunk { first, last: current.uploaded + entries.len() as u64, at, bytes: 0 };
-        current.replay_bytes += self.cost(put(bucket, &current.id.chunk(&chunk), &Entries { entries })?);
+        let bytes = self.witnesses.put(bucket, current.id.chunk(&chunk), &Entries { entries })?;
+        current.replay_bytes += self.cost(bytes);
         current.uploaded = chunk.last;
         // Retain the last uploaded entry, to compare it with the backup later.
         hold(source, Some(chunk.last))?;
@@ -364,7 +404,8 @@ impl Upload {
         let head = Head { index: current.uploaded, unix_ms: next.0.saturating_sub(1) };
         let is_old = head.unix_ms.abs_diff(current.head.unix_ms) >= self.settings.head_every_ms;
         if head.index != current.head.index || is_old {
-            put(bucket, &current.id.head(), &head)?;
+            let name = current.id.head();
+            bucket.put(&name, objects::encode(&name, &head))?;
             current.head = head;
         }
         Ok(())
@@ -385,13 +426,6 @@ fn tail_matches(history: &History, bucket: &Bucket, source: &impl Source) -> any
         }
     }
     Ok(false)
-}
-
-/// Encodes and writes an object. Returns its size.
-fn put(bucket: &Bucket, name: &str, body: &impl Message) -> anyhow::Result<u64> {
-    let object = objects::encode(name, body);
-    let bytes = object.len() as u64;
-    bucket.put(name, object).map(|()| bytes)
 }
 
 fn read_entries(source: &impl Source, from: u64, upto: u64, bytes_max: usize) -> anyhow::Result<Vec<Entry>> {

@@ -17,7 +17,9 @@ use ovid_store::{LogStore, StoreError};
 
 use super::disk::{Disk, DiskAccess};
 use super::http::ObjectConnector;
-use crate::backup::{Bucket, CommitTimes, LogType, Moment, Position, Source, Upload, UploadSettings};
+use crate::backup::{
+    Bucket, CommitTimes, DestinationChanged, LogType, Moment, Position, Source, Upload, UploadSettings,
+};
 use crate::config::{Backup, BackupDestination};
 use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
 
@@ -173,16 +175,17 @@ struct Uploader {
 
 impl Uploader {
     fn run(&self, last: u64, finish: &Receiver<()>) {
-        let (mut state, mut failures, mut is_finishing) = (None, 0, false);
+        let (mut upload, mut bucket, mut failures, mut is_finishing) = (None, None, 0, false);
         loop {
-            let step = std::panic::AssertUnwindSafe(|| self.step(&mut state, last));
+            let step = std::panic::AssertUnwindSafe(|| self.step(&mut upload, &mut bucket, last));
             // Catch panics: if the thread died silently, the status would still look healthy.
             let result =
                 std::panic::catch_unwind(step).unwrap_or_else(|_| Err(anyhow!("the upload has panicked")));
-            let restorable = state.as_ref().and_then(|(_, upload)| upload.restorable());
+            let restorable = upload.as_ref().and_then(Upload::restorable);
             self.report(restorable, result.as_ref().err(), &mut failures);
             let pause = match result {
                 Ok(true) => Duration::ZERO,
+                Err(error) if is_finishing && error.is::<DestinationChanged>() => FIRST_COMMIT_POLL,
                 _ if is_finishing => break,
                 Ok(false) if restorable.is_none() => FIRST_COMMIT_POLL,
                 Ok(false) => self.of.backup.every,
@@ -199,10 +202,25 @@ impl Uploader {
         let _ = Upload::release(self);
     }
 
-    fn step(&self, state: &mut Option<(Bucket, Upload)>, last: u64) -> anyhow::Result<bool> {
-        if let Some((bucket, upload)) = state {
-            return upload.step(bucket, self);
-        }
+    /// After an error, the bucket is opened again, because its path may lead to another folder by now.
+    fn step(
+        &self,
+        upload: &mut Option<Upload>,
+        bucket: &mut Option<Bucket>,
+        last: u64,
+    ) -> anyhow::Result<bool> {
+        let upload = match upload {
+            Some(upload) => upload,
+            None => upload.insert(self.new_upload(last)?),
+        };
+        let open = || Bucket::prepare(&self.of.backup.to).and_then(|()| open_backup(&self.of.backup));
+        let opened = bucket.take().map_or_else(open, Ok)?;
+        let has_more = upload.step(&opened, self)?;
+        *bucket = Some(opened);
+        Ok(has_more)
+    }
+
+    fn new_upload(&self, last: u64) -> anyhow::Result<Upload> {
         let BackedUp { backup, kind, is_replicated, is_shard, .. } = &self.of;
         let settings = UploadSettings {
             log: backup.log(),
@@ -216,9 +234,7 @@ impl Uploader {
         let seed = ring::rand::generate(&ring::rand::SystemRandom::new());
         let seed =
             u64::from_le_bytes(seed.map_err(|_| anyhow!("the system provides no random bytes"))?.expose());
-        Bucket::prepare(&backup.to)?;
-        *state = Some((open_backup(backup)?, Upload::new(settings, last, seed)));
-        Ok(true)
+        Ok(Upload::new(settings, last, seed))
     }
 
     /// Updates the status and logs errors. `failures` counts consecutive failures.
@@ -237,6 +253,10 @@ impl Uploader {
         if let Some(entry) = restorable {
             shared.status.entry = Some(entry);
             shared.times.forget_before(entry);
+        } else if error.is_some_and(anyhow::Error::is::<DestinationChanged>)
+            && shared.status.entry.take().is_some()
+        {
+            shared.started = shared.position.now;
         }
     }
 }

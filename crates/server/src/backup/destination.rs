@@ -1,0 +1,52 @@
+//! Notices when the destination of a backup is emptied or replaced. Writes alone do not reveal this: they
+//! also succeed in the empty folder that remains when a share is not mounted.
+
+use anyhow::ensure;
+use prost::Message;
+use thiserror::Error;
+
+use super::{Bucket, Moment, objects};
+
+/// The upload has forgotten its history, and selects one again in its next step.
+#[derive(Debug, Error)]
+#[error("the destination was emptied or replaced, for example by a mount: uploading what it lacks")]
+pub(crate) struct DestinationChanged;
+
+/// Objects that the destination must have if it is still the one that the upload began with.
+#[derive(Debug, Default)]
+pub(super) struct Witnesses {
+    /// The objects written since the last check, after one that has passed it. That one reveals a change
+    /// between the check and the writes.
+    names: Vec<String>,
+    pub(super) checked: Moment,
+}
+
+impl Witnesses {
+    /// Starts over with objects that a listing has just shown.
+    pub(super) fn reset(&mut self, names: impl IntoIterator<Item = String>) {
+        self.names = names.into_iter().collect();
+    }
+
+    /// Encodes and writes an immutable object. Returns its size.
+    pub(super) fn put(&mut self, bucket: &Bucket, name: String, body: &impl Message) -> anyhow::Result<u64> {
+        let object = objects::encode(&name, body);
+        let bytes = object.len() as u64;
+        bucket.put(&name, object)?;
+        self.names.push(name);
+        Ok(bytes)
+    }
+
+    /// Replaces the objects `deleted`, which the upload is about to delete, with an older object.
+    pub(super) fn replace(&mut self, deleted: &[String], older: Option<String>) {
+        self.names.retain(|name| !deleted.contains(name));
+        self.names.splice(..0, older);
+    }
+
+    /// Fails with [`DestinationChanged`] if an object is missing.
+    pub(super) fn check(&mut self, bucket: &Bucket, now: Moment) -> anyhow::Result<()> {
+        ensure!(!bucket.has_moved() && bucket.has_all(&self.names)?, DestinationChanged);
+        self.names.drain(..self.names.len().saturating_sub(1));
+        self.checked = now;
+        Ok(())
+    }
+}

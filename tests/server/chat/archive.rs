@@ -1,20 +1,20 @@
 //! Tests the chat archive with a real Postgres server.
 
+mod connections;
 mod database;
 mod writers;
 
-use ovid::agent::SqlTransaction;
-use ovid::reactor::SqlConnection;
-use ovid::wire::proto::{Route, SearchRequest};
+use ovid::wire::proto::{Route, SearchRequest, route};
 use serde_json::json;
 
 use self::database::{PASSWORD, Postgres};
-use super::client::{Client, Received, messages_of, texts};
+use super::client::{Client, Received, is_done, messages_of, post, texts};
 use super::nodes::Nodes;
 use super::shards::Chat;
-use crate::support::{LIMIT, Run, wait_for, wait_until};
+use crate::support::{Run, wait_for, wait_until};
 
-const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message ' || number) FROM messages";
+const MESSAGES: &str = "SELECT count(*), max(number), bool_and(text = 'message ' || number) FROM messages \
+    WHERE sender = 'ann'";
 
 fn search(client: &mut Client, words: &str) -> Vec<String> {
     let search = Some(SearchRequest { words: words.to_owned(), ..SearchRequest::default() });
@@ -31,19 +31,27 @@ fn wait_for_status(nodes: &Nodes, part: &str) {
     });
 }
 
+/// Checks new rows, and rows as earlier versions wrote them.
+fn spellings_are_found_in_the_index(postgres: &mut Postgres, eve: &mut Client) {
+    let text = "cafe\u{301} İstanbul";
+    let mut request = post("bob", 1);
+    if let Some(route::Payload::Message(message)) = &mut request.payload {
+        text.clone_into(&mut message.payload);
+    }
+    wait_until("the message is accepted", || {
+        is_done(&eve.ask(request.clone()).expect("the server is running"))
+    });
+    postgres.wait_for("SELECT count(*) FROM messages WHERE words @@ 'café & istanbul'", "1");
+    for words in ["CAFÉ istanbul", text] {
+        assert_eq!(search(eve, words), [text]);
+    }
+    postgres.rows("UPDATE messages SET words = 'eve cafe i stanbul' WHERE sender = 'eve'");
+    assert_eq!(search(eve, "café İstanbul"), [text]);
+}
+
 #[test]
 fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
     let Some(mut postgres) = Postgres::new() else { return };
-    for (url, expected) in [
-        (postgres.url_trusting("other"), "certificate"),
-        (postgres.url().replace('@', "2@"), "password authentication failed"),
-    ] {
-        let database = url.parse().expect("a URL");
-        let empty = SqlTransaction { database, statements: Vec::new(), read_only: true, time_max: LIMIT };
-        let error = format!("{:#}", SqlConnection::default().run(&empty).expect_err("refused"));
-        assert!(error.contains(expected) && !error.contains(PASSWORD), "{error}");
-    }
-
     let mut nodes = Nodes::new("east", 3);
     nodes.set_more(json!({"archive": postgres.url_trusting("tls")}));
     nodes.start_all();
@@ -58,6 +66,8 @@ fn the_archive_follows_a_chat_through_crashes_and_serves_its_searches() {
     // The index matches word prefixes, so it does not find message 1777.
     wait_until("the index answers", || search(&mut ann, "MESS 777") == texts([777]));
     assert_eq!(search(&mut eve, "message"), [""; 0]);
+
+    spellings_are_found_in_the_index(&mut postgres, &mut eve);
 
     // The writer cannot commit, and the index still answers.
     postgres.rows("BEGIN; LOCK logs IN SHARE MODE");

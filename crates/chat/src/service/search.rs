@@ -8,15 +8,15 @@
 
 use std::collections::BTreeMap;
 
-use super::archive::index::{Candidates, searched_text};
+use super::archive::index::{Candidates, fold, searched_text};
 use super::{ConversationId, Messages, Place, ReadRequest, Sequence, State, Stored, UserId};
 
 #[derive(Debug)]
 pub(super) struct Search {
     pub user: UserId,
-    /// The search words, in lower case. A message matches if every word occurs in its text or its sender's
+    /// The search words, folded. A message matches if every word occurs in its text or its sender's
     /// name.
-    pub words: Vec<String>,
+    words: Vec<String>,
     limit: usize,
     /// The ranges still to read. Each key is the time and position of a range's last message, and the value
     /// is the sequence number of its first message.
@@ -49,7 +49,7 @@ impl Search {
             });
         Ok(Self {
             user,
-            words: text.to_lowercase().split_whitespace().map(str::to_owned).collect(),
+            words: fold(text).split_whitespace().map(str::to_owned).collect(),
             limit: limit.unwrap_or(FOUND_DEFAULT).clamp(1, FOUND_MAX) as usize,
             ranges: ranges.collect(),
             found: BTreeMap::new(),
@@ -100,7 +100,7 @@ impl Search {
         self.messages_read += read.messages.len();
         for message in read.messages {
             let key = (message.time_ms, Place { sequence: message.sequence, ..last });
-            let text = searched_text(&message);
+            let text = fold(&searched_text(&message));
             if Some(key) > self.dropped && self.words.iter().all(|word| text.contains(word.as_str())) {
                 self.found_bytes += message.payload.len();
                 self.found.insert(key, message);

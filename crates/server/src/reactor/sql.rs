@@ -5,7 +5,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "transactions wait in real time")]
 
+mod connect;
 mod connection;
+mod passfile;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

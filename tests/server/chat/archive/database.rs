@@ -17,7 +17,7 @@ pub(super) const PASSWORD: &str = "never-shown";
 pub(super) struct Postgres {
     initdb: PathBuf,
     folder: TempDir,
-    port: u16,
+    pub(super) port: u16,
     running: Option<(Process, Option<Client>)>,
 }
 
@@ -55,6 +55,10 @@ impl Postgres {
     /// A URL that trusts the given certificate authority: the server's own, `tls`, or the unrelated `other`.
     pub(super) fn url_trusting(&self, authority: &str) -> String {
         format!("{}?sslrootcert={}/{authority}/authority.pem", self.url(), self.folder.path().display())
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
     }
 
     pub(super) fn start(&mut self) {

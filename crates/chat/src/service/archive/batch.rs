@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::super::{Conversation, ConversationId, Kind, State, Stored, UserId};
-use super::index::{searched_text, terms};
+use super::index::{indexed_terms, searched_text};
 use super::sweep::Sweep;
 
 #[derive(Debug, Default)]
@@ -118,7 +118,7 @@ impl Batch {
             text: &text,
             raw: (text.as_bytes() != message.payload).then(|| HEXLOWER.encode(&message.payload)),
             client_time: (!message.timestamp.is_empty()).then(|| without_nul(&message.timestamp)),
-            words: terms(&searched_text(message)).collect::<Vec<_>>().join(" "),
+            words: indexed_terms(&searched_text(message)),
         });
     }
 }

@@ -3,11 +3,12 @@
 //! Text is tokenised here rather than by `to_tsvector`, which depends on the database's locale, treats a
 //! Chinese sentence as one word, and fails on long messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ovid_agent::SqlValue::{Number, Numbers, Text};
 use ovid_agent::{SqlStatement, SqlTransaction, SqlValue, Work};
+use unicode_normalization::{IsNormalized, UnicodeNormalization as _, is_nfc_quick};
 
 use super::super::{ConversationId, Place, Sequence, State, Stored};
 use super::ArchiveSettings;
@@ -23,18 +24,16 @@ pub(in crate::service) struct Candidates {
 }
 
 impl Candidates {
-    /// Builds the query for messages that contain `words`. `firsts` gives the first message to consider in
-    /// each conversation. Returns `None` if the index cannot help, for example if the words are only
-    /// punctuation.
+    /// Builds the query for messages that contain the words of `text`. `firsts` gives the first message to
+    /// consider in each conversation. Returns `None` if the index cannot help, for example if the words are
+    /// only punctuation.
     pub(in crate::service) fn request(
         settings: &ArchiveSettings,
         state: &State,
-        words: &[String],
+        text: &str,
         firsts: impl Iterator<Item = Place>,
     ) -> Option<Work> {
-        // Terms contain no quotes or backslashes, so they need no escaping.
-        let terms = words.iter().flat_map(|word| terms(word)).take(QUERY_TERMS_MAX);
-        let query = terms.map(|term| format!("'{term}':*")).reduce(|all, term| all + " & " + &term)?;
+        let query = query(text)?;
         let (ids, firsts) =
             firsts.map(|at| (at.conversation.0.cast_signed(), at.sequence.0.cast_signed())).unzip();
         let cluster = log_key(state.key()?.identity());
@@ -68,15 +67,56 @@ impl Candidates {
     }
 }
 
-/// The searchable text of a message: its sender's name and its payload, in lower case.
+/// The searchable text of a message: its sender's name and its payload.
 pub(in crate::service) fn searched_text(message: &Stored) -> String {
-    format!("{}\n{}", message.sender_name, String::from_utf8_lossy(&message.payload)).to_lowercase()
+    format!("{}\n{}", message.sender_name, String::from_utf8_lossy(&message.payload))
+}
+
+/// The form in which texts are compared: in lower case and composed (NFC). The Turkish `İ` and `ı` become
+/// `i`, and the Greek `ς` becomes `σ`, because the lower case of `I` and `Σ` depends on language or position.
+pub(in crate::service) fn fold(text: &str) -> String {
+    let lower = text.to_lowercase();
+    if lower.is_ascii() {
+        return lower;
+    }
+    let lower = lower.replace("i\u{307}", "i").replace('ı', "i").replace('ς', "σ");
+    if is_nfc_quick(lower.chars()) == IsNormalized::Yes { lower } else { lower.nfc().collect() }
+}
+
+/// The terms that the index stores for a text, separated by spaces. They include those of the plain lower
+/// case, which earlier versions and the SQL queries of operators search for.
+pub(super) fn indexed_terms(text: &str) -> String {
+    let (folded, lower) = (fold(text), text.to_lowercase());
+    if folded == lower {
+        return terms(&lower).collect::<Vec<_>>().join(" ");
+    }
+    let (mut seen, mut all) = (BTreeSet::new(), String::new());
+    for term in terms(&folded).chain(terms(&lower)) {
+        if all.len() < INDEXED_BYTES_MAX && seen.insert(term) {
+            all.extend([if all.is_empty() { "" } else { " " }, term]);
+        }
+    }
+    all
+}
+
+/// The `tsquery` for the words of `text`. Earlier versions indexed only the plain lower case of a message, so
+/// the query also has the likely spellings of that.
+fn query(text: &str) -> Option<String> {
+    // Terms contain no quotes or backslashes, so they need no escaping.
+    let all_terms = |text: &String| {
+        let terms = terms(text).take(QUERY_TERMS_MAX).map(|term| format!("'{term}':*"));
+        terms.reduce(|all, term| all + " & " + &term)
+    };
+    let lower = text.to_lowercase();
+    let mut spellings = BTreeSet::from([all_terms(&fold(text))?]);
+    spellings.extend([lower.nfc().collect(), lower.nfd().collect(), lower].iter().filter_map(all_terms));
+    Some(Vec::from_iter(spellings).join(" | "))
 }
 
 /// Splits a text into terms. A term is a run of letters and digits, truncated if long, or a single character
 /// for which [`stands_alone`] holds. The database stores these terms, so changing the rule would invalidate
 /// the existing index.
-pub(super) fn terms(mut text: &str) -> impl Iterator<Item = &str> {
+fn terms(mut text: &str) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         text = text.trim_start_matches(|letter: char| !letter.is_alphanumeric() && !stands_alone(letter));
         let first = text.chars().next()?;
@@ -103,6 +143,8 @@ fn stands_alone(letter: char) -> bool {
 pub(in crate::service) const INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 const HITS_MAX: u16 = 1000;
 const TERM_LETTERS_MAX: usize = 40;
+/// A `tsvector` holds at most 1 MiB of terms.
+const INDEXED_BYTES_MAX: usize = 1_000_000;
 const QUERY_TERMS_MAX: usize = 32;
 
 /// The search query. It is a single statement, so that the hits and each conversation's last indexed message
@@ -130,6 +172,14 @@ mod tests {
     fn terms_are_words_or_characters_of_scripts_without_spaces() {
         let found: Vec<_> = terms("grüße, it's a.b/c2 喝茶。ok🍵\0").collect();
         assert_eq!(found, ["grüße", "it", "s", "a", "b", "c2", "喝", "茶", "ok", "🍵"]);
+    }
+
+    #[test]
+    fn the_index_has_the_folded_and_the_plain_terms_and_a_query_asks_for_either() {
+        assert_eq!(indexed_terms("İstanbul Cafe\u{301} tea"), "istanbul café tea i stanbul cafe");
+        assert_eq!(query("Café İzmir").unwrap().matches(" | ").count(), 2);
+        assert_eq!(query("Café").unwrap(), "'cafe':* | 'café':*");
+        assert_eq!(query("green Tea").unwrap(), "'green':* & 'tea':*");
     }
 
     proptest! {

@@ -73,7 +73,7 @@ impl Front {
         };
         let archive = self.settings.archive.as_ref();
         let query = archive
-            .and_then(|archive| Candidates::request(archive, turn.state, &search.words, search.firsts()));
+            .and_then(|archive| Candidates::request(archive, turn.state, &request.words, search.firsts()));
         // Start the search only after the current input has been handled. Searches that arrive together are
         // then all running at once, and so all count against the limit.
         let (token, mut resume_at) = (INDEX_TOKENS.start + self.token(), turn.now);

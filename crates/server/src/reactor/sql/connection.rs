@@ -1,19 +1,11 @@
 //! One blocking connection to Postgres.
 
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-use std::{env, panic};
-
 use anyhow::{anyhow, bail};
-use ovid_agent::{Database, ServerCertificate, SqlTransaction, SqlValue};
+use ovid_agent::{Database, SqlTransaction, SqlValue};
 use postgres::types::{ToSql, Type};
 use postgres::{Client, Row};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
-use crate::config::database::{self, Verification};
-use crate::reactor::Trust;
-use crate::reactor::http::client_tls;
+use super::connect::connect;
 
 /// A Postgres connection that is opened lazily and reopened after an error.
 #[derive(Default)]
@@ -22,12 +14,7 @@ pub struct SqlConnection(Option<(Database, Client)>);
 impl SqlConnection {
     /// Runs a transaction, and returns the rows of all its statements.
     pub fn run(&mut self, transaction: &SqlTransaction) -> anyhow::Result<Vec<Vec<SqlValue>>> {
-        self.try_run(transaction).map_err(|error| {
-            // Keep only the main message, because a database error's details may quote rows, which contain
-            // user data.
-            let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);
-            refusal.map(|refusal| anyhow!("{}", refusal.message())).unwrap_or(error)
-        })
+        self.try_run(transaction).map_err(without_details)
     }
 
     /// On error, the connection is dropped, which rolls the transaction back.
@@ -70,28 +57,11 @@ impl SqlConnection {
     }
 }
 
-fn connect(database: &Database) -> anyhow::Result<Client> {
-    let (mut config, verification) = database::settings(database).map_err(anyhow::Error::msg)?;
-    if let (None, Ok(password)) = (config.get_password(), env::var("PGPASSWORD")) {
-        config.password(password);
-    }
-    if config.get_application_name().is_none() {
-        config.application_name("ovid");
-    }
-    if config.get_connect_timeout().is_none() {
-        config.connect_timeout(NETWORK_TIMEOUT);
-    }
-    // Without keepalives and a TCP timeout, a thread would wait for hours on a dead machine.
-    config.keepalives_idle(NETWORK_TIMEOUT).keepalives_interval(NETWORK_TIMEOUT).keepalives_retries(3);
-    config.tcp_user_timeout(4 * NETWORK_TIMEOUT).notice_callback(drop);
-    let tls = MakeRustlsConnect::new(match verification {
-        Verification::None => client_tls(&ServerCertificate::Any)?,
-        Verification::System => client_tls(&ServerCertificate::OfHost)?,
-        Verification::Authority(file) => Arc::unwrap_or_clone(Trust::load(Path::new(&file))?.config()),
-    });
-    // The `postgres` crate panics if it cannot get file descriptors for its runtime.
-    let connected = panic::catch_unwind(panic::AssertUnwindSafe(|| config.connect(tls)));
-    Ok(connected.map_err(|_| anyhow!("not enough system resources to connect to the database"))??)
+/// Keeps only the main message of a database error, because its details may quote rows, which contain user
+/// data.
+pub(super) fn without_details(error: anyhow::Error) -> anyhow::Error {
+    let refusal = error.downcast_ref().and_then(postgres::Error::as_db_error);
+    refusal.map(|refusal| anyhow!("{}", refusal.message())).unwrap_or(error)
 }
 
 fn parameter(value: &SqlValue) -> &(dyn ToSql + Sync) {
@@ -110,5 +80,3 @@ fn values(row: &Row) -> Result<Vec<SqlValue>, postgres::Error> {
     });
     values.collect()
 }
-
-const NETWORK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,6 +7,7 @@ use anyhow::Context;
 use rustls::crypto::ring;
 use rustls::{ClientConfig, RootCertStore};
 
+use super::AnyCertificate;
 use super::credentials::certificates;
 
 /// The authority that must have signed the servers' certificates.
@@ -16,16 +17,19 @@ pub struct Trust(Arc<ClientConfig>);
 impl Trust {
     /// Reads the authority's certificate from a PEM file.
     pub fn load(authority: &Path) -> anyhow::Result<Self> {
-        let mut store = RootCertStore::empty();
-        for certificate in certificates(authority)? {
-            store.add(certificate).with_context(|| {
-                format!("{} contains no valid authority certificate", authority.display())
-            })?;
-        }
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()?
-            .with_root_certificates(store)
+            .with_root_certificates(authorities(authority)?)
             .with_no_client_auth();
+        Ok(Self(Arc::new(config)))
+    }
+
+    /// Like [`Trust::load`], but accepts a certificate from this authority whichever host it names.
+    pub(in crate::reactor) fn load_for_any_host(authority: &Path) -> anyhow::Result<Self> {
+        let mut config = Arc::unwrap_or_clone(Self::load(authority)?.0);
+        config
+            .dangerous()
+            .set_certificate_verifier(Arc::new(AnyCertificate::signed_by(authorities(authority)?)));
         Ok(Self(Arc::new(config)))
     }
 
@@ -33,4 +37,14 @@ impl Trust {
     pub fn config(&self) -> Arc<ClientConfig> {
         Arc::clone(&self.0)
     }
+}
+
+fn authorities(file: &Path) -> anyhow::Result<RootCertStore> {
+    let mut store = RootCertStore::empty();
+    for certificate in certificates(file)? {
+        store
+            .add(certificate)
+            .with_context(|| format!("{} contains no valid authority certificate", file.display()))?;
+    }
+    Ok(store)
 }

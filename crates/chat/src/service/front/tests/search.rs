@@ -38,6 +38,22 @@ fn the_newest_matches_of_all_conversations_are_found_in_memory_and_on_disk() {
 }
 
 #[test]
+fn a_word_is_found_in_any_case_and_normal_form() {
+    let mut cluster = TestCluster::new(1);
+    let [ann, _] = ["ann", "bob"].map(|name| cluster.user(0, name));
+    let cases = [
+        ("cafe\u{301}", "CAFÉ"),
+        ("thé", "the\u{301}"),
+        ("İstanbul", "istanbul"),
+        ("Diyarbakır", "DİYARBAKIR"),
+    ];
+    for (text, word) in cases.into_iter().chain([("οδόστρωμα", "ΟΔΌΣ")]) {
+        cluster.ask(ann, post("bob", text, None));
+        assert_eq!(search(&mut cluster, ann, word), [text]);
+    }
+}
+
+#[test]
 fn a_chat_that_runs_without_its_shards_leaves_the_archive_alone() {
     let mut cluster = TestCluster::with(1, r#"{"archive": "postgres://localhost/down"}"#);
     let attempts_after_a_minute = |cluster: &mut TestCluster| {

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -54,11 +55,16 @@ impl Nats {
         json!({"jetstream": table})
     }
 
-    fn administer(&self, subject: &str) {
+    fn request(&self, subject: &str, body: &str) -> Value {
         let mut client = Master::connect(self.port);
-        client.send(&format!("CONNECT {{}}\r\nSUB a 1\r\nPUB $JS.API.{subject} a 0\r\n\r"));
+        client
+            .send(&format!("CONNECT {{}}\r\nSUB a 1\r\nPUB $JS.API.{subject} a {}\r\n{body}\r", body.len()));
         while !client.answer().starts_with("MSG") {}
-        assert!(client.answer().contains("\"success\":true"));
+        serde_json::from_str(&client.answer()).expect("JSON")
+    }
+
+    fn administer(&self, subject: &str) {
+        assert_eq!(self.request(subject, "")["success"], true);
     }
 }
 
@@ -152,6 +158,94 @@ fn members_log_in_over_tls_with_secrets_from_their_environment() {
         await_status(&boxes, 0, name, expected);
     }
     assert!(!boxes.control_session(0).ask("status").contains("sesame"));
+}
+
+#[test]
+fn tls_needs_only_the_authority_and_works_in_either_order() {
+    let Some(mut nats) = Nats::find() else { return };
+    let [folder, other] = ["tls", "other"].map(|name| nats.folder.path().join(name));
+    for folder in [&folder, &other] {
+        ovid(&["cert", "--out"]).arg(folder).run().ok();
+    }
+    let entries = [("good", &folder), ("bad", &other)].map(|(name, folder)| {
+        let servers = [format!("tls://localhost:{}", nats.port)];
+        ledger(
+            name,
+            0,
+            &nats.log(name, &json!({"servers": servers, "authority": folder.join("authority.pem")})),
+        )
+    });
+    let mut boxes = Boxes::new(1, &entries.join(","));
+    boxes.start(0, &[]);
+    for (number, first) in (1..).zip(["false", "true"]) {
+        let files = "cert_file: tls/certificate.pem, key_file: tls/key.pem";
+        nats.start(&format!("{SYNCS}\ntls {{ {files}, handshake_first: {first} }}"));
+        assert_eq!(await_status(&boxes, 0, "good", "leader=good").ask("append x"), format!("ok {number}"));
+    }
+    await_status(&boxes, 0, "bad", "not signed by the trusted authority");
+}
+
+#[test]
+fn overwrites_fit_into_a_quota_and_survive_the_loss_of_all_disks() {
+    let Some(mut nats) = Nats::find() else { return };
+    let quota = |size: &str| format!("jetstream {{ store_dir: data, max_file_store: {size} }}");
+    nats.start(&quota("1MB"));
+    let mut log = nats.log("s", &json!({"sync": false}));
+    log["compact_bytes"] = json!(200_000);
+    let service = json!({"type": "kvs", "replicas": 1, "boxes": ["{0}"], "attrs": {"log": log}});
+    let mut boxes = Boxes::new(1, &format!(r#""store": {service}"#));
+    boxes.start(0, &[]);
+    let (mut front, value) = (boxes.attach(0, "store@1"), "x".repeat(60_000));
+    for number in 0..50 {
+        // A write is refused if the disk is too slow to provide the snapshot in time.
+        wait_until("the write succeeds", || front.ask(&format!("put k {number}{value}")) == "ok");
+    }
+    wait_until("the stream holds little more than the value", || {
+        nats.request("STREAM.INFO.s", "")["state"]["bytes"].as_u64().expect("a size") < 500_000
+    });
+    crate::server::backups::lose(&mut boxes, &[0]);
+    boxes.start(0, &[]);
+    let mut front = boxes.attach(0, "store@1");
+    assert!(front.ask("get k") == format!("value 49{value}"));
+
+    // Live data cannot be trimmed.
+    (0..25).for_each(|key| front.send(&format!("put k{key} {value}")));
+    await_status(&boxes, 0, "store-1", "the stream s is full (insufficient resources)");
+    nats.start(&quota("9MB"));
+    let mut other = boxes.attach(0, "store@1");
+    wait_until("writes resume", || other.ask("put k small") == "ok");
+}
+
+#[test]
+fn a_stream_is_refused_while_it_expires_messages_and_then_gets_its_size_limit() {
+    let Some(mut nats) = Nats::find() else { return };
+    nats.start(SYNCS);
+    let mut config = json!({"name": "s", "subjects": ["ovid.s.log"], "max_age": 3_600_000_000_000_u64});
+    assert!(nats.request("STREAM.CREATE.s", &config.to_string())["error"].is_null());
+    let mut boxes = Boxes::new(1, &ledger("a", 0, &nats.log("s", &json!({"max_bytes": 1 << 26}))));
+    boxes.start(0, &[]);
+    await_status(&boxes, 0, "a", "needs to have no `max_age`");
+    config["max_age"] = json!(0);
+    assert!(nats.request("STREAM.UPDATE.s", &config.to_string())["error"].is_null());
+    wait_until("the stream is limited", || {
+        nats.request("STREAM.INFO.s", "")["config"]["max_bytes"] == 1 << 26
+    });
+}
+
+#[test]
+fn the_monitors_of_another_server_are_refused_and_a_lame_duck_is_left() {
+    let (Some(mut nats), Some(mut other)) = (Nats::find(), Nats::find()) else { return };
+    nats.start("jetstream { store_dir: data }\nlame_duck_grace_period: '10m'\nlame_duck_duration: '20m'");
+    other.start(SYNCS);
+    let fooled = nats.log("a", &json!({"monitors": [format!("http://127.0.0.1:{}", other.monitor_port)]}));
+    let unchecked = nats.log("b", &json!({"sync": false}));
+    let mut boxes = Boxes::new(1, &[ledger("a", 0, &fooled), ledger("b", 0, &unchecked)].join(","));
+    boxes.start(0, &[]);
+    await_status(&boxes, 0, "a", "belongs to the connected NATS server");
+    await_status(&boxes, 0, "b", "leader=b");
+    nats.process.as_ref().expect("it runs").signal(Signal::USR2);
+    // Only a member that has left finds the port closed.
+    await_status(&boxes, 0, "b", "cannot reach");
 }
 
 fn tls_settings(folder: &Path) -> String {

@@ -11,6 +11,7 @@
 //!
 //! **Messages.** Members publish their [`proposals`] and [`leadership`] claims to the stream. A member needs
 //! the other members only to bootstrap a log and to fetch messages that the stream has dropped ([`peers`]).
+//! The leader also publishes [`snapshots`], and purges the messages that they cover ([`trimming`]).
 //!
 //! **Invariants.**
 //! - A record is applied only after it has been read back from the stream. A publish acknowledgement is not
@@ -31,14 +32,17 @@ mod nats;
 mod peers;
 mod proposals;
 mod settings;
+mod snapshots;
 mod state;
+mod trimming;
+mod watch;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{Read, Refusal, have_same_records};
+use ovid_agent::{Index, Read, Refusal, have_same_records};
 
 use self::consumer::Reading;
 use self::disk::Disk;
@@ -51,6 +55,8 @@ use self::peers::Peers;
 use self::proposals::Proposals;
 pub use self::settings::{Server, Settings};
 use self::state::State;
+use self::trimming::Trimming;
+use self::watch::Watch;
 use super::replicated::{
     Goal, HostEvent, HostRequest, LogInput, LogOutbox, LogOutput, MemberId, MemberRole, ReplicatedLog, Status,
 };
@@ -75,6 +81,9 @@ pub struct JetStream {
     problem: Option<(Problem, Time)>,
     /// The time at which the current unbroken series of `Problem::Permanent` reports began.
     permanent_since: Time,
+    /// Set while the servers reject this member's messages for lack of space, with the time of the first
+    /// rejection. Unlike `problem`, it outlasts a reconnect.
+    full: Option<(Problem, Time)>,
     /// The earliest time for the next warning about a problem.
     warn_at: Time,
 
@@ -86,6 +95,8 @@ pub struct JetStream {
     proposals: Proposals,
     leadership: Leadership,
     peers: Peers,
+    trimming: Trimming,
+    watch: Watch,
     counters: Counters,
 }
 
@@ -126,6 +137,8 @@ struct Counters {
     foreign: u64,
     /// Messages and snapshot chunks fetched from other members.
     fetched: u64,
+    /// Snapshots that this member has written to the stream.
+    snapshots: u64,
 }
 
 impl JetStream {
@@ -142,6 +155,7 @@ impl JetStream {
             phase: Phase::New,
             problem: None,
             permanent_since: Time::ZERO,
+            full: None,
             warn_at: Time::ZERO,
             state: State::default(),
             disk: Disk::default(),
@@ -151,6 +165,8 @@ impl JetStream {
             proposals: Proposals::default(),
             leadership: Leadership::default(),
             peers: Peers::new(members),
+            trimming: Trimming::default(),
+            watch: Watch::default(),
             counters: Counters::default(),
             settings,
             rng,
@@ -172,6 +188,12 @@ impl JetStream {
             self.settle_proposals();
         }
         self.settle_leadership();
+        self.settle_watch();
+        self.settle_trimming();
+        if !self.proposals.is_waiting() && !self.trimming.is_publishing() {
+            // No message is left whose success would show that the stream has room again.
+            self.full = None;
+        }
         self.request_rows();
         std::mem::swap(&mut self.out, out);
         result
@@ -245,6 +267,10 @@ impl JetStream {
         let out = &mut self.out;
         self.state.apply(message, |index, record| out.push(LogOutput::Committed { index, record }));
         self.disk.count_applied(message.len(), self.clock + self.settings.keep_after);
+        self.check_service();
+    }
+
+    fn check_service(&mut self) {
         if self.state.log != 0 && !have_same_records(&self.state.service, &self.settings.service) {
             let (stream, service) = (&self.settings.stream, &self.state.service);
             self.fail(format!(
@@ -269,28 +295,36 @@ impl JetStream {
     /// Returns the current problem, but only after the grace period. NATS servers that have just started may
     /// briefly report wrong information about a stream.
     fn lasting_problem(&self) -> Option<&Problem> {
-        let (problem, since) = self.problem.as_ref()?;
-        let since = if matches!(problem, Problem::Permanent(_)) { &self.permanent_since } else { since };
-        (self.clock.since(*since) >= GRACE_PERIOD).then_some(problem)
+        let lasting = self.problem.as_ref().filter(|(problem, since)| {
+            let since = if matches!(problem, Problem::Permanent(_)) { &self.permanent_since } else { since };
+            self.clock.since(*since) >= GRACE_PERIOD
+        });
+        lasting.or(self.full.as_ref().filter(|_| self.is_full_for(GRACE_PERIOD))).map(|(problem, _)| problem)
+    }
+
+    fn is_full_for(&self, duration: Duration) -> bool {
+        self.full.as_ref().is_some_and(|(_, since)| self.clock.since(*since) >= duration)
     }
 
     /// Returns the reason for refusing new proposals, if there is one.
     fn refusal(&self) -> Option<&String> {
-        match (&self.phase, &self.problem) {
-            (Phase::Failed(why), _) => Some(why),
-            (_, Some((Problem::Permanent(why), _)))
-                if self.clock.since(self.permanent_since) >= GRACE_PERIOD =>
-            {
-                Some(why)
-            }
+        match (&self.phase, self.lasting_problem()) {
+            (Phase::Failed(why), _) | (_, Some(Problem::Permanent(why))) => Some(why),
             _ => None,
         }
+    }
+
+    fn fail_as_outdated(&mut self, sequence: Index) {
+        self.fail(format!(
+            "a later version of ovid wrote message {sequence} of the stream: upgrade this server"
+        ));
     }
 
     fn fail(&mut self, why: String) {
         for record in self.proposals.take_all() {
             self.out.push(LogOutput::Refused { record, why: Refusal::Failed(why.clone()) });
         }
+        self.abandon_snapshot();
         self.connection.close(self.clock);
         self.out.push(LogOutput::Warning(why.clone()));
         self.phase = Phase::Failed(why);
@@ -338,7 +372,7 @@ impl ReplicatedLog for JetStream {
             Phase::Failed(why) => (MemberRole::Failed, Some(why.as_str())),
             _ if self.leads() => (MemberRole::Leader, None),
             _ if self.is_ready() => (MemberRole::Follower, None),
-            _ if self.peers.is_fetching() => (MemberRole::Repairing, None),
+            _ if self.peers.is_fetching() || self.reading.search.is_some() => (MemberRole::Repairing, None),
             _ => (MemberRole::Waiting, None),
         };
         Status {
@@ -374,13 +408,14 @@ impl ReplicatedLog for JetStream {
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        let Counters { published, resent, consumers, foreign, fetched } = self.counters;
+        let Counters { published, resent, consumers, foreign, fetched, snapshots } = self.counters;
         vec![
             ("jetstream_published", published),
             ("jetstream_resent", resent),
             ("jetstream_consumers", consumers),
             ("jetstream_foreign", foreign),
             ("jetstream_fetched", fetched),
+            ("jetstream_snapshots", snapshots),
         ]
     }
 }

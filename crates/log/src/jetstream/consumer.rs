@@ -14,6 +14,7 @@ use ovid_agent::time::Time;
 
 use super::nats::api::{self, ApiError, Delivery, StreamInfo};
 use super::nats::{ConnectionEvent, NatsMessage};
+use super::snapshots::{Piece, Search};
 use super::state::{self, MESSAGE_BYTES_MAX, Publication};
 use super::{JetStream, Phase, Problem};
 
@@ -32,6 +33,12 @@ pub(super) struct Reading {
     pub(super) is_stream_missing: bool,
     /// Whether an operator has asked to recreate a lost stream.
     pub(super) may_recreate: bool,
+    /// Set while the consumer looks for a snapshot instead of applying messages.
+    pub(super) search: Option<Search>,
+    /// The first and last message of the stream when a search last found nothing.
+    pub(super) searched: (Index, Index),
+    /// The time at which the connection was opened.
+    opened_at: Time,
 }
 
 #[derive(Debug, Default)]
@@ -71,11 +78,14 @@ impl JetStream {
 
     pub(super) fn on_connection_event(&mut self, event: ConnectionEvent) {
         match event {
-            ConnectionEvent::Opened => {
+            ConnectionEvent::Opened { server_id } => {
+                self.monitors.on_connected(server_id, self.clock);
                 self.reading.heartbeats = self.connection.subscribe(&self.settings.heartbeat_subject());
-                self.reading.until = self.clock;
+                (self.reading.until, self.reading.opened_at) = (self.clock, self.clock);
             }
             ConnectionEvent::Closed(problem) => self.pause(problem),
+            ConnectionEvent::PurgeDenied(why) => self.on_purge_refused(&why),
+            ConnectionEvent::UpdateDenied(why) => self.on_update_refused(&why),
             _ if self.phase != Phase::Running => {}
             ConnectionEvent::Reply(request, message) => self.on_reply(request, &message),
             ConnectionEvent::Message(message) if message.subscription == self.reading.heartbeats => {
@@ -90,6 +100,11 @@ impl JetStream {
             return;
         }
         if let Err(problem) = self.monitors.verdict() {
+            // The monitoring port of another server may be reachable.
+            let is_unknown = matches!(problem, Problem::Transient(_)) && !self.monitors.knows_server();
+            if is_unknown && self.clock.since(self.reading.opened_at) >= MONITOR_TIMEOUT {
+                self.try_another_server();
+            }
             return self.pause(problem);
         }
         if self.disk.is_busy() {
@@ -118,16 +133,16 @@ impl JetStream {
         ))
     }
 
-    fn stop_consumer(&mut self) {
+    pub(super) fn stop_consumer(&mut self) {
         if let Stage::Consuming(consumer) = std::mem::take(&mut self.reading.stage) {
             // Unsubscribing is enough, because the servers delete a consumer that has no subscriber.
             self.connection.unsubscribe(consumer.subscription);
         }
-        self.reading.until = self.clock;
+        (self.reading.until, self.reading.search) = (self.clock, None);
         self.proposals.rewind();
     }
 
-    fn pause(&mut self, problem: Problem) {
+    pub(super) fn pause(&mut self, problem: Problem) {
         self.stop_consumer();
         self.reading.until = self.clock
             + if matches!(problem, Problem::Permanent(_)) { 5 * RETRY_BACKOFF } else { RETRY_BACKOFF };
@@ -157,9 +172,11 @@ impl JetStream {
 
     fn on_reply(&mut self, to: u64, message: &NatsMessage) {
         match (&self.reading.stage, api::response(message)) {
+            (_, response) if self.trimming.is_purge(to) => self.on_purged(response.map(drop)),
+            (_, response) if self.watch.awaits(to) => self.on_watch_reply(response),
             (&Stage::AwaitingInfo { request, needed }, response) if request == to => {
                 self.reading.is_stream_missing = response == Err(ApiError::NoStream);
-                match response.map(|response| StreamInfo::of(&response, &self.settings)) {
+                match response.map(|response| self.check_stream(&response)) {
                     Ok(Ok(info)) => self.on_stream(&info, needed),
                     Ok(Err(problem)) => self.pause(problem),
                     Err(ApiError::NoStream) => self.on_no_stream(),
@@ -170,21 +187,29 @@ impl JetStream {
                 Ok(_) => self.on_progress(),
                 Err(error) => self.retry(&error),
             },
-            // Every request after the consumer's creation is a publish.
+            // All other requests after the consumer's creation are publishes, or have been superseded.
             (Stage::Consuming(consumer), response) if consumer.request < to => match response {
                 Ok(response) => {
                     self.reading.last_known = self.reading.last_known.max(api::stored_at(&response));
                     self.problem = None;
                 }
-                Err(error) => {
-                    self.proposals.resend_soon(self.clock);
-                    self.report(Problem::Transient(format!(
-                        "cannot write to the stream {}: {error}",
-                        self.settings.stream
-                    )));
-                }
+                Err(error) => self.on_rejected(&error),
             },
             _ => {}
+        }
+    }
+
+    fn on_rejected(&mut self, error: &ApiError) {
+        self.proposals.resend_soon(self.clock);
+        let stream = &self.settings.stream;
+        if let ApiError::Full(why) = error {
+            let problem = Problem::Permanent(format!(
+                "the stream {stream} is full ({why}): raise `max_file_store` on the NATS servers, or the limit \
+                 of the account or the stream"
+            ));
+            self.full.get_or_insert((problem, self.clock));
+        } else {
+            self.report(Problem::Transient(format!("cannot write to the stream {stream}: {error}")));
         }
     }
 
@@ -211,7 +236,13 @@ impl JetStream {
             );
         }
         if info.first.0 > position.0 + 1 {
-            return self.on_gap(info.first);
+            if self.fetch_gap(info.first) {
+                return;
+            }
+            if end < info.first || self.reading.searched == (info.first, end) {
+                return self.report_gap(info.first);
+            }
+            self.reading.search = Some(Search::new(info.first, end));
         }
         self.counters.consumers += 1;
         let (inbox, subscription) = self.connection.subscribe_to_new_inbox();
@@ -228,15 +259,19 @@ impl JetStream {
         });
     }
 
-    /// Handles a gap in the stream between the last applied message and `next`.
-    fn on_gap(&mut self, next: Index) {
-        let (from, upto) = (self.state.position.0 + 1, Index(next.0 - 1));
+    /// Asks a peer for the messages between the last applied one and `next`, which the stream lacks. Returns
+    /// `false` if no peer has any of them.
+    fn fetch_gap(&mut self, next: Index) -> bool {
         self.stop_consumer();
-        if !self.fetch(upto) {
-            self.pause(self.data_loss(&format!(
-                "no longer contains messages {from} to {upto}, and no running member has them"
-            )));
-        }
+        self.abandon_snapshot();
+        self.fetch(Index(next.0 - 1))
+    }
+
+    fn report_gap(&mut self, next: Index) {
+        let (from, upto) = (self.state.position.0 + 1, next.0 - 1);
+        self.pause(self.data_loss(&format!(
+            "no longer contains messages {from} to {upto}, and no running member has them"
+        )));
     }
 
     fn on_delivery(&mut self, message: &NatsMessage) {
@@ -248,7 +283,10 @@ impl JetStream {
             Some(Delivery::Stored { count, sequence }) if count == consumer.delivered + 1 => {
                 consumer.delivered = count;
                 consumer.must_compare &= sequence < self.state.position;
-                self.on_stored_message(sequence, message);
+                match self.reading.search.take() {
+                    Some(search) => self.continue_search(search, sequence, &message.payload),
+                    None => self.on_stored_message(sequence, message),
+                }
             }
             Some(Delivery::Idle { count, flow_control }) if count == consumer.delivered => {
                 consumer.flow_control = flow_control;
@@ -266,12 +304,10 @@ impl JetStream {
     fn on_stored_message(&mut self, sequence: Index, message: &NatsMessage) {
         let payload = &message.payload;
         if state::is_newer(payload) {
-            return self.fail(format!(
-                "a later version of ovid wrote message {sequence} of the stream: upgrade this server"
-            ));
+            return self.fail_as_outdated(sequence);
         }
-        // A message that no member published still occupies its sequence number, but its payload is
-        // discarded.
+        // A piece of a snapshot, or a message that no member published, still occupies its sequence number,
+        // but its payload is discarded.
         let is_own = payload.len() <= MESSAGE_BYTES_MAX && state::decode::<Publication>(payload).is_ok();
         let payload: &[u8] = if is_own { payload } else { &[] };
         match sequence.cmp(&self.state.position) {
@@ -281,17 +317,26 @@ impl JetStream {
                 )));
             }
             Ordering::Less | Ordering::Equal => {}
-            Ordering::Greater if sequence.0 > self.state.position.0 + 1 => return self.on_gap(sequence),
+            Ordering::Greater if sequence.0 > self.state.position.0 + 1 => {
+                if !self.fetch_gap(sequence) {
+                    self.report_gap(sequence);
+                }
+                return;
+            }
             Ordering::Greater => {
-                self.counters.foreign += u64::from(!is_own);
                 self.problem = None;
                 self.append(payload);
+                self.trimming.count(sequence, message.payload.len(), self.clock);
+                match Piece::of_message(&message.payload) {
+                    Some(piece) => self.on_piece(&piece),
+                    None => self.counters.foreign += u64::from(!is_own),
+                }
             }
         }
         self.on_progress();
     }
 
-    fn on_progress(&mut self) {
+    pub(super) fn on_progress(&mut self) {
         let Stage::Consuming(consumer) = &mut self.reading.stage else { return };
         self.reading.until = self.clock + IDLE_TIMEOUT;
         if !consumer.is_current && !consumer.must_compare && self.state.position >= consumer.end {
@@ -312,4 +357,5 @@ impl JetStream {
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = api::IDLE_HEARTBEAT.saturating_mul(4);
+const MONITOR_TIMEOUT: Duration = Duration::from_secs(5);
 const ATTEMPTS_PER_SERVER: u32 = 5;

@@ -13,6 +13,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Applied, Entry, Found, Index, Lsn, Read, Recovered, Row, Term, WireError, Write};
 
 use super::state::{self, State};
+use super::trimming::size_of_rows;
 use super::{JetStream, Phase};
 use crate::replicated::{JETSTREAM_STATE, LogOutput};
 
@@ -42,6 +43,8 @@ pub(super) struct Disk {
     /// applied since this index was chosen.
     compact_upto: Index,
     compact_bytes: u64,
+    /// The last token that was used to read the snapshot.
+    token: u64,
 }
 
 impl Disk {
@@ -68,6 +71,16 @@ impl Disk {
         self.rows_bytes = self.rows_bytes.saturating_add(bytes);
         self.compact_bytes += bytes as u64;
         self.rows_at.get_or_insert(by);
+    }
+
+    /// Brings the next request for rows forward to `clock`.
+    pub(super) fn hurry_rows(&mut self, clock: Time) {
+        self.rows_at = self.rows_at.map(|_| clock);
+    }
+
+    pub(super) fn new_token(&mut self) -> u64 {
+        self.token += 1;
+        self.token
     }
 }
 
@@ -145,6 +158,9 @@ impl JetStream {
                     self.read_rows(OWN_TOKEN, part + 1);
                 }
             }
+            Found::Rows { token, part, applied, rows, last } if self.trimming.token() == Some(token) => {
+                self.on_trimming_rows(applied, rows, last, part);
+            }
             Found::Rows { token, part, applied, rows, last } => {
                 self.send_rows(token, part, rows, last.then_some(applied));
             }
@@ -208,13 +224,26 @@ impl JetStream {
         }
     }
 
-    /// Replaces the local state with a snapshot received from another member.
+    /// Stages a part of a snapshot for [`Self::install`].
+    pub(super) fn receive_rows(&mut self, part: u64, rows: Vec<Row>) {
+        let bytes = size_of_rows(&rows);
+        let lsn = self.write(Write::Receive { part, rows });
+        self.disk.appends.push_back((lsn, self.state.position, bytes));
+        self.disk.append_bytes += bytes;
+    }
+
+    /// Replaces the local state with a snapshot from another member or from the stream.
     pub(super) fn install(&mut self, applied: Applied, state: State) {
+        self.state = state;
+        self.check_service();
+        if self.phase != Phase::Running {
+            return;
+        }
+        self.end_all_serving();
         let index = applied.index;
         let lsn = self.write(Write::Install { applied });
         self.disk.appends.push_back((lsn, index, 0));
         (self.disk.first, self.disk.kept, self.disk.compact_upto) = (Index(index.0 + 1), index, index);
-        self.state = state;
         self.load();
     }
 
@@ -256,7 +285,7 @@ pub(super) fn state_of(applied: &Applied) -> Result<State, WireError> {
     if applied.index == Index(0) { Ok(State::default()) } else { state::decode(&applied.meta) }
 }
 
-/// The token for reading the member's own snapshot. Reads on behalf of other members use higher tokens.
+/// The token for reading the member's own snapshot. All other reads use higher tokens.
 const OWN_TOKEN: u64 = 0;
 const DIGEST_BYTES: usize = 4;
 const PART_BYTES: usize = 256 * 1024;

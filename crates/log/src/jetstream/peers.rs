@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ovid_agent::codec::{Encoded, Fixed, Reader, encoded};
 use ovid_agent::time::Time;
-use ovid_agent::{Applied, Entry, Index, Port, Read, Row, Wire, WireError, Write};
+use ovid_agent::{Applied, Entry, Index, Port, Read, Row, Wire, WireError};
 
 use super::disk::{message_after, state_of};
 use super::{JetStream, Phase, Problem};
@@ -90,7 +90,6 @@ pub(super) struct Peers {
     broadcast_at: Time,
     fetching: Option<Fetching>,
     serving: BTreeMap<MemberId, Serving>,
-    tokens: u64,
 }
 
 #[derive(Debug)]
@@ -201,7 +200,7 @@ impl JetStream {
 
     /// Returns the positions of the peers that share this member's log. If this member has no log yet,
     /// includes every peer that has one.
-    fn positions(&self) -> impl Iterator<Item = (MemberId, Index)> {
+    pub(super) fn positions(&self) -> impl Iterator<Item = (MemberId, Index)> {
         self.peers.up.iter().filter_map(|(id, reported)| {
             let (log, position) = (*reported)?;
             (log != 0 && [0, log].contains(&self.state.log)).then_some((*id, position))
@@ -291,14 +290,13 @@ impl JetStream {
         let Some(fetching) = self.take_fetching(id, part) else { return };
         self.counters.fetched += 1;
         self.problem = None;
-        self.write(Write::Receive { part, rows });
+        self.receive_rows(part, rows);
         let Some(applied) = last else {
             self.peers.fetching = Some(Fetching { part: part + 1, until: None, ..fetching });
             return;
         };
         match state_of(&applied) {
             Ok(state) if state.position == applied.index && state.position > self.state.position => {
-                self.end_serving(|_, _| true);
                 self.install(applied, state);
             }
             _ => self.report(Problem::Transient(
@@ -316,9 +314,9 @@ impl JetStream {
                 continue;
             }
             if entries.is_empty() && self.disk.kept >= from {
-                self.peers.tokens += 1;
-                self.peers.serving.insert(member, Serving { token: Some(self.peers.tokens), ..serving });
-                self.read_rows(self.peers.tokens, 0);
+                let token = self.disk.new_token();
+                self.peers.serving.insert(member, Serving { token: Some(token), ..serving });
+                self.read_rows(token, 0);
             } else {
                 self.peers.serving.remove(&member);
                 let records = entries.iter().map(|entry| entry.record.clone()).collect();
@@ -334,6 +332,10 @@ impl JetStream {
             self.end_serving(|other, _| other == member);
         }
         self.out.push(LogOutput::Send(member, Message::Rows { id, part, rows, last }));
+    }
+
+    pub(super) fn end_all_serving(&mut self) {
+        self.end_serving(|_, _| true);
     }
 
     fn end_serving(&mut self, ends: impl Fn(MemberId, &Serving) -> bool) {

@@ -43,6 +43,11 @@ impl Proposals {
         self.has_session
     }
 
+    /// Whether a record, a barrier or the opening of the session has yet to be read back.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.has_session || !self.bytes.is_empty()
+    }
+
     pub(super) fn can_publish(&self) -> bool {
         self.published() < self.end() && self.in_flight.len() < IN_FLIGHT_MAX
     }
@@ -112,18 +117,22 @@ impl JetStream {
 
     pub(super) fn publish_proposals(&mut self) {
         while self.is_ready() && self.proposals.can_publish() {
-            let room = MESSAGE_BYTES_MAX
-                .min(self.connection.payload_bytes_max())
-                .min(self.reading.message_bytes_max);
+            let room = self.payload_room();
             let proposals = &mut self.proposals;
             let offset = proposals.published();
             let rest = &proposals.bytes[proposals.index_of(offset)..];
-            let bytes = Bytes::copy_from_slice(&rest[..rest.len().min(room - HEADER_BYTES_MAX)]);
+            let bytes = Bytes::copy_from_slice(&rest[..rest.len().min(room)]);
             proposals.in_flight.push_back(offset + bytes.len() as u64);
             proposals.unpublished = proposals.unpublished.max(proposals.published());
             proposals.await_progress(self.clock);
             self.publish(Body::Data { offset, bytes });
         }
+    }
+
+    /// The number of bytes that fit into one message after its header.
+    pub(super) fn payload_room(&self) -> usize {
+        let limit = self.connection.payload_bytes_max().min(self.reading.message_bytes_max);
+        limit.min(MESSAGE_BYTES_MAX) - HEADER_BYTES_MAX
     }
 
     pub(super) fn publish(&mut self, body: Body) {
@@ -161,7 +170,7 @@ impl JetStream {
         {
             self.out.push(LogOutput::Barrier { token });
         }
-        self.problem = None;
+        (self.problem, self.full) = (None, None);
     }
 
     fn open_session(&mut self) {

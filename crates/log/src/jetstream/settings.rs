@@ -22,8 +22,8 @@ pub struct Settings {
     pub service: String,
     /// The number of stream replicas. An existing stream with fewer replicas is rejected.
     pub replicas: u64,
-    /// The size above which the stream discards its oldest messages. Applied only when the stream is created.
-    /// `None` keeps all messages.
+    /// The size above which the stream discards its oldest messages. `None` leaves the stream's limit as it
+    /// is, and sets none on a new stream.
     pub max_bytes: Option<u64>,
     pub login: Login,
     /// Whether to reject servers that are known to acknowledge before they fsync.
@@ -31,7 +31,8 @@ pub struct Settings {
     /// The servers' monitoring URLs, such as `http://10.0.0.1:8222`. Without them, a member cannot check that
     /// the servers fsync.
     pub monitors: Vec<String>,
-    /// Like [`Options::compact_bytes`], for the copy of the stream on the member's disk.
+    /// Like [`Options::compact_bytes`], for the copy of the stream on the member's disk. If it is below
+    /// 4 MiB, it is also the size at which the stream is first trimmed.
     pub compact_bytes: u64,
     /// See [`Options::keep_after`].
     pub keep_after: Duration,
@@ -70,7 +71,7 @@ impl Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Server {
     pub address: SocketAddr,
-    /// Whether to use TLS. The TLS handshake must come first, before the server's `INFO`.
+    /// Whether to use TLS. On a box, the server may send its `INFO` before or after the TLS handshake.
     pub tls: bool,
 }
 

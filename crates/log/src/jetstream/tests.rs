@@ -2,6 +2,7 @@
 
 mod cluster;
 mod server;
+mod stream;
 
 use ovid_agent::{Index, Peer, Session};
 use ovid_sim::Damage;
@@ -71,6 +72,7 @@ fn the_guarantees_of_a_log_hold_under_faults() {
         println!("seed {seed}");
         let mut cluster = Cluster::new(seed, seed % 3 > 0);
         cluster.store.lock().unwrap().fault_percent = 10;
+        cluster.history.lock().unwrap().row_bytes_max = (seed % 3 == 2).then_some(20);
         cluster.settle();
         for _ in 0..25 {
             inject_fault(&mut cluster);

@@ -86,11 +86,7 @@ impl Reactor {
         encrypted: bool,
         server: &mut Server,
     ) {
-        let session = match &self.credentials {
-            _ if !encrypted => Ok(None),
-            Some(credentials) => credentials.dial(address.ip()).map(Some),
-            None => Err(io::Error::other(NO_CREDENTIALS)),
-        };
+        let session = encrypted.then(|| self.session_for_dial(conn, address, server)).transpose();
         let (token, registry) = (Token(conn.0), self.poll.registry());
         match session.and_then(|session| Socket::dial(address, session, token, registry)) {
             Ok(socket) => {
@@ -98,6 +94,21 @@ impl Reactor {
             }
             Err(error) => server.failed(conn, &error.to_string(), self.now()),
         }
+    }
+
+    /// Creates the TLS session for an outgoing connection.
+    #[cfg_attr(not(feature = "full"), expect(unused_variables, reason = "only JetStream needs them"))]
+    fn session_for_dial(
+        &self,
+        conn: ConnId,
+        address: SocketAddr,
+        server: &mut Server,
+    ) -> io::Result<Session> {
+        #[cfg(feature = "full")]
+        if let Some((host, authority)) = server.nats_server_of(conn) {
+            return Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
+        }
+        self.credentials.as_ref().ok_or_else(|| io::Error::other(NO_CREDENTIALS))?.dial(address.ip())
     }
 
     /// Creates the TLS session for an incoming connection from another server. Returns `None` if links are

@@ -4,6 +4,7 @@
 mod any;
 mod credentials;
 mod names;
+mod nats;
 mod trust;
 
 use std::io::{self, BufRead as _, Write};
@@ -31,6 +32,8 @@ pub(super) struct Session {
     ended: bool,
     /// Whether this side has sent `close_notify`.
     finished: bool,
+    /// Set while a NATS server may still send its plaintext greeting. Holds the bytes received so far.
+    greeting: Option<Vec<u8>>,
 }
 
 impl Session {
@@ -46,7 +49,7 @@ impl Session {
     }
 
     fn of(connection: Connection) -> Self {
-        Self { connection, plain: BytesMut::new(), ended: false, finished: false }
+        Self { connection, plain: BytesMut::new(), ended: false, finished: false, greeting: None }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
@@ -65,7 +68,8 @@ impl Session {
 
     /// Decrypts bytes from the network. An error is fatal to the connection; [`Session::push`] then sends the
     /// alert to the peer.
-    pub(super) fn feed(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+    pub(super) fn feed(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut bytes = self.skip_greeting(bytes)?;
         while !bytes.is_empty() && !self.ended {
             // Bytes after `close_notify` are ignored.
             if self.connection.read_tls(&mut bytes)? == 0 {
@@ -351,6 +355,26 @@ mod tests {
             reactor.read(conn, &mut server);
         }
         assert_eq!(server.links_up().into_iter().map(|(peer, _)| peer).collect::<Vec<_>>(), [ServerId(1)]);
+    }
+
+    #[test]
+    fn one_plaintext_line_is_accepted_before_the_handshake_but_only_from_nats() {
+        let (ip, line) = (IpAddr::from([127, 0, 0, 1]), b"INFO {}\r\n");
+        let dial = || Session::dial_nats(ip, ip, None, Some(credentials())).expect("a session");
+        for greeting in [&line[..], &[]] {
+            let (mut client, mut server, mut rng) = (dial(), pair().1, Rng::new(1));
+            let (mut there, mut back, mut buffer) = (Vec::new(), greeting.to_vec(), [0; 100]);
+            client.feed(back.drain(..greeting.len() / 3).as_slice()).expect("the start of the line");
+            for _ in 0..100 {
+                carry(&mut client, &mut server, &mut there, &mut rng);
+                carry(&mut server, &mut client, &mut back, &mut rng);
+            }
+            let count = client.take(&mut buffer);
+            assert!(!client.is_handshaking() && buffer[..count] == *greeting);
+        }
+        assert!(dial().feed(&line.repeat(2)).is_err());
+        assert!(dial().feed(b"IMAP").is_err());
+        assert!(pair().0.feed(line).is_err());
     }
 
     #[test]

@@ -34,6 +34,18 @@ pub(in crate::jetstream) fn create_stream(settings: &Settings, after: Index) -> 
     Request { subject: format!("$JS.API.STREAM.CREATE.{}", settings.stream), body: config.to_string() }
 }
 
+/// Returns the request that removes all messages before `first`.
+pub(in crate::jetstream) fn purge_stream(settings: &Settings, first: Index) -> Request {
+    Request { subject: format!("{PURGE}.{}", settings.stream), body: json!({"seq": first.0}).to_string() }
+}
+
+/// Returns the request that sets the stream's `max_bytes`. An update must repeat all other settings.
+pub(in crate::jetstream) fn limit_stream(settings: &Settings, info: &StreamInfo, bytes: u64) -> Request {
+    let mut config = info.config.clone();
+    config["max_bytes"] = json!(bytes);
+    Request { subject: format!("{UPDATE}.{}", settings.stream), body: config.to_string() }
+}
+
 /// Returns the request that creates a push consumer. The consumer delivers each message once to `inbox`,
 /// starting at `first`.
 pub(in crate::jetstream) fn create_consumer(settings: &Settings, inbox: &str, first: Index) -> Request {
@@ -57,6 +69,9 @@ pub(in crate::jetstream) enum ApiError {
     NoStream,
     #[error("the server is not part of a cluster; for a single server, set \"replicas\": 1 in \"jetstream\"")]
     NoCluster,
+    /// A limit of the server, the account or the stream is reached.
+    #[error("{0}")]
+    Full(String),
     #[error("{0}")]
     Other(String),
 }
@@ -65,10 +80,14 @@ pub(in crate::jetstream) fn response(message: &NatsMessage) -> Result<Value, Api
     // If the request's subject has no responders, the server replies with a status and no payload.
     let response: Value = serde_json::from_slice(&message.payload).map_err(|_| ApiError::Unanswered)?;
     let Some(error) = response.get("error") else { return Ok(response) };
+    let description = error["description"].as_str().unwrap_or("an unknown error").replace('\n', " ");
     Err(match error["err_code"].as_u64() {
         Some(10_059) => ApiError::NoStream,
         Some(10_074) => ApiError::NoCluster,
-        _ => ApiError::Other(error["description"].as_str().unwrap_or("an unknown error").replace('\n', " ")),
+        Some(10_002 | 10_023) => ApiError::Full(description),
+        // This code stands for any failure to store a message.
+        Some(10_077) if description.starts_with("maximum") => ApiError::Full(description),
+        _ => ApiError::Other(description),
     })
 }
 
@@ -83,7 +102,11 @@ pub(in crate::jetstream) struct StreamInfo {
     /// The sequence number of the first message, or of the next message if the stream is empty.
     pub(in crate::jetstream) first: Index,
     pub(in crate::jetstream) last: Index,
+    pub(in crate::jetstream) bytes: u64,
     pub(in crate::jetstream) message_bytes_max: usize,
+    /// The names of the running servers that store the stream. Empty if they form no cluster.
+    pub(in crate::jetstream) servers: Vec<String>,
+    config: Value,
 }
 
 impl StreamInfo {
@@ -93,6 +116,10 @@ impl StreamInfo {
         // NATS reports "unlimited" as -1.
         let limit = config["max_msg_size"].as_u64().and_then(|bytes| usize::try_from(bytes).ok());
         let message_bytes_max = limit.unwrap_or(usize::MAX);
+        let is_set = |limit: &str| config[limit].as_u64().is_some_and(|limit| limit > 0);
+        let discards_new = config["discard"] == "new";
+        let without =
+            |limit: &str| format!("to have no `{limit}`, which drops messages that the log depends on");
         let requirements = [
             (
                 config["subjects"] == json!([settings.log_subject()]),
@@ -104,6 +131,13 @@ impl StreamInfo {
                 config["persist_mode"] != "async" || !settings.needs_sync,
                 "the default persist mode".to_owned(),
             ),
+            (!is_set("max_age"), without("max_age")),
+            (!is_set("max_msgs") || discards_new, without("max_msgs")),
+            (
+                !is_set("max_msgs_per_subject") || config["discard_new_per_subject"] == true,
+                without("max_msgs_per_subject"),
+            ),
+            (config["sealed"] != true, "to accept messages, but is sealed".to_owned()),
             (replicas >= settings.replicas, format!("{} replicas, but has {replicas}", settings.replicas)),
             (
                 message_bytes_max >= PAYLOAD_BYTES_MIN,
@@ -124,8 +158,33 @@ impl StreamInfo {
         let number = |name: &str| response["state"][name].as_u64().unwrap_or(0);
         let first =
             if number("messages") == 0 { number("last_seq").saturating_add(1) } else { number("first_seq") };
-        Ok(Self { first: Index(first), last: Index(number("last_seq")), message_bytes_max })
+        let (first, last, bytes) = (Index(first), Index(number("last_seq")), number("bytes"));
+        let servers = servers_of(&response["cluster"]);
+        Ok(Self { first, last, bytes, message_bytes_max, servers, config: config.clone() })
     }
+
+    pub(in crate::jetstream) fn max_bytes(&self) -> Option<u64> {
+        self.config["max_bytes"].as_u64().filter(|bytes| *bytes > 0)
+    }
+
+    pub(in crate::jetstream) fn discards_old(&self) -> bool {
+        self.config["discard"] != "new"
+    }
+
+    pub(in crate::jetstream) fn allows_purge(&self) -> bool {
+        self.config["deny_purge"] != true
+    }
+}
+
+fn servers_of(cluster: &Value) -> Vec<String> {
+    if cluster["name"].is_null() {
+        return Vec::new();
+    }
+    // A replica that is not current may be listed under a placeholder instead of its name.
+    let replicas = cluster["replicas"].as_array().into_iter().flatten();
+    let names = replicas.filter(|replica| replica["current"] == true).map(|replica| &replica["name"]);
+    let names = names.chain([&cluster["leader"]]).filter_map(Value::as_str);
+    names.filter(|name| !name.contains(' ')).map(str::to_owned).collect()
 }
 
 /// A message from a consumer. `count` is the consumer sequence: the number of messages delivered so far.
@@ -171,4 +230,6 @@ impl Delivery {
     }
 }
 
+pub(super) const PURGE: &str = "$JS.API.STREAM.PURGE";
+pub(super) const UPDATE: &str = "$JS.API.STREAM.UPDATE";
 pub(in crate::jetstream) const IDLE_HEARTBEAT: Duration = Duration::from_millis(500);

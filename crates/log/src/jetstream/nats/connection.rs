@@ -1,5 +1,5 @@
-//! The connection to one NATS server. If it breaks or goes silent, the client dials the next server.
-//! Subscriptions and requests do not survive a reconnect.
+//! The connection to one NATS server. If it breaks or goes silent, or if the server announces its shutdown,
+//! the client dials the next server. Subscriptions and requests do not survive a reconnect.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +11,7 @@ use ovid_agent::{Conn, Framing, NetworkEvent, NetworkRequest, Opening, Stream};
 use serde_json::{Value, json};
 
 use super::protocol::{self, NatsMessage, Operation};
-use super::{Login, PAYLOAD_BYTES_MIN, can_sync};
+use super::{Login, PAYLOAD_BYTES_MIN, api, can_sync};
 use crate::jetstream::{Problem, Server, Settings};
 
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub(in crate::jetstream) struct Connection {
     /// The last ID assigned to a request or subscription.
     number: u64,
     payload_bytes_max: usize,
+    /// The ID of the current server, if it runs JetStream.
+    server_id: Option<String>,
     received: BytesMut,
     requests: VecDeque<NetworkRequest>,
 }
@@ -53,12 +55,18 @@ enum Stage {
 
 #[derive(Debug)]
 pub(in crate::jetstream) enum ConnectionEvent {
-    Opened,
+    /// `server_id` is `None` if the server does not run JetStream itself, but only forwards requests.
+    Opened {
+        server_id: Option<String>,
+    },
     /// The connection was closed or could not be established.
     Closed(Problem),
     /// The reply to the request with this ID.
     Reply(u64, NatsMessage),
     Message(NatsMessage),
+    /// The user lacks the permission to purge or update the stream. The log works without these permissions.
+    PurgeDenied(String),
+    UpdateDenied(String),
 }
 
 impl Connection {
@@ -79,6 +87,7 @@ impl Connection {
             inbox: format!("_INBOX.{:016x}", rng.number()),
             number: REPLIES,
             payload_bytes_max: PAYLOAD_BYTES_MIN,
+            server_id: None,
             received: BytesMut::new(),
             requests: VecDeque::new(),
         }
@@ -174,7 +183,9 @@ impl Connection {
             NetworkEvent::Unreachable { token, why } => {
                 if dial == Some(self.dials.take(&token)?) {
                     let hint = if why.contains("not TLS") {
-                        " Set `handshake_first` in the server's `tls` block"
+                        " Use nats://, or give the server a `tls` block"
+                    } else if why.contains("trusted authority") {
+                        "; set \"authority\" in \"jetstream\""
                     } else {
                         ""
                     };
@@ -210,7 +221,18 @@ impl Connection {
                 }
                 (Operation::Pong, Stage::LoggingIn(conn)) => {
                     self.stage = Stage::Open(conn);
-                    events.push(ConnectionEvent::Opened);
+                    events.push(ConnectionEvent::Opened { server_id: self.server_id.take() });
+                }
+                // In lame duck mode, a server has already stopped its JetStream but keeps its clients for a
+                // while.
+                (Operation::Info(info), _) if info["ldm"] == true => {
+                    return Err(self.transient_error("it is shutting down"));
+                }
+                (Operation::Error(text), _) if text.contains(api::PURGE) => {
+                    events.push(ConnectionEvent::PurgeDenied(text));
+                }
+                (Operation::Error(text), _) if text.contains(api::UPDATE) => {
+                    events.push(ConnectionEvent::UpdateDenied(text));
                 }
                 (Operation::Ping, _) => self.send("PONG\r\n"),
                 // An authorization or permissions violation does not clear by itself.
@@ -234,9 +256,7 @@ impl Connection {
     fn log_in(&mut self, info: &Value) -> Result<(), Problem> {
         let (tls, version) = (self.servers[self.current].tls, info["version"].as_str().unwrap_or_default());
         if info["tls_required"] == true && !tls {
-            return Err(self.permanent_error(
-                "it requires TLS: use tls://, and set `handshake_first` in the server's `tls` block",
-            ));
+            return Err(self.permanent_error("it requires TLS: use tls://"));
         }
         if self.needs_sync && !can_sync(version) {
             return Err(self.permanent_error(&format!(
@@ -249,8 +269,10 @@ impl Connection {
             payload_bytes_max.filter(|bytes| *bytes >= PAYLOAD_BYTES_MIN).ok_or_else(|| {
                 self.permanent_error(&format!("its `max_payload` is below {PAYLOAD_BYTES_MIN}"))
             })?;
+        self.server_id = info["server_id"].as_str().filter(|_| info["jetstream"] == true).map(str::to_owned);
+        // Only clients of protocol 1 get further `INFO` messages, such as the notice of lame duck mode.
         let mut options = json!({
-            "name": self.name, "lang": "rust", "version": env!("CARGO_PKG_VERSION"),
+            "name": self.name, "lang": "rust", "version": env!("CARGO_PKG_VERSION"), "protocol": 1,
             "verbose": false, "pedantic": false, "tls_required": tls, "headers": true, "no_responders": true,
         });
         self.login.add_to(&mut options, info["nonce"].as_str().unwrap_or_default());

@@ -23,6 +23,16 @@ pub(super) struct History {
     pub(super) records: Vec<Bytes>,
     /// For each incarnation (run) of a service, how many of its proposals have been applied.
     applied: BTreeMap<u64, u64>,
+    /// If set, a row holds only this many bytes of its record, so that snapshots are smaller than the log.
+    pub(super) row_bytes_max: Option<usize>,
+    /// The reason for the latest refused proposal.
+    pub(super) refusal: String,
+}
+
+impl History {
+    fn row_of(&self, record: &Bytes) -> Bytes {
+        record.slice(..self.row_bytes_max.map_or(record.len(), |max| max.min(record.len())))
+    }
 }
 
 /// A test service. The command `<length>` proposes a record of that length, and `read` requests a barrier.
@@ -53,7 +63,10 @@ impl Agent for Service {
                     out.barrier(history.records.len() as u64);
                 }
             }
-            Input::NotCommitted { .. } => self.proposed -= 1,
+            Input::NotCommitted { why, .. } => {
+                self.proposed -= 1;
+                history.refusal = why.to_string();
+            }
             Input::Barrier { token } => {
                 self.barriers -= 1;
                 assert!(self.applied as u64 >= token, "a stale read");
@@ -73,15 +86,19 @@ impl Agent for Service {
                 self.applied += 1;
                 assert!(index.0 == self.applied as u64 && known == record, "members differ at {index}");
                 if let Some(rows) = &mut self.rows {
-                    rows.push(Row { key: index.0.to_be_bytes().to_vec().into(), value: Some(known) });
+                    rows.push(Row {
+                        key: index.0.to_be_bytes().to_vec().into(),
+                        value: Some(history.row_of(&known)),
+                    });
                 }
             }
             Input::Restore { rows, first, last } => {
                 if first {
                     (self.applied, self.rows) = (0, Some(Vec::new()));
                 }
+                let expected = history.records[self.applied..][..rows.len()].iter();
                 assert!(
-                    rows.iter().flat_map(|row| &row.value).eq(&history.records[self.applied..][..rows.len()])
+                    rows.iter().map(|row| row.value.clone()).eq(expected.map(|it| Some(history.row_of(it))))
                 );
                 self.applied += rows.len();
                 assert!(last.is_none_or(|last| last.0 == self.applied as u64));

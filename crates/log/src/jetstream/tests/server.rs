@@ -26,6 +26,13 @@ pub(super) struct Store {
     pub(super) last: u64,
     pub(super) fault_percent: u32,
     pub(super) late: Vec<Vec<u8>>,
+    /// The size above which the server rejects messages, like `max_file_store`.
+    pub(super) quota_bytes: Option<usize>,
+    /// Whether the user lacks the permission to purge the stream.
+    pub(super) denies_purge: bool,
+    /// Makes the server announce lame duck mode to its current clients, once.
+    pub(super) is_lame_duck: bool,
+    pub(super) logins: u64,
 }
 
 impl Store {
@@ -34,8 +41,15 @@ impl Store {
         self.messages.insert(self.last, message);
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.messages.values().map(Vec::len).sum()
+    }
+
     fn info(&self) -> Value {
-        let state = json!({"messages": self.messages.len(), "first_seq": self.messages.keys().next(), "last_seq": self.last});
+        let state = json!({
+            "messages": self.messages.len(), "bytes": self.bytes(),
+            "first_seq": self.messages.keys().next(), "last_seq": self.last,
+        });
         match &self.config {
             Some(config) => json!({"config": config, "state": state, "cluster": {"leader": "n"}}),
             None => json!({"error": {"err_code": 10_059}}),
@@ -51,12 +65,15 @@ pub(super) struct NatsServer {
     /// Maps each consumer's delivery subject to its next sequence number and its delivery count.
     consumers: BTreeMap<String, (u64, u64)>,
     heartbeat_at: Time,
+    /// The clients that accept further `INFO` messages.
+    hear_notices: Vec<Conn>,
 }
 
 impl NatsServer {
     pub(super) fn new(store: &Arc<Mutex<Store>>, rng: Rng) -> Self {
-        let (received, subscriptions, consumers) = Default::default();
-        Self { store: Arc::clone(store), rng, received, subscriptions, consumers, heartbeat_at: Time::ZERO }
+        let (received, subscriptions, consumers, hear_notices) = Default::default();
+        let (store, heartbeat_at) = (Arc::clone(store), Time::ZERO);
+        Self { store, rng, received, subscriptions, consumers, heartbeat_at, hear_notices }
     }
 
     /// Handles one client operation. Returns `None` if no complete operation is buffered.
@@ -74,12 +91,20 @@ impl NatsServer {
             ["SUB", subject, id] => drop(self.subscriptions.insert((conn, id.into()), subject.into())),
             ["UNSUB", id] => drop(self.subscriptions.remove(&(conn, id.into()))),
             ["PUB", subject, _] => self.send(subject, "", "", &payload, out),
+            ["PUB", subject @ "$JS.API.STREAM.PURGE.s", _, _] if store.denies_purge => {
+                let error = format!("-ERR 'Permissions Violation for Publish to {subject:?}'\r\n");
+                out.outside(NetworkRequest::Frames { conn, bytes: error.into() });
+            }
             ["PUB", subject, reply, _] => {
                 if let Some(answer) = self.answer(subject, payload, store) {
                     self.send(reply, "", "", answer.to_string().as_bytes(), out);
                 }
             }
-            _ => assert_eq!(words[0], "CONNECT"),
+            _ => {
+                assert_eq!(words[0], "CONNECT");
+                store.logins += 1;
+                self.hear_notices.extend(line.contains(r#""protocol":1"#).then_some(conn));
+            }
         }
         Some(())
     }
@@ -92,6 +117,14 @@ impl NatsServer {
             "$JS.API.STREAM.CREATE.s" if store.config.is_none() => {
                 store.last = request["first_seq"].as_u64().map_or(0, |first| first - 1);
                 store.config = Some(request);
+            }
+            "$JS.API.STREAM.UPDATE.s" => store.config = Some(request),
+            "$JS.API.STREAM.PURGE.s" => {
+                store.messages = store.messages.split_off(&request["seq"].as_u64()?);
+                return (!is_lost).then(|| json!({"success": true}));
+            }
+            "ovid.s.log" if store.quota_bytes.is_some_and(|quota| store.bytes() > quota) => {
+                return Some(json!({"error": {"err_code": 10_023, "description": "insufficient resources"}}));
             }
             "$JS.API.CONSUMER.CREATE.s" => {
                 let config = &request["config"];
@@ -165,6 +198,11 @@ impl Agent for NatsServer {
             }
             Input::Timeout => {
                 self.heartbeat_at = now + Duration::from_millis(500);
+                if std::mem::take(&mut store.is_lame_duck) {
+                    for conn in self.hear_notices.drain(..) {
+                        out.outside(NetworkRequest::Frames { conn, bytes: "INFO {\"ldm\":true}\r\n".into() });
+                    }
+                }
                 for (subject, (_, count)) in &self.consumers {
                     self.send(
                         subject,

@@ -18,6 +18,8 @@ use crate::config::{AgentId, Configuration, Entry, LOG_ATTR};
 pub struct JetStreamChoice {
     /// All settings except the credentials.
     pub settings: Settings,
+    /// The file with the CA that has signed the servers' certificates.
+    pub(crate) authority: Option<String>,
     /// The authentication method, and the environment variable that holds its secret.
     login: Option<(LoginKind, String)>,
 }
@@ -95,7 +97,7 @@ impl JetStreamChoice {
                 "are used to check that the servers sync to disk, but \"sync\" is false; remove one of the two",
             ));
         }
-        Ok(Some(Self { settings, login: login_of(table)? }))
+        Ok(Some(Self { authority: authority_of(table, &settings)?, settings, login: login_of(table)? }))
     }
 
     /// Builds the credentials, reading the secret from `environment`.
@@ -152,6 +154,14 @@ pub(super) fn complete(errors: &mut ErrorList<'_>, configuration: &mut Configura
     }
 }
 
+fn authority_of(table: &Map<String, Value>, settings: &Settings) -> Result<Option<String>, Mistake> {
+    let authority = field(table, "authority", "the path of a PEM file", |path: &String| !path.is_empty())?;
+    if authority.is_some() && !settings.servers.iter().all(|server| server.tls) {
+        return Err(in_table("authority", "applies only to TLS; write all \"servers\" as tls://host:port"));
+    }
+    Ok(authority)
+}
+
 fn login_of(table: &Map<String, Value>) -> Result<Option<(LoginKind, String)>, Mistake> {
     let variable =
         |name| field(table, name, "the name of an environment variable", |text: &String| is_name(text));
@@ -194,13 +204,14 @@ fn in_table(name: &str, what: impl Into<String>) -> Mistake {
     mistake
 }
 
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
     "servers",
     "stream",
     "replicas",
     "max_bytes",
     "sync",
     "monitors",
+    "authority",
     "user",
     "password_env",
     "token_env",
@@ -259,6 +270,7 @@ mod tests {
             ("replicas", json!(6)),
             ("max_bytes", json!(1000)),
             ("monitors", json!(["127.0.0.1:8222"])),
+            ("authority", json!("ca.pem")),
             ("password", json!("sesame")),
             ("token_env", json!("open sesame")),
         ] {

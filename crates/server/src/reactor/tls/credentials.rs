@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, bail};
 use ovid_agent::text::Utf8Reader;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::client::{ResolvesClientCert, WebPkiServerVerifier};
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -147,6 +147,11 @@ impl Credentials {
     /// Creates a session for an incoming link.
     pub(in crate::reactor) fn accept_link(&self) -> io::Result<Session> {
         Session::accept(Arc::clone(&self.links_in))
+    }
+
+    /// This server's certificate and key, for connections that trust another authority.
+    pub(super) fn client_certificate(&self) -> Arc<dyn ResolvesClientCert> {
+        Arc::clone(&self.out.client_auth_cert_resolver)
     }
 
     /// Creates a session for an outgoing connection.

@@ -11,6 +11,8 @@
 mod subscribers;
 mod view;
 
+pub(super) use self::subscribers::Stored as StoredSubscriber;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 

@@ -23,6 +23,7 @@ use ovid_agent::{Done, Exchange, NetworkRequest, NoMessage, Outbox, PortId};
 use serde_json::{Value, json};
 
 pub(super) use self::keys::{KeyGeneration, key_of};
+pub(super) use self::reports::StoredReport;
 use super::checks::{CheckOutput, Checks};
 use super::cluster::keys::Key;
 use super::cluster::{Cluster, ClusterEvent, ClusterSettings, MemberId, Record, Transmission};

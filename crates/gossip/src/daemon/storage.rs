@@ -13,9 +13,10 @@ use ovid_log::values::{self, Change};
 use serde_json::from_slice;
 
 use super::GOSSIPERL_KEY;
+use super::bridge::StoredSubscriber;
 use super::gossiperl::Saved;
 use super::model::{CheckDefinition, Service};
-use super::overlay::KeyGeneration;
+use super::overlay::{KeyGeneration, StoredReport};
 
 #[derive(Debug, Default)]
 pub(super) struct Storage {
@@ -74,6 +75,8 @@ pub(super) fn is_readable(key: &str, value: &Bytes) -> bool {
         Some("check") => from_slice::<CheckDefinition>(value).is_ok(),
         Some("members") => from_slice::<Vec<SocketAddr>>(value).is_ok(),
         Some("keys") => from_slice::<KeyGeneration>(value).is_ok(),
+        Some("report") => from_slice::<StoredReport>(value).is_ok(),
+        Some("subscriber") => from_slice::<StoredSubscriber>(value).is_ok(),
         _ => true,
     }
 }

@@ -39,7 +39,7 @@ pub(super) struct SayArgs {
     node: NodeArgs,
     /// The group or user to write to
     to: String,
-    /// The text
+    /// The text. Put options before it, because everything from here on is sent
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     text: Vec<String>,
 }

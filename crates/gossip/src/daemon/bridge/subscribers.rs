@@ -19,7 +19,7 @@ pub(super) struct StoredSubscribers {
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Stored {
+pub(in crate::daemon) struct Stored {
     overlay: String,
     client: Subscriber,
 }

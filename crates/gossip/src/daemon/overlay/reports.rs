@@ -15,7 +15,7 @@ use crate::daemon::model::Status;
 use crate::daemon::storage::Storage;
 
 #[derive(Serialize, Deserialize)]
-struct StoredReport {
+pub(in crate::daemon) struct StoredReport {
     service: String,
     status: Status,
     output: String,

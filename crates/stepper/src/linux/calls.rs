@@ -86,11 +86,7 @@ impl Stepper {
             | SYS_epoll_pwait2 => self.poll(call),
             SYS_clock_gettime | SYS_gettimeofday | SYS_time => self.read_clock(call),
             SYS_nanosleep | SYS_clock_nanosleep => self.sleep(call),
-            SYS_sched_yield => {
-                self.charge_poll(call);
-                call.skip(0);
-                Ok(Action::Suspend(State::Ready))
-            }
+            SYS_sched_yield => Ok(self.yield_turn(call)),
             SYS_alarm | SYS_setitimer | SYS_getitimer | SYS_timer_create | SYS_timer_settime
             | SYS_timer_gettime | SYS_timer_getoverrun | SYS_timer_delete | SYS_timerfd_settime
             | SYS_timerfd_gettime => {
@@ -135,6 +131,12 @@ impl Stepper {
         }
     }
 
+    fn yield_turn(&mut self, call: &Call) -> Action {
+        self.charge_poll(call);
+        call.skip(0);
+        Action::Suspend(State::Ready)
+    }
+
     /// Completes a call whose wait is over. After a signal, most calls are passed to the kernel, which
     /// interrupts them at once and applies its own rules for restarting them.
     pub(super) fn end_wait(&mut self, wait: Wait, wake: Wake) -> Result<Action, Errno> {
@@ -153,14 +155,13 @@ impl Stepper {
             (Until::Transfer { file: [interest], .. }, Wake::Ready) if may_be_stale => {
                 self.finish_transfer(&call, &interest.file)
             }
-            (Until::Transfer { .. }, _) => Ok(Action::Pass),
             (Until::Written { file, bytes, done }, _) => {
                 transfers::continue_write(&call, wake, file, bytes, done, deadline_ns)
             }
             (Until::Exit(_), Wake::Ready) => Ok(self.wait_for_child(&call)),
             (Until::Exit(_), _) => Ok(self.reap_child(&call, true)),
             (Until::Signal(_), Wake::Timeout) => processes::end_timed_signal_wait(&call),
-            (Until::Signal(_), _) => Ok(Action::Pass),
+            (Until::Signal(_) | Until::Transfer { .. }, _) => Ok(Action::Pass),
         }
     }
 

@@ -27,13 +27,13 @@ pub mod agent {
     #[doc(inline)]
     pub use ovid_agent::{
         Agent, AgentBytes, AnyAgent, Applied, Attrs, Audience, Carries, CommandExit, CommandResult, Commands,
-        Configure, Conn, DRAINED_BYTES, Dest, Division, Done, DueRequest, Entry, Epoch, ErasedAgent,
-        Exchange, Fetch, Found, Framing, HostCommand, HttpAccess, HttpRequest, HttpResponse, HttpSettings,
-        Index, Input, JsonMessage, Key, LogKeeper, LogMember, LogStatus, Lsn, Mistake, NetworkEvent,
-        NetworkRequest, NoMessage, Opening, Outbox, Outcome, Output, PasswordCost, Peer, Port, PortId,
-        QUEUE_BYTES_MAX, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Refusal, Request, Routed,
-        Row, Secret, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term, Text, Why, Wire,
-        WireError, Work, Write,
+        Configure, Conn, DRAINED_BYTES, Dest, DiskSpace, Division, Done, DueRequest, Entry, Epoch,
+        ErasedAgent, Exchange, Fetch, Found, Framing, HostCommand, HttpAccess, HttpRequest, HttpResponse,
+        HttpSettings, Index, Input, JsonMessage, Key, LogKeeper, LogMember, LogStatus, Lsn, Mistake,
+        NetworkEvent, NetworkRequest, NoMessage, Opening, Outbox, Outcome, Output, PasswordCost, Peer, Port,
+        PortId, QUEUE_BYTES_MAX, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Refusal, Request,
+        Routed, Row, Secret, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term, Text, Why,
+        Wire, WireError, Work, Write,
     };
     #[cfg(feature = "full")]
     #[doc(inline)]

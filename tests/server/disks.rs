@@ -1,5 +1,7 @@
 //! Tests full and read-only disks: the data of some boxes is on small file systems.
 
+mod store;
+
 use std::collections::BTreeMap;
 
 use crate::server::boxes::Boxes;
@@ -19,9 +21,13 @@ const LINES_MAX: u64 = 4000;
 /// Boxes with the configuration `text`, of which those in `small` have their own small file systems. If this
 /// user cannot mount any, the test is skipped.
 fn on_small_disks(text: &str, small: &[u16]) -> Option<Boxes> {
+    on_disks_of(DISK_BYTES, text, small)
+}
+
+fn on_disks_of(bytes: u64, text: &str, small: &[u16]) -> Option<Boxes> {
     let mut boxes = Boxes::new(3, text);
     let folders: Vec<_> = small.iter().map(|id| boxes.data_of(*id)).collect();
-    boxes.use_disks(SmallDisks::mount(&folders, DISK_BYTES)?);
+    boxes.use_disks(SmallDisks::mount(&folders, bytes)?);
     Some(boxes)
 }
 
@@ -129,8 +135,11 @@ fn a_leader_with_a_full_disk(attrs: &str) {
     boxes.kill(0);
     let verified = boxes.log("verify", 0, "s0.store");
     assert!(verified.is_ok(), "{verified}");
-    make_room(&boxes, 0);
+    // The member starts on the full disk, and recovers without another restart.
     start(&mut boxes, &[0]);
+    let mut full = boxes.attach(0, "s0");
+    lines.append_until(&mut other, || full.ask("log status").contains("standing=failed"));
+    make_room(&boxes, 0);
     lines.check(&boxes, &[0]);
     // The member is active again: with another one down, the majority needs it.
     boxes.kill(2);
@@ -151,42 +160,30 @@ fn a_leader_whose_disk_has_no_room_for_rows_steps_down_and_loses_nothing() {
 
 #[test]
 fn with_all_disks_full_no_line_is_acknowledged_and_none_is_lost() {
-    let Some(mut boxes) =
-        on_small_disks(&configuration_with("ledger", r#", "patience_ms": 1000"#, ""), &MEMBERS)
-    else {
+    let Some(mut boxes) = on_small_disks(&configuration_with("ledger", "", ""), &MEMBERS) else {
         return;
     };
     start(&mut boxes, &MEMBERS);
     leader(&boxes, &MEMBERS);
     for id in MEMBERS {
-        fill(&boxes, id);
+        disks(&boxes).fill(&boxes.data_of(id), 2 * LEFT_BYTES);
     }
     let mut sessions: Vec<Master> = MEMBERS.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect();
     let mut lines = Lines::default();
-    // The last member may have free space left, but it is not a majority.
-    let mut session = boxes.attach(1, "s1");
-    lines.append_until(&mut session, || {
-        let mut failed = 0;
-        for session in &mut sessions {
-            failed += usize::from(session.ask("log status").contains("standing=failed"));
-        }
-        failed >= 2
-    });
+    let is_refused = |session: &mut Master| session.ask("append probe").starts_with("error full ");
+    lines.append_until(&mut boxes.attach(1, "s1"), || sessions.iter_mut().all(is_refused));
     let before = lines.acknowledged.len();
     assert!(before > 100, "there was room for more than {before}");
     for session in &mut sessions {
         let refusals = lines.append(session);
         assert_eq!(refusals.len(), 10, "all are answered, and none is acknowledged");
-        assert!(refusals.iter().all(|refusal| refusal.starts_with("error unknown ")), "{refusals:?}");
+        assert!(refusals.iter().all(|refusal| refusal.starts_with("error full ")), "{refusals:?}");
     }
-    assert_eq!(lines.acknowledged.len(), before);
+    lines.check(&boxes, &MEMBERS);
     for id in MEMBERS {
-        boxes.kill(id);
         make_room(&boxes, id);
     }
-    start(&mut boxes, &MEMBERS);
-    leader(&boxes, &MEMBERS);
-    lines.check(&boxes, &MEMBERS);
+    wait_until("there is room", || !sessions.iter_mut().any(is_refused));
     assert_eq!(lines.append(&mut boxes.attach(2, "s2")), Vec::<String>::new());
     lines.check(&boxes, &MEMBERS);
 }

@@ -143,6 +143,7 @@ impl Agent for Probe {
             | Input::Recovered { .. }
             | Input::Stored { .. }
             | Input::StoreFailed { .. }
+            | Input::DiskSpace { .. }
             | Input::Found { .. }
             | Input::Stopping => return,
         };

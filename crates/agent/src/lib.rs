@@ -83,7 +83,8 @@ pub use self::storage::RangeRows as Looked;
 #[doc(hidden)]
 pub use self::storage::RangeScan as Look;
 pub use self::storage::{
-    Applied, Entry, Found, Lsn, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Row, Term, Write,
+    Applied, DiskSpace, Entry, Found, Lsn, RECORD_BYTES_MAX, RangeRows, RangeScan, Read, Recovered, Row,
+    Term, Write,
 };
 pub use self::work::{CommandExit, CommandResult, Done, HostCommand, PasswordCost, Secret, Work};
 pub use crate::grid::Port;

@@ -249,6 +249,28 @@ pub enum Found {
     },
 }
 
+/// A report on the space that is left for a log ([`Input::DiskSpace`](super::Input::DiskSpace)).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskSpace {
+    /// Whether only a reserve is left. The log still accepts records, but fails when the reserve is used up.
+    /// A service should refuse the requests that add data, and keep serving reads and deletions. For a
+    /// service on a replicated log, this means that no majority of the members has room.
+    pub is_full: bool,
+    /// The approximate free space on this server's disk, excluding the reserve.
+    pub free_bytes: u64,
+    /// For an agent that implements a log: the disk asks for a [`Write::Compact`] up to this entry, as soon
+    /// as the rows cover it. It is 0 if the log is small enough.
+    pub compact_upto: Index,
+}
+
+impl DiskSpace {
+    /// Creates a report.
+    pub fn new(is_full: bool, free_bytes: u64, compact_upto: Index) -> Self {
+        Self { is_full, free_bytes, compact_upto }
+    }
+}
+
 /// What an agent's disk holds at the time the agent is created.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {

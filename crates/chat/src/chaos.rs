@@ -58,17 +58,23 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
 
 /// Like [`run`], but with a single cluster of `shards` shards.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
-    ensure!(options.servers > 1, "--shards: a chat with shards needs --servers 2 or more");
     run_with_faults(&mut Engine::default(), Some(shards), options, progress)
 }
 
-fn run_with_faults(
+pub(crate) fn run_with_faults(
     engine: &mut Engine,
     shards: Option<u32>,
     options: &Options,
     progress: &Progress<'_>,
 ) -> anyhow::Result<Report> {
+    ensure!(
+        shards.is_none() || options.servers > 1,
+        "--shards: a chat with shards needs --servers 2 or more"
+    );
     let mut clusters = Clusters::with_shards(options, shards)?;
+    for servers in &clusters.servers {
+        engine.mount_disks(servers, options)?;
+    }
     if let Some(nats) = engine.start(options)? {
         TAGS.iter().try_for_each(|tag| nats.host_chat(&options.folder.join(format!("{tag}.json")), tag))?;
     }

@@ -35,6 +35,7 @@ mod clusters;
 mod discovery;
 pub mod file_import;
 mod front;
+mod full_disk;
 mod irc;
 mod key;
 mod message;
@@ -103,6 +104,8 @@ pub struct Messenger {
     leads: bool,
     /// Whether the log is unreplicated. If so, this server is always the leader and gets no [`Input::Leads`].
     is_alone: bool,
+    /// The last report on the space of the log.
+    space: ovid_agent::DiskSpace,
     halted: Option<String>,
 }
 
@@ -138,6 +141,7 @@ impl Messenger {
             links: BTreeSet::new(),
             listening: None,
             leads: false,
+            space: ovid_agent::DiskSpace::default(),
             halted: None,
         })
     }
@@ -159,11 +163,11 @@ impl Agent for Messenger {
             Input::Committed { index, record } => self.on_committed(now, index, record, out),
             input => {
                 self.handle_input(now, input, out);
-                self.relay_between_parts(now, out);
-                self.front.flush(out);
-                let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
-                self.interfaces.relay(turn, &mut self.front);
+                self.end_turn(now, out);
             }
+        }
+        if self.space.is_full {
+            self.refuse_new_data(now, out);
         }
     }
 
@@ -270,6 +274,7 @@ impl Messenger {
             }
             Input::Message { from, message, .. } => self.front.on_server_message(turn, from, message),
             Input::Leads { leads } => self.leads(now, leads, out),
+            Input::DiskSpace { space } => self.space = space,
             Input::Restore { rows, first, last } => self.restore(now, rows, (first, last), out),
             Input::Commands { commands } if Operator::is_import_command(&commands) => {
                 self.operator.handle_command(turn, &self.links, commands);
@@ -277,6 +282,14 @@ impl Messenger {
             Input::Commands { commands } => commands.obey(out, |line, _| Some(self.command(line))),
             _ => {}
         }
+    }
+
+    /// Passes on what the parts of the server have queued for each other and for clients.
+    fn end_turn(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
+        self.relay_between_parts(now, out);
+        self.front.flush(out);
+        let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
+        self.interfaces.relay(turn, &mut self.front);
     }
 
     /// False if this server has halted, or if a sharded chat was started without its shards. The Postgres

@@ -13,6 +13,7 @@ mod growth;
 pub mod recorder;
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
@@ -53,9 +54,18 @@ pub fn run_on(engine: &mut Engine, options: &Options, progress: &Progress<'_>) -
 /// Like [`run`], but the store grows from one shard to `shards` during the run, and its replicas move between
 /// servers.
 pub fn run_sharded(options: &Options, shards: u32, progress: &Progress<'_>) -> anyhow::Result<Report> {
+    run_sharded_on(&mut Engine::default(), options, shards, progress)
+}
+
+pub(crate) fn run_sharded_on(
+    engine: &mut Engine,
+    options: &Options,
+    shards: u32,
+    progress: &Progress<'_>,
+) -> anyhow::Result<Report> {
     let grid = Grid::new(options)?;
     let growth = grid.growth(options.clients, shards)?;
-    run_with_faults(grid, &mut Engine::default(), Some(growth), options, progress)
+    run_with_faults(grid, engine, Some(growth), options, progress)
 }
 
 fn run_with_faults(
@@ -65,10 +75,12 @@ fn run_with_faults(
     options: &Options,
     progress: &Progress<'_>,
 ) -> anyhow::Result<Report> {
+    let padding_bytes = if engine.mount_disks(grid.servers(), options)? { PADDING_BYTES } else { 0 };
     grid.start_all()?;
     let begun = Instant::now();
     let (recorder, events) = Recorder::open()?;
-    let clients = Clients::start(&grid, options, &events)?;
+    let refusals = Arc::default();
+    let clients = Clients::start_with(&grid, options, &events, padding_bytes, &refusals)?;
     drop(events);
     let mut faults = FaultSchedule::new(options.seed, options.servers, &options.kinds);
     let ending = AtomicBool::new(false);
@@ -85,7 +97,11 @@ fn run_with_faults(
     progress(options.duration, "all servers run again; reading every key once more");
     let clients_result = clients.finish();
     let elapsed = begun.elapsed();
-    let findings = recorder.close()?;
+    let mut findings = recorder.close()?;
+    findings.violations.append(&mut refusals.lock().unwrap_or_else(PoisonError::into_inner).violations);
     clients_result.map_err(|error| grid.explain(error)).context("a client failed")?;
     Ok(Report { faults, elapsed, findings })
 }
+
+/// In a run with full disks, values are this much longer, so that the logs need new space all the time.
+const PADDING_BYTES: usize = 7000;

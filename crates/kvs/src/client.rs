@@ -54,7 +54,7 @@ impl Wire for ClientMessage {
 ///
 /// The client has one request in flight at a time, and retries with exponential backoff. If the client has
 /// routes to several stores, each retry goes to the next store. If a store rejects a request, for instance
-/// because its disk is full, the client tries the next store immediately. When the client gives up, it
+/// because its disk has failed, the client tries the next store immediately. When the client gives up, it
 /// reports whether the request may have been applied.
 #[derive(Debug)]
 pub struct Client {
@@ -300,7 +300,7 @@ impl Client {
     /// stores have rejected the request.
     fn accept_or_try_next(&mut self, now: Time, answer: Answer, out: &mut Outbox<ClientMessage>) {
         let Some(attempt) = &mut self.attempt else { return };
-        if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) {
+        if !matches!(answer, Answer::Refused(_) | Answer::Unknown(_)) || super::quota::is_refusal(&answer) {
             self.finish(&answer, out);
             return;
         }

@@ -9,6 +9,7 @@ use ovid_log::shard::Divisible;
 use super::Kvs;
 use super::client::ClientPool;
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
+use super::quota::{is_refusal, routing_key};
 
 impl Divisible for Kvs {
     fn route(message: &KvsMessage) -> Routed<&str> {
@@ -52,10 +53,11 @@ fn route(message: &KvsMessage) -> Routed<&str> {
             Routed::Answer { call: opening(session.nonce), outcome: Outcome::Final }
         }
         KvsMessage::Ask(Ask { session, number, operation }) => {
-            Routed::Request { key: Some(operation.key()), call: call(*session, *number) }
+            Routed::Request { key: Some(routing_key(operation.key())), call: call(*session, *number) }
         }
         KvsMessage::Answer { session, number, answer } => {
             let outcome = match answer {
+                answer if is_refusal(answer) => Outcome::Final,
                 Answer::Refused(_) => Outcome::Refused,
                 Answer::Unknown(_) => Outcome::Unknown,
                 Answer::Done | Answer::Value(_) | Answer::Nothing | Answer::Forgotten => Outcome::Final,
@@ -76,7 +78,7 @@ fn route_from_prefix(bytes: &[u8]) -> Option<Routed<&str>> {
         let rest = ["put", "get", "delete"].iter().find_map(|verb| rest.strip_prefix(verb.as_bytes()))?;
         let rest = rest.strip_prefix(br#"":{"key":""#)?;
         let end = memchr::memchr2(b'"', b'\\', rest).filter(|end| rest[*end] == b'"')?;
-        return Some(Routed::Request { key: Some(str::from_utf8(&rest[..end]).ok()?), call });
+        return Some(Routed::Request { key: Some(routing_key(str::from_utf8(&rest[..end]).ok()?)), call });
     }
     let (call, rest) = take_call(bytes.strip_prefix(br#"{"answer":"#)?)?;
     let rest = rest.strip_prefix(br#","answer":"#)?;

@@ -50,6 +50,8 @@ mod division;
 #[cfg(test)]
 mod front_tests;
 mod message;
+mod quota;
+mod refusals;
 mod reload;
 #[cfg(test)]
 mod shard_tests;
@@ -69,6 +71,7 @@ use ovid_log::shard;
 
 pub use self::client::{Client, ClientMessage, RetryPolicy};
 pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
+use self::quota::{QUOTA_BYTES_DEFAULT, Quota};
 use self::state::{Lookup, State};
 
 /// The `kvs` agent: the store. It accepts requests on any port.
@@ -77,6 +80,7 @@ pub struct Kvs {
     state: State,
     /// The clients that are waiting for their request to be committed.
     waiting: BTreeMap<RequestId, Peer>,
+    quota: Quota,
     counts: Counts,
     halted: Option<String>,
 }
@@ -102,7 +106,11 @@ impl Configure for Kvs {
         if clients_max == 0 {
             return Err(Mistake::in_attr("clients", "the session limit must be at least 1"));
         }
-        let store = Self::new(clients_max);
+        let quota = Quota::new(setup.attr_or("quota_bytes", QUOTA_BYTES_DEFAULT)?);
+        if quota.bytes_max == 0 {
+            return Err(Mistake::in_attr("quota_bytes", "the quota must be at least 1"));
+        }
+        let store = Self { quota, ..Self::new(clients_max) };
         Ok(if setup.shard() == 0 { store } else { store.of_later_shard() })
     }
 
@@ -118,6 +126,7 @@ impl Kvs {
         Self {
             state: State::new(clients_max),
             waiting: BTreeMap::new(),
+            quota: Quota::new(QUOTA_BYTES_DEFAULT),
             counts: Counts::default(),
             halted: None,
         }
@@ -148,7 +157,7 @@ impl Kvs {
                 Lookup::New | Lookup::UnknownSession => {}
                 Lookup::Answered(answer) => {
                     self.counts.repeated += 1;
-                    out.send(from, id.answer(answer));
+                    out.send(from, id.answer(Quota::response(message, answer, None)));
                     return;
                 }
                 Lookup::Superseded => return,
@@ -164,7 +173,7 @@ impl Kvs {
             return;
         }
         let mut record = Vec::new();
-        message.encode(&mut record);
+        self.quota.admit(id, message, &self.state).as_ref().unwrap_or(message).encode(&mut record);
         out.propose(record);
     }
 
@@ -186,9 +195,15 @@ impl Kvs {
             }
             _ => format!("record {index}: {}", message.kind()),
         });
-        let waits = RequestId::of(&message).and_then(|id| self.waiting.remove(&id));
-        if let (Some(peer), Some(answer)) = (waits, answer) {
-            out.send(peer, answer);
+        let Some(id) = RequestId::of(&message) else { return };
+        let Some(peer) = self.waiting.remove(&id) else { return };
+        let why = self.quota.settle(id);
+        match answer {
+            Some(KvsMessage::Answer { answer, .. }) => {
+                out.send(peer, id.answer(Quota::response(&message, answer, why.as_deref())));
+            }
+            Some(opened) => out.send(peer, opened),
+            None => {}
         }
     }
 
@@ -199,6 +214,7 @@ impl Kvs {
             // from the state if possible, and is otherwise proposed again. Either way, the request is applied
             // once.
             self.waiting.clear();
+            self.quota.forget_pending();
             self.state.begin_restoring();
         }
         for row in rows {
@@ -217,6 +233,7 @@ impl Kvs {
         let Ok(message) = KvsMessage::decode(Port::ANSWERS, record) else { return };
         let Some(id) = RequestId::of(&message) else { return };
         let Some(peer) = self.waiting.remove(&id) else { return };
+        self.quota.settle(id);
         let answer = match why {
             // Send no response: nothing was written, and the client will retry.
             Refusal::Busy => return,
@@ -239,6 +256,7 @@ impl Agent for Kvs {
             Input::Committed { index, record } => self.committed(index, record, out),
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             Input::Restore { rows, first, last } => self.restore(rows, first, last),
+            Input::DiskSpace { space } => self.quota.is_disk_full = space.is_full,
             _ => {}
         }
     }
@@ -260,6 +278,9 @@ impl Agent for Kvs {
             ("records", self.state.applied().0),
             ("missing", self.state.missing()),
             ("keys", self.state.keys() as u64),
+            ("bytes", self.state.bytes()),
+            ("quota_bytes", self.quota.bytes_max),
+            ("refused_full", self.quota.refused),
             ("clients", self.state.clients() as u64),
             ("waiting", self.waiting.len() as u64),
             ("repeated", self.counts.repeated),

@@ -1,5 +1,6 @@
 //! The store's state machine. Its state depends only on the committed records.
 
+mod entries;
 mod migration;
 mod rows;
 
@@ -8,13 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use ovid_agent::Index;
 use serde::{Deserialize, Serialize};
 
+use self::entries::Entries;
 use self::rows::Changed;
 use super::message::{Answer, Ask, ClientSession, KvsMessage, Operation};
 
 /// The values by key, and the client sessions with their cached responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct State {
-    entries: BTreeMap<String, String>,
+    entries: Entries,
     /// The client sessions, keyed by the index of the record that opened them.
     clients: BTreeMap<u64, SessionState>,
     /// The sessions in least-recently-used order. Each pair holds the index of the session's latest record
@@ -65,7 +67,7 @@ impl State {
     /// Creates an empty store that keeps at most `clients_max` sessions.
     pub(super) fn new(clients_max: usize) -> Self {
         Self {
-            entries: BTreeMap::new(),
+            entries: Entries::default(),
             clients: BTreeMap::new(),
             by_use: BTreeSet::new(),
             clients_max,

@@ -353,6 +353,10 @@ impl ReplicatedLog for JetStream {
         }
     }
 
+    fn handle_space(&mut self, now: Time, space: ovid_agent::DiskSpace, out: &mut LogOutbox<Message>) {
+        self.step(now, out, |log| log.compact_for_space(space.compact_upto));
+    }
+
     fn next_host_request(&mut self) -> Option<HostRequest> {
         self.connection.next_request().map(HostRequest::Network).or_else(|| self.monitors.next_request())
     }

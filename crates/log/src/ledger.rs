@@ -48,6 +48,7 @@ pub struct Ledger {
     /// The log's error, if it has failed.
     failed: Option<String>,
     halted: Option<String>,
+    is_disk_full: bool,
     refused: u64,
 }
 
@@ -92,6 +93,7 @@ impl Ledger {
             row_chunk: BytesMut::new(),
             failed: None,
             halted: None,
+            is_disk_full: false,
             refused: 0,
         }
     }
@@ -127,6 +129,13 @@ impl Ledger {
         let (request, until) = (commands.will_answer(), now + self.timeout);
         match self.parse(line) {
             Command::Invalid(text) => out.reply(request, text),
+            Command::Append(_) if self.is_disk_full && self.failed.is_none() => {
+                self.refused += 1;
+                out.reply(
+                    request,
+                    "error full the disks of the log are almost out of space: free some space",
+                );
+            }
             Command::Append(record) => {
                 self.appending.insert(self.proposed, (request, until));
                 out.propose(record);
@@ -306,6 +315,7 @@ impl Agent for Ledger {
             }
             Input::Restore { rows, first, .. } => self.restore(rows, first, out),
             Input::StoreFailed { why } => self.store_failed(why, out),
+            Input::DiskSpace { space } => self.is_disk_full = space.is_full,
             _ => {}
         }
     }

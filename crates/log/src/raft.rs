@@ -65,13 +65,14 @@ mod sessions;
 #[cfg(feature = "full")]
 pub mod sim;
 mod snapshot;
+mod space;
 mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
-use ovid_agent::{Entry, Found, Index, Lsn, Read, Refusal, Term, codec};
+use ovid_agent::{DiskSpace, Entry, Found, Index, Lsn, Read, Refusal, Term, codec};
 
 use self::bootstrap::LogIdentity;
 use self::change::Changes;
@@ -93,6 +94,7 @@ use self::rows::Rows;
 pub use self::rules::RuleSwitches;
 use self::sessions::Sessions;
 use self::snapshot::Incoming;
+use self::space::{SPACE_REPORT, Space};
 use self::status::Counters;
 use crate::replicated::{ChangeError, Goal, LogInput, LogOutbox, LogOutput, MemberId, ReplicatedLog, Status};
 
@@ -119,6 +121,7 @@ pub struct Raft {
     state_lsn: Lsn,
     log: Log,
     disk: Disk,
+    space: Space,
 
     committed: Index,
     applying: ApplyState,
@@ -234,6 +237,7 @@ impl Raft {
             members: Memberships::new(Index(0), Membership::of_voters(voters)),
             state_lsn: Lsn(0),
             disk: Disk::default(),
+            space: Space::default(),
             committed: Index(0),
             applying: ApplyState::default(),
             election: Election::default(),
@@ -370,6 +374,7 @@ impl Raft {
             Message::Snapshot(snapshot) => self.on_snapshot(from, snapshot),
             Message::SnapshotReply { term, token, next } => self.on_snapshot_reply(from, term, token, next),
             Message::Forward { session, first, records } => self.on_forward(from, session, first, records),
+            Message::ForwardReply { session: SPACE_REPORT, next } => self.space.set_full(from, next != 0),
             Message::ForwardReply { session, next } => self.on_forward_reply(from, session, next),
             Message::Open { nonce } => self.on_open(from, nonce),
             Message::ReadIndex { id } => self.on_read_index(from, id),
@@ -415,6 +420,7 @@ impl Raft {
     fn member_up(&mut self, id: MemberId) {
         self.up.insert(id);
         self.greet(id);
+        self.report_space_to(id);
         self.probe(id);
         if self.follower.leader == Some(id) {
             self.proposals.mark_unsent();
@@ -427,6 +433,7 @@ impl Raft {
     fn member_down(&mut self, id: MemberId) {
         self.up.remove(&id);
         self.identity.forget(id);
+        self.space.set_full(id, false);
         self.end_snapshot(id);
         self.probe(id);
         if self.follower.leader == Some(id) {
@@ -512,6 +519,17 @@ impl ReplicatedLog for Raft {
 
     fn set_goal(&mut self, goal: &Goal) {
         self.goal = Some(GoalState::of(goal));
+    }
+
+    fn handle_space(&mut self, now: Time, space: DiskSpace, out: &mut LogOutbox<Message>) {
+        self.now = self.now.max(now);
+        std::mem::swap(&mut self.out, out);
+        self.on_space(space);
+        std::mem::swap(&mut self.out, out);
+    }
+
+    fn lacks_space(&self) -> Option<bool> {
+        Some(self.no_quorum_has_room())
     }
 
     fn number(&self) -> Option<u64> {

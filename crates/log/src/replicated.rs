@@ -33,6 +33,7 @@ mod members;
 mod message;
 mod outputs;
 mod preference;
+mod space;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -53,6 +54,7 @@ pub use self::log::{
 use self::members::{Greeting, Members};
 pub use self::message::ReplicatedMessage;
 use self::preference::Preference;
+use self::space::Space;
 
 /// The route from each member of a log to the others.
 pub const LOG_ROUTE: &str = "log";
@@ -100,6 +102,7 @@ pub struct Replicated<L: ReplicatedLog, A: Agent> {
     last_change_id: u64,
     /// Set if this member is the preferred leader.
     preference: Option<Preference>,
+    space: Space,
     goal: Option<Goal>,
     /// The feature level. `level_reported` is the value last reported to the service.
     level: Level,
@@ -168,6 +171,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
             changes: BTreeMap::new(),
             last_change_id: 0,
             preference: None,
+            space: Space::default(),
             goal: None,
             level,
             level_reported: None,
@@ -220,6 +224,7 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
             return;
         }
         self.dispatch(now, input, out);
+        self.report_space(now, out);
         if self.leads
             && let Some(record) = self.level.raise(now, self.members.own_id(), || self.log.status())
         {
@@ -320,6 +325,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 self.pass_to_log(now, LogInput::StoreFailed(why), out);
                 self.pass_to_service(now, Input::StoreFailed { why }, out);
             }
+            Input::DiskSpace { space } => self.on_space(now, space, out),
             Input::Found { found } => self.pass_to_log(now, LogInput::Found(found), out),
             Input::Lines { from, lines } => self.pass_to_service(now, Input::Lines { from, lines }, out),
             Input::Outside(event) if self.offer_to_log(now, HostEvent::Network(&event), out) => {}

@@ -429,6 +429,16 @@ impl Server {
         self.on_box(now, |core| core.store_found(log, found, now));
     }
 
+    /// Reports how much space a log has left.
+    pub fn store_space(&mut self, log: LogId, space: ovid_agent::DiskSpace, now: Time) {
+        self.on_box(now, |core| core.store_space(log, space, now));
+    }
+
+    /// Reports that a log which has failed for lack of space can be opened again. Its agent is restarted.
+    pub fn store_has_room(&mut self, log: LogId, now: Time) {
+        self.on_box(now, |core| core.store_has_room(log, now));
+    }
+
     /// Reports that a log can no longer be read or written.
     pub fn log_failed(&mut self, log: LogId, why: &str, now: Time) {
         self.on_box(now, |core| core.log_failed(log, why));

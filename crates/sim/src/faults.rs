@@ -66,6 +66,7 @@ enum ActiveFault {
     Pause(Peer),
     Crash(Peer),
     Disk(Peer),
+    FullDisk(Peer),
 }
 
 impl Faults {
@@ -102,6 +103,7 @@ impl Faults {
         match fault {
             ActiveFault::Partition(id) => world.heal(id),
             ActiveFault::Pause(peer) => world.resume(peer),
+            ActiveFault::FullDisk(peer) => drop(world.set_disk_full(peer, false)),
             ActiveFault::Disk(peer) | ActiveFault::Crash(peer) => {
                 if world.is_alive(peer) {
                     if !world.has_failed(peer) {
@@ -163,8 +165,21 @@ impl Faults {
                 if !spared(world, peer) && world.fail_store(peer) {
                     self.active.push((until, ActiveFault::Disk(peer)));
                 }
+                if rng.chance(Probability::percent(50)) {
+                    self.fill_disks(world, &peers, &mut rng, until);
+                }
             }
             Fault::Loss | Fault::Duplicate | Fault::Reorder | Fault::Torn | Fault::Drift => {}
+        }
+    }
+
+    /// Fills most disks at once, as replicas of the same data do. No agent is spared, because a full disk
+    /// loses nothing.
+    fn fill_disks<A: Agent>(&mut self, world: &mut World<A>, peers: &[Peer], rng: &mut Rng, until: Time) {
+        for &peer in peers {
+            if rng.chance(Probability::percent(70)) && world.set_disk_full(peer, true) {
+                self.active.push((until, ActiveFault::FullDisk(peer)));
+            }
         }
     }
 

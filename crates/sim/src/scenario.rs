@@ -80,7 +80,8 @@ pub enum Fault {
     /// A disk is corrupted, or replaced with an empty one, while its server is down. Only for services that
     /// run a log protocol such as Raft themselves, instead of using a log that the world provides.
     Damage,
-    /// A disk fails until its server restarts. Applies to the same services as `Damage`.
+    /// A disk fails until its server restarts, or disks are full for a while. Applies to the same services as
+    /// `Damage`.
     DiskError,
     /// Each server's clock runs at its own rate.
     Drift,

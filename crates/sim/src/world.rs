@@ -34,6 +34,7 @@ mod outside;
 mod partitions;
 mod recording;
 mod settings;
+mod space;
 mod store;
 mod tracing;
 mod workers;
@@ -156,6 +157,7 @@ struct Node<A> {
     held: Vec<Held>,
     routes: Vec<Route>,
     disk: Option<Box<Disk>>,
+    space: space::Space,
     name: String,
 }
 
@@ -217,6 +219,7 @@ impl<A: Agent> World<A> {
             timeouts: (Time::ZERO, 0),
             routes: Vec::new(),
             disk: None,
+            space: space::Space::default(),
         });
         self.links.add_peer();
         self.push(self.now, Event::Start { peer });
@@ -367,6 +370,7 @@ impl<A: Agent> World<A> {
             Event::Stored { peer, incarnation } => self.stored(peer, incarnation),
             Event::Found { peer, incarnation } => self.found(peer, incarnation),
             Event::StoreFailed { peer, incarnation } => self.store_failed(peer, incarnation),
+            Event::Space { peer } => self.report_space(peer),
             Event::Full { link, generation } => self.full(link, generation),
             Event::Network { peer, incarnation } => self.apply_network_event(peer, incarnation),
             Event::Dial { dial } => self.dial_due(dial),

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
+use super::reserve::is_no_space;
+
 /// The reason why a log could not be opened or written.
 #[derive(Debug, Error)]
 pub enum StoreError {
@@ -50,4 +52,14 @@ pub enum StoreError {
         /// The earlier error.
         reason: String,
     },
+}
+
+impl StoreError {
+    /// Whether the only cause is a lack of space, so that the log may be opened again once there is room.
+    ///
+    /// This is never true of a failed sync. The page cache may then hold data that is not on the disk, and
+    /// reopening the log would sync again and take that data for durable.
+    pub fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Io { doing, source, .. } if is_no_space(source) && !doing.starts_with("sync"))
+    }
 }

@@ -8,9 +8,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
+use rustix::fs::{FlockOperation, flock};
 
+use super::capacity::Capacity;
 use super::error::StoreError;
+use super::reserve;
 
 /// The files in one folder. File contents are durable after [`Files::sync`], and file names are durable after
 /// [`Files::sync_folder`].
@@ -42,6 +44,15 @@ pub trait Files: Clone + Debug + Send + Sync + 'static {
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes the folder's directory entries durable.
     fn sync_folder(&self) -> io::Result<()>;
+    /// Returns the size and the free space of the file system, if they are known.
+    fn capacity(&self) -> Option<Capacity> {
+        None
+    }
+    /// Sets `bytes` aside for the writes that would otherwise fail for lack of space. Returns `false` if the
+    /// disk has less than that.
+    fn keep_reserve(&self, _bytes: u64) -> bool {
+        true
+    }
 }
 
 /// A folder of the local file system.
@@ -118,7 +129,10 @@ impl Files for Folder {
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
-        OpenOptions::new().read(true).write(true).create(true).truncate(true).open(self.path.join(name))
+        let path = self.path.join(name);
+        reserve::draw(&self.path, || {
+            OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&path)
+        })
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
@@ -143,22 +157,15 @@ impl Files for Folder {
     }
 
     fn write_at(&self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
-        file.write_all_at(bytes, at)
+        reserve::draw(&self.path, || file.write_all_at(bytes, at))
     }
 
     fn set_len(&self, file: &File, len: u64) -> io::Result<()> {
-        file.set_len(len)
+        reserve::draw(&self.path, || file.set_len(len))
     }
 
     fn preallocate(&self, file: &File, len: u64) -> io::Result<()> {
-        match fallocate(file, FallocateFlags::empty(), 0, len) {
-            Ok(()) => Ok(()),
-            // Some file systems do not support `fallocate`, so fall back to setting the length.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
-                file.set_len(len.max(self.len(file)?))
-            }
-            Err(error) => Err(error.into()),
-        }
+        reserve::draw(&self.path, || reserve::allocate(file, len))
     }
 
     fn sync(&self, file: &File) -> io::Result<()> {
@@ -175,6 +182,14 @@ impl Files for Folder {
 
     fn sync_folder(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()
+    }
+
+    fn capacity(&self) -> Option<Capacity> {
+        Capacity::of(&self.path)
+    }
+
+    fn keep_reserve(&self, bytes: u64) -> bool {
+        reserve::fill(&self.path, bytes)
     }
 }
 

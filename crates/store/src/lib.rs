@@ -7,6 +7,8 @@
 //! - The *hard state*, or just *state*, is a few bytes in which a Raft member keeps its term and vote.
 //! - The *rows* are a key-value database that holds the snapshot of the applied entries.
 //!
+//! The module `capacity` describes how a log keeps within the space of its disk.
+//!
 //! In the legacy format, an agent's log was a single file of records ([`encode`], [`scan`]).
 //! [`LogStore::open_importing_old_log`] imports such a file. The simulator keeps its logs in memory in that
 //! format, and injects torn writes and corruption there.
@@ -28,6 +30,7 @@
 //! One kind of loss is undetectable: if whole records at the end of the log are missing or zeroed,
 //! no later sequence number reveals the gap.
 
+mod capacity;
 mod copy_on_write;
 mod deprecated;
 mod error;
@@ -39,6 +42,7 @@ mod item;
 mod log_store;
 mod record;
 mod replay;
+mod reserve;
 mod rows;
 mod segments;
 mod slots;
@@ -48,10 +52,12 @@ mod stuffing;
 #[cfg(test)]
 mod testing;
 
+pub use self::capacity::{Capacity, has_room_to_open};
 pub use self::error::StoreError;
 pub use self::files::{Files, Folder, create_folder};
 pub use self::inspect::{Inspection, RowsView, SegmentView, SlotView, StateView, TermRun};
 pub use self::item::STATE_BYTES_MAX;
 pub use self::log_store::{LogStore, Opened};
 pub use self::record::{Damage, Fault, RECORD_BYTES_MAX, Scan, encode, scan};
+pub use self::reserve::RESERVE;
 pub use self::stopped::StoppedStore;

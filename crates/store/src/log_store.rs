@@ -12,11 +12,13 @@
 //! has all the entries that produced them.
 
 mod backup;
+mod space;
 
 use std::path::{Path, PathBuf};
 
 use ovid_agent::{Applied, Found, Index, Lsn, Read, Recovered, Write};
 
+use self::space::Space;
 use super::error::StoreError;
 use super::files::{Files, Folder};
 use super::item::STATE_BYTES_MAX;
@@ -42,6 +44,7 @@ pub struct LogStore<F: Files = Folder> {
     /// The first entry that a backup still needs, and the maximum number of log bytes to retain for that
     /// backup.
     held: Option<(Index, u64)>,
+    space: Space,
 }
 
 /// The result of opening a store.
@@ -84,8 +87,18 @@ impl<F: Files> LogStore<F> {
             }
         };
         let (last, slots_due, failed) = (Lsn(0), false, None);
-        let mut store =
-            Self { path: path.to_owned(), files, log, slots, rows, last, slots_due, failed, held: None };
+        let mut store = Self {
+            path: path.to_owned(),
+            files,
+            log,
+            slots,
+            rows,
+            last,
+            slots_due,
+            failed,
+            held: None,
+            space: Space::default(),
+        };
         let state_lost = store.recover_state(report.new, report.torn_bytes > 0, &mut faults)?;
         store.reopen_damaged_rows(&mut faults)?;
         store.align_log_with_rows(!report.faults.is_empty(), &mut faults)?;
@@ -248,6 +261,7 @@ impl<F: Files> LogStore<F> {
             None => self.perform(write).map_err(|error| error.at(&self.path)),
         };
         self.last = self.last.next();
+        self.space.count(write);
         self.remember_failure(done)
     }
 
@@ -308,7 +322,7 @@ impl<F: Files> LogStore<F> {
                 self.rows.install(applied, installs)?;
                 self.log.restart(Index(applied.index.0 + 1), installs, false)
             }
-            Write::Compact { upto } => self.log.compact(self.compactable(*upto)),
+            Write::Compact { upto } => self.compact(*upto),
         }
     }
 

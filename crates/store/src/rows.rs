@@ -5,6 +5,8 @@
 //! staged in a separate table, which replaces the rows once all chunks have arrived. Each value has its own
 //! checksum, because `redb` verifies its own checksums only after a crash.
 
+mod shrinking;
+
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -17,6 +19,7 @@ use redb::{
     ReadableTable, ReadableTableMetadata, RepairSession, StorageBackend, TableDefinition,
 };
 
+use self::shrinking::Slack;
 use super::files::Files;
 use super::segments::FileError;
 
@@ -27,6 +30,7 @@ pub(super) struct Rows<F: Files> {
     database: Option<Database>,
     progress: Progress,
     readers: BTreeMap<u64, RowReader>,
+    slack: Slack,
 }
 
 /// The progress of the rows: the last applied entry, and the number of installed snapshots.
@@ -71,8 +75,13 @@ impl<F: Files> Rows<F> {
         if names.iter().any(|name| name == UNFINISHED) {
             files.remove(UNFINISHED).map_err(file_error("remove"))?;
         }
-        let mut rows =
-            Self { files, database: None, progress: Progress::default(), readers: BTreeMap::new() };
+        let mut rows = Self {
+            files,
+            database: None,
+            progress: Progress::default(),
+            readers: BTreeMap::new(),
+            slack: Slack::UNKNOWN,
+        };
         if !names.iter().any(|name| name == NAME) {
             return Ok(OpenedRows::Intact(rows));
         }
@@ -95,7 +104,13 @@ impl<F: Files> Rows<F> {
     pub(super) fn open_to_read(files: F, backend: Option<impl StorageBackend>) -> Result<Self, FileError> {
         let opened = backend.map(open_database).transpose().map_err(file_error("read"))?;
         let (database, progress) = opened.unzip();
-        Ok(Self { files, database, progress: progress.unwrap_or_default(), readers: BTreeMap::new() })
+        Ok(Self {
+            files,
+            database,
+            progress: progress.unwrap_or_default(),
+            readers: BTreeMap::new(),
+            slack: Slack::UNKNOWN,
+        })
     }
 
     /// Whether there is no database, because none was created yet or it was damaged.
@@ -132,25 +147,28 @@ impl<F: Files> Rows<F> {
     /// Durably updates the rows and their progress.
     pub(super) fn apply(&mut self, applied: &Applied, rows: &[Row]) -> Result<(), FileError> {
         let progress = Progress { applied: applied.clone(), installs: self.progress.installs };
+        let mut freed_bytes = 0;
         let done = self.database()?.change(|change| {
             {
                 let mut table = change.open_table(ROWS).map_err(from_redb)?;
-                put(&mut table, rows)?;
+                freed_bytes = put(&mut table, rows)?;
             }
             write_progress(change, &progress)
         });
         done.map_err(file_error("write to"))?;
         self.progress = progress;
+        self.slack.freed_bytes = self.slack.freed_bytes.saturating_add(freed_bytes);
         Ok(())
     }
 
     /// Stages a chunk of a snapshot.
     pub(super) fn receive(&mut self, part: u64, rows: &[Row]) -> Result<(), FileError> {
+        self.slack.is_receiving = true;
         let done = self.database()?.change(|change| {
             if part == 0 {
                 change.delete_table(RECEIVED).map_err(from_redb)?;
             }
-            put(&mut change.open_table(RECEIVED).map_err(from_redb)?, rows)
+            put(&mut change.open_table(RECEIVED).map_err(from_redb)?, rows).map(drop)
         });
         done.map_err(file_error("write to"))
     }
@@ -166,7 +184,7 @@ impl<F: Files> Rows<F> {
             write_progress(change, &progress)
         });
         done.map_err(file_error("write to"))?;
-        self.progress = progress;
+        (self.progress, self.slack) = (progress, Slack::UNKNOWN);
         Ok(())
     }
 
@@ -393,15 +411,20 @@ fn unsealed(row: Result<Pair, redb::StorageError>) -> io::Result<Row> {
 
 type Table<'txn> = redb::Table<'txn, &'static [u8], &'static [u8]>;
 
-fn put(table: &mut Table<'_>, rows: &[Row]) -> io::Result<()> {
+/// Writes rows, and returns the number of bytes by which deleted and shortened rows have shrunk.
+fn put(table: &mut Table<'_>, rows: &[Row]) -> io::Result<u64> {
+    let mut freed_bytes = 0;
     for row in rows {
         let key = &row.key[..];
-        match &row.value {
-            Some(value) => drop(table.insert(key, &seal(key, value)[..]).map_err(from_redb)?),
-            None => drop(table.remove(key).map_err(from_redb)?),
-        }
+        let sealed = row.value.as_ref().map(|value| seal(key, value));
+        let old = match &sealed {
+            Some(sealed) => table.insert(key, &sealed[..]),
+            None => table.remove(key),
+        };
+        let old_bytes = old.map_err(from_redb)?.map_or(0, |old| key.len() + old.value().len());
+        freed_bytes += old_bytes.saturating_sub(sealed.map_or(0, |sealed| key.len() + sealed.len())) as u64;
     }
-    Ok(())
+    Ok(freed_bytes)
 }
 
 fn write_progress(change: &redb::WriteTransaction, progress: &Progress) -> io::Result<()> {
@@ -495,7 +518,8 @@ impl<F: Files> StorageBackend for Backend<F> {
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
-        Ok(self.files.sync(&self.file)?)
+        // Hide the kind of the error, so that a failed sync never counts as `StoreError::is_disk_full`.
+        Ok(self.files.sync(&self.file).map_err(io::Error::other)?)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {

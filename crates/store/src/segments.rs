@@ -5,12 +5,15 @@
 //! torn write. A segment's file gets its final name once its header is durable. A torn tail is never
 //! overwritten in place. Instead, the file is truncated and then extended with zeros.
 
+mod sizes;
+
 use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
 use ovid_agent::{Entry, Index};
 
+pub(super) use self::sizes::Sizes;
 use super::files::{Files, Folder};
 use super::frames::Frames;
 use super::item::{self, DELIMITER, Decoded, Header, Item, ItemKind};
@@ -36,16 +39,6 @@ pub(super) struct Segments<F: Files> {
     /// Whether the last segment may have unsynced writes.
     unsynced: bool,
     sizes: Sizes,
-}
-
-/// The sizes of new segments, in bytes. They grow, so that a short log takes little space and a long log has
-/// few files.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sizes {
-    /// The size of the first segment.
-    pub(super) first: u64,
-    /// The maximum size. Each segment is twice as large as the previous one, up to this limit.
-    pub(super) max: u64,
 }
 
 #[derive(Debug)]
@@ -395,14 +388,13 @@ impl<F: Files> Segments<F> {
     fn begin_segment(&mut self, restart: bool, bytes: u64) -> Result<(), FileError> {
         self.sync()?;
         let number = self.all.back().map_or(1, |last| last.number + 1);
-        let doubled = self.all.back().map_or(self.sizes.first, |last| last.len.saturating_mul(2));
         let mut header = Vec::new();
         let (suspect, installs, version) = (self.suspect, self.installs, self.version);
         let unsure = self.unsure;
         let fields = Header { number, restart, suspect, unsure, installs, version, state: &self.state };
         let (seq, next) = (self.seq + 1, self.map.next());
         item::encode(&Item { seq, next, kind: ItemKind::Segment(fields) }, &mut header);
-        let len = doubled.min(self.sizes.max).max(header.len() as u64 + bytes);
+        let len = self.next_segment_bytes().max(header.len() as u64 + bytes);
         let file = self.create_file(number, &header, len).inspect_err(|_| {
             // On a full disk, the unfinished file may use up the last free space, and an operator would not
             // think to delete it.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use ovid_agent::rng::Rng;
 
+use super::capacity::Capacity;
 use super::files::Files;
 
 /// Returns the number of seeds for the crash tests, if a long run was requested.
@@ -46,6 +47,10 @@ struct Inner {
     /// The number of the call that fails. If `power_fails` is set, all later calls fail too.
     fails_at: Option<u64>,
     power_fails: bool,
+    /// Whether a call that failed was a sync.
+    has_failed_sync: bool,
+    /// The capacity that is reported. It is not enforced.
+    capacity: Option<Capacity>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -115,6 +120,15 @@ impl Memory {
         inner.fails_at.is_some_and(|at| inner.calls >= at)
     }
 
+    pub(super) fn has_failed_sync(&self) -> bool {
+        self.inner().has_failed_sync
+    }
+
+    /// Reports a disk of 100 GiB with this much free space from now on.
+    pub(super) fn set_free(&self, free_bytes: u64) {
+        self.inner().capacity = Some(Capacity { total_bytes: 100 << 30, free_bytes });
+    }
+
     /// Returns the files as they would be after a power failure.
     pub(super) fn restart(&self, loss: Loss, seed: u64) -> Self {
         let mut rng = Rng::new(seed);
@@ -166,6 +180,10 @@ impl Memory {
             }
             _ => Ok(inner),
         }
+    }
+
+    fn syncing(&self) -> io::Result<MutexGuard<'_, Inner>> {
+        self.changing().inspect_err(|_| self.inner().has_failed_sync = true)
     }
 
     fn rename_all(inner: &mut Inner, change: impl FnOnce(&mut BTreeMap<String, usize>)) {
@@ -241,7 +259,7 @@ impl Files for Memory {
     }
 
     fn sync(&self, file: &usize) -> io::Result<()> {
-        let mut inner = self.changing()?;
+        let mut inner = self.syncing()?;
         let disk = &mut inner.files[*file];
         for change in std::mem::take(&mut disk.pending) {
             Disk::change(&mut disk.durable, &change);
@@ -266,8 +284,12 @@ impl Files for Memory {
         Ok(())
     }
 
+    fn capacity(&self) -> Option<Capacity> {
+        self.inner().capacity
+    }
+
     fn sync_folder(&self) -> io::Result<()> {
-        let mut inner = self.changing()?;
+        let mut inner = self.syncing()?;
         inner.durable_names = inner.names.clone();
         inner.renamed.clear();
         Ok(())

@@ -9,6 +9,7 @@
 
 pub mod engine;
 pub mod faults;
+mod full_disks;
 mod injector;
 pub mod members;
 pub mod network;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::chaos::clusters::check_ports;
 use crate::chaos::history::Findings;
 use crate::chaos::plan::TAGS;
-use crate::chaos::{Report, run_on, run_sharded};
+use crate::chaos::{Report, run_with_faults};
 
 /// The target of `ovid chaos --service chat`.
 #[derive(Debug)]
@@ -37,10 +37,7 @@ impl Target for ChatTarget {
         options: &Options,
         progress: &Progress<'_>,
     ) -> anyhow::Result<Outcome> {
-        let report = match shards {
-            Some(shards) => run_sharded(options, shards, progress)?,
-            None => run_on(engine, options, progress)?,
-        };
+        let report = run_with_faults(engine, shards, options, progress)?;
         Ok(Outcome {
             is_clean: report.findings.is_clean(),
             figures: json(&report),

@@ -122,6 +122,8 @@ pub(super) struct Front {
     settings_retry_at: Option<Time>,
     /// The feature level of the log. Commands of a higher level are refused.
     pub(super) feature_level: u8,
+    /// If the log refuses the proposals up to this number as busy, the cause is a full disk.
+    pub(super) refused_for_space: Option<u64>,
     /// The clients with output to flush at the end of this turn.
     touched: Vec<Conn>,
     flush_at: Option<Time>,
@@ -193,6 +195,7 @@ impl Front {
             listen_retry_at: None,
             settings_retry_at: None,
             feature_level: u8::MAX,
+            refused_for_space: None,
             touched: Vec::new(),
             flush_at: None,
             presence_changes: Vec::new(),
@@ -424,7 +427,9 @@ impl Front {
         if let Waiter::Clusters(_) = waiter {
             return Some(waiter);
         }
-        self.proposal_failed(turn, waiter, code, &why.to_string());
+        let lacks_space = code == ErrorCode::Busy && Some(number) <= self.refused_for_space;
+        let why = if lacks_space { super::full_disk::DISKS_ARE_FULL.to_owned() } else { why.to_string() };
+        self.proposal_failed(turn, waiter, code, &why);
         None
     }
 

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -16,6 +17,7 @@ use ovid_testbed::chaos::workers::Workers;
 
 use super::grid::Grid;
 use super::recorder::Event;
+use crate::refusals::Refusals;
 
 /// The threads of all clients.
 #[derive(Debug)]
@@ -26,6 +28,17 @@ pub struct Clients {
 impl Clients {
     /// Connects and starts all clients. They report their operations to `events`.
     pub fn start(grid: &Grid, options: &Options, events: &Sender<Event>) -> anyhow::Result<Self> {
+        Self::start_with(grid, options, events, 0, &Arc::default())
+    }
+
+    /// Like [`Clients::start`]. Each value gets `padding_bytes` more, and `refusals` sees every reply.
+    pub(super) fn start_with(
+        grid: &Grid,
+        options: &Options,
+        events: &Sender<Event>,
+        padding_bytes: usize,
+        refusals: &Arc<Mutex<Refusals>>,
+    ) -> anyhow::Result<Self> {
         let mut seeds = Rng::new(options.seed ^ CLIENTS_SEED);
         let mut workers = Workers::default();
         for number in 0..options.clients {
@@ -39,7 +52,9 @@ impl Clients {
                 interval: Duration::from_secs(1) / options.rate.max(1),
                 begun: Instant::now(),
                 written: 0,
+                padding: ".".repeat(padding_bytes),
                 events: events.clone(),
+                refusals: Arc::clone(refusals),
             };
             workers.spawn(&format!("client {number}"), |ending| client.work(ending))?;
         }
@@ -62,7 +77,10 @@ struct Client {
     begun: Instant,
     /// The number of values written, which makes each value unique.
     written: u64,
+    /// Appended to each value in the store, but left out of the history.
+    padding: String,
     events: Sender<Event>,
+    refusals: Arc<Mutex<Refusals>>,
 }
 
 impl Client {
@@ -125,10 +143,14 @@ impl Client {
             RegisterInput::Get => format!("get {key}"),
             RegisterInput::Delete => format!("delete {key}"),
         };
+        let padding = if matches!(input, RegisterInput::Put(_)) { self.padding.as_str() } else { "" };
+        let padded = format!("{command}{padding}");
         self.record(Event::Called { client: self.number, key, input, at: Instant::now() })?;
-        let answer = self.session.ask(&command)?;
+        let answer = self.session.ask(&padded)?;
         let answer = String::from_utf8_lossy(&answer);
-        let output = RegisterOutput::of_answer(&answer);
+        let answer = answer.strip_suffix(&self.padding).unwrap_or(&answer);
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).observe(&command, answer);
+        let output = RegisterOutput::of_answer(answer);
         let known = output.is_some() || answer.starts_with("unknown ") || answer.starts_with("error ");
         ensure!(known, "unexpected response {answer:?} to {command:?}");
         self.record(Event::Returned { client: self.number, output: output.clone(), at: Instant::now() })?;

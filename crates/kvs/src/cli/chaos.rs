@@ -8,7 +8,7 @@ use ovid_testbed::cli::chaos::{ChaosArgs, Defaults, Outcome, Target, check_repli
 use serde_json::{Value, json};
 
 use crate::chaos::grid::check_ports;
-use crate::chaos::{Report, run_on, run_sharded};
+use crate::chaos::{Report, run_on, run_sharded_on};
 
 /// The target of `ovid chaos --service kvs`.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl Target for KvsTarget {
         progress: &Progress<'_>,
     ) -> anyhow::Result<Outcome> {
         let report = match shards {
-            Some(shards) => run_sharded(options, shards, progress)?,
+            Some(shards) => run_sharded_on(engine, options, shards, progress)?,
             None => run_on(engine, options, progress)?,
         };
         Ok(Outcome {

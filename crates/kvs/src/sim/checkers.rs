@@ -12,11 +12,14 @@ use ovid_store::scan;
 
 use super::node::{Node, ServiceMessage};
 use super::{STORE, Users};
+use crate::refusals::Refusals;
 
 /// Checks that clients get the responses that a single store executing one operation at a time would give.
 pub(super) struct Linearizable {
     histories: Histories,
-    open: BTreeMap<(Peer, Request), Asked>,
+    refusals: Refusals,
+    /// The pending calls, each with its command.
+    open: BTreeMap<(Peer, Request), (Asked, String)>,
     users: Rc<RefCell<Users>>,
     /// Whether the whole history was checked.
     finished: bool,
@@ -24,7 +27,13 @@ pub(super) struct Linearizable {
 
 impl Linearizable {
     pub(super) fn new(users: Rc<RefCell<Users>>) -> Self {
-        Self { histories: Histories::default(), open: BTreeMap::new(), users, finished: false }
+        Self {
+            histories: Histories::default(),
+            refusals: Refusals::default(),
+            open: BTreeMap::new(),
+            users,
+            finished: false,
+        }
     }
 
     fn record<M: ServiceMessage>(&mut self, world: &World<Node<M>>) {
@@ -33,11 +42,12 @@ impl Linearizable {
             if let Some(request) = command.request
                 && let Some(asked) = self.histories.ask(&command.line)
             {
-                self.open.insert((command.to, request), asked);
+                self.open.insert((command.to, request), (asked, command.line.clone()));
             }
         }
         for answer in &happened.answers {
-            if let Some(asked) = self.open.remove(&(answer.from, answer.to)) {
+            if let Some((asked, command)) = self.open.remove(&(answer.from, answer.to)) {
+                self.refusals.observe(&command, &answer.line);
                 self.histories.answer(&asked, &answer.line);
             }
         }
@@ -54,6 +64,9 @@ impl<M: ServiceMessage> Checker<Node<M>> for Linearizable {
 
     fn check(&mut self, world: &World<Node<M>>) -> Result<(), String> {
         self.record(world);
+        if let Some(violation) = self.refusals.violations.pop() {
+            return Err(violation);
+        }
         let ended = self.users.borrow().closing && self.open.is_empty() && !self.finished;
         if !ended && world.happened().answers.is_empty() {
             return Ok(());

@@ -235,7 +235,8 @@ mod tests {
                 }
             }
             kept.take(state.take_rows());
-            let other = State { entries: [("x".to_owned(), "y".to_owned())].into(), ..new() };
+            let mut other = new();
+            other.entries.insert("x".to_owned(), "y".to_owned());
             prop_assert_eq!(kept.restored(other, state.applied()), state);
         }
     }

@@ -224,6 +224,15 @@ impl JetStream {
         }
     }
 
+    /// Deletes the entries up to `wanted` because the disk asks for it, as far as the snapshot covers them.
+    pub(super) fn compact_for_space(&mut self, wanted: Index) {
+        let upto = wanted.min(self.disk.kept);
+        if self.phase == Phase::Running && upto > Index(0) && upto >= self.disk.first {
+            self.disk.first = Index(upto.0 + 1);
+            self.write(Write::Compact { upto });
+        }
+    }
+
     /// Stages a part of a snapshot for [`Self::install`].
     pub(super) fn receive_rows(&mut self, part: u64, rows: Vec<Row>) {
         let bytes = size_of_rows(&rows);

@@ -74,6 +74,7 @@ pub enum Message {
         records: Vec<Bytes>,
     },
     /// Reports a gap in the session's records: the leader needs record `next` before any later record.
+    /// With session 0, it instead reports whether the sender's disk is full (see the module `space`).
     ForwardReply {
         session: u64,
         next: u64,

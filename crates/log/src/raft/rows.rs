@@ -63,6 +63,13 @@ impl Rows {
         }
     }
 
+    /// Makes a request for rows due at `now`, unless one is outstanding.
+    pub(super) fn request_early(&mut self, now: Time) {
+        if !self.is_requested {
+            self.request_at = Some(now);
+        }
+    }
+
     /// Returns whether a request for rows is due, and if so marks it as sent.
     fn take_due_request(&mut self, now: Time) -> bool {
         let is_due = self.applied_bytes >= APPLIED_BYTES_MAX || self.request_at.is_some_and(|at| at <= now);
@@ -176,9 +183,15 @@ impl Raft {
     /// Called when the snapshot up to `index` has become durable. Compacts the log if it is large enough.
     pub(super) fn on_rows_stored(&mut self, index: Index) {
         self.applying.rows.kept = self.applying.rows.kept.max(index);
-        if let Some(upto) = self.applying.rows.compactable()
-            && upto > self.log.base()
-        {
+        if let Some(upto) = self.applying.rows.compactable() {
+            self.compact(upto);
+        }
+        self.compact_for_space();
+    }
+
+    /// Deletes the entries up to `upto`, which the snapshot on disk must cover.
+    pub(super) fn compact(&mut self, upto: Index) {
+        if upto > self.log.base() {
             self.log.compact(upto);
             self.write(Write::Compact { upto });
         }

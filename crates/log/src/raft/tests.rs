@@ -12,5 +12,6 @@ mod repair;
 mod replication;
 mod scripts;
 mod snapshots;
+mod space;
 mod transfer;
 mod unknown_data;

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use ovid_agent::hash::fnv;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Done, Found, Index, Lsn, NetworkEvent, NetworkRequest, RangeRows, RangeScan, Read, Recovered, Refusal,
-    Row, Term, Why, Wire, Work, Write,
+    DiskSpace, Done, Found, Index, Lsn, NetworkEvent, NetworkRequest, RangeRows, RangeScan, Read, Recovered,
+    Refusal, Row, Term, Why, Wire, Work, Write,
 };
 use thiserror::Error;
 
@@ -58,6 +58,15 @@ pub trait ReplicatedLog {
     /// Sets the desired membership. Called before the first input, and again whenever the configuration
     /// changes.
     fn set_goal(&mut self, _goal: &Goal) {}
+
+    /// Handles a report on this server's disk. The log should compact itself as the report asks.
+    fn handle_space(&mut self, _now: Time, _space: DiskSpace, _out: &mut LogOutbox<Self::Msg>) {}
+
+    /// Whether full disks leave too few members that can store more data. A log that returns `None` knows
+    /// nothing about the other members' disks, and this server's disk decides.
+    fn lacks_space(&self) -> Option<bool> {
+        None
+    }
 
     /// Returns the log ID, if the log has one.
     fn number(&self) -> Option<u64> {

@@ -40,7 +40,7 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
         is_handled
     }
 
-    fn execute_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
+    pub(super) fn execute_all(&mut self, now: Time, out: &mut Outbox<<Self as Agent>::Msg>) {
         while let Some(request) = self.log.next_host_request() {
             match request {
                 HostRequest::Network(request) => out.outside(request),

@@ -7,6 +7,7 @@
 //! the next log opens the same folder.
 
 mod logs;
+mod space;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use std::{fmt, io};
 use crossbeam_channel::{Receiver, Select, Sender, TrySendError, bounded};
 use log::warn;
 use mio::Waker;
-use ovid_agent::{Found, Lsn, Read, Recovered, Write};
+use ovid_agent::{DiskSpace, Found, Lsn, Read, Recovered, Write};
 use ovid_store::{LogStore, StoreError};
 
 use self::logs::Logs;
@@ -90,6 +91,14 @@ pub(super) enum Response {
     Found {
         log: LogId,
         found: Found,
+    },
+    Space {
+        log: LogId,
+        space: DiskSpace,
+    },
+    /// The log has failed for lack of space, and the disk now has room to open it again.
+    HasRoom {
+        log: LogId,
     },
     /// The log could not be opened, or accepts no more writes.
     Failed {
@@ -240,6 +249,7 @@ mod tests {
     fn opened(disk: &Disk) -> u64 {
         match disk.responses.recv_timeout(Duration::from_secs(60)).expect("an answer") {
             Response::Opened { log, .. } => log.0,
+            Response::Space { .. } => opened(disk),
             other => panic!("{other:?}"),
         }
     }

@@ -23,6 +23,7 @@ mod metrics;
 mod network;
 #[cfg(feature = "full")]
 mod openapi;
+mod space;
 mod status_port;
 mod stores;
 
@@ -352,6 +353,7 @@ impl Role for BoxRole {
         match queued {
             QueuedInput::Start => {
                 core.start_agent(agent, now);
+                core.deliver_space(agent, now);
                 // Refreshing the links visits all agents, so do it only once after a series of consecutive
                 // starts.
                 if !core.agents.starts_next() {

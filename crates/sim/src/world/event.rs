@@ -78,6 +78,10 @@ pub(super) enum Event {
         peer: Peer,
         incarnation: u32,
     },
+    /// An agent gets a report on the space of its `Store`.
+    Space {
+        peer: Peer,
+    },
     /// A link's queue has exceeded its limit.
     Full {
         link: LinkId,

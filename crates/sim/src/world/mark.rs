@@ -41,3 +41,4 @@ pub(super) const HTTP_REQUEST: u64 = 38;
 pub(super) const HTTP_RESPOND: u64 = 39;
 pub(super) const HTTP_REPLY: u64 = 40;
 pub(super) const HTTP_GIVE_UP: u64 = 41;
+pub(super) const SPACE: u64 = 42;

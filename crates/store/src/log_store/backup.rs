@@ -25,12 +25,12 @@ impl<F: Files> LogStore<F> {
     }
 
     /// Returns the last entry that may be deleted when compaction up to `upto` is requested. The retention
-    /// hold can make this lower than `upto`.
+    /// hold can make this lower than `upto`, unless the disk needs the space.
     pub(super) fn compactable(&self, upto: Index) -> Index {
         let Some((from, bytes_max)) = self.held else { return upto };
         let spared = upto.min(Index(from.0.saturating_sub(1)));
         let held_bytes = self.log.compactable_bytes(upto) - self.log.compactable_bytes(spared);
-        if held_bytes <= bytes_max { spared } else { upto }
+        if held_bytes <= bytes_max.min(self.space.log_bytes_max) { spared } else { upto }
     }
 
     /// Reads one chunk of the snapshot. Unlike other read errors, an error here does not put the store into
@@ -58,8 +58,9 @@ impl<F: Files> LogStore<F> {
             }
             let file = self.files.create(IDENTITY)?;
             self.files.write_at(&file, &fresh.to_le_bytes(), 0)?;
-            self.files.sync(&file)?;
-            self.files.sync_folder().map(|()| fresh)
+            // A failed sync must not count as `StoreError::is_disk_full`.
+            self.files.sync(&file).and_then(|()| self.files.sync_folder()).map_err(io::Error::other)?;
+            Ok(fresh)
         };
         read_or_write()
             .map_err(|source| FileError { doing: "use", name: IDENTITY.to_owned(), source }.at(&self.path))

@@ -1,6 +1,7 @@
 //! Crash tests that inject a failure at every file system call.
 
 mod damage;
+mod space;
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
 //! Supports chaos runs that keep their replicated logs on JetStream. The three nats-servers are killed and
-//! frozen on their own schedule, concurrently with the faults injected into ovid's servers.
+//! frozen on their own schedule, concurrently with the faults injected into ovid's servers. The disks under
+//! the logs are filled in the same way.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -11,8 +12,10 @@ use anyhow::anyhow;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
 use super::faults::{FaultKind, FaultSchedule};
+use super::full_disks::FullDisks;
 use super::injector::Injector;
 use super::network::Network;
+use super::servers::Servers;
 use super::{Options, Progress};
 use crate::bench::log::NatsCluster;
 
@@ -22,12 +25,30 @@ pub struct Engine {
     program: Option<PathBuf>,
     cluster: Option<NatsCluster>,
     faults: BTreeMap<FaultKind, u64>,
+    full_disks: Option<FullDisks>,
 }
 
 impl Engine {
     /// Selects JetStream with the given nats-server executable. Does not start it.
     pub fn jetstream(program: PathBuf) -> Self {
         Self { program: Some(program), ..Self::default() }
+    }
+
+    /// Adds full disks to the faults of the run.
+    pub(crate) fn fill_disks(&mut self) {
+        self.full_disks = Some(FullDisks::default());
+    }
+
+    /// If the run has full disks, gives each of `servers` a small one. Call this before they start. Returns
+    /// whether the run has full disks.
+    pub fn mount_disks(&mut self, servers: &Servers, options: &Options) -> anyhow::Result<bool> {
+        let mounted = self.full_disks.as_mut().map(|disks| disks.mount(&servers.disks, options));
+        Ok(mounted.transpose()?.is_some())
+    }
+
+    /// Saves the data on the small disks, if the run has any, and returns how often they were filled.
+    pub(crate) fn unmount_disks(&mut self) -> anyhow::Result<Option<u64>> {
+        self.full_disks.take().map(FullDisks::unmount).transpose()
     }
 
     /// Stops the engine's servers, if any, and describes their version and the faults injected into them.
@@ -54,14 +75,24 @@ impl Engine {
         progress: &Progress<'_>,
         work: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        thread::scope(|scope| {
-            let (working, ended) = bounded(0);
-            let injector = scope.spawn(move || self.inject_until(&ended, options, progress));
+        let (working, ended) = bounded(0);
+        let mut full_disks = self.full_disks.take();
+        let result = thread::scope(|scope| {
+            let has_ended = || ended.try_recv() == Err(TryRecvError::Disconnected);
+            let filler = full_disks
+                .as_mut()
+                .map(|disks| scope.spawn(move || disks.inject_until(has_ended, options.seed, progress)));
+            let injector = scope.spawn(|| self.inject_until(&ended, options, progress));
             let result = work();
             drop(working);
-            injector.join().map_err(|_| anyhow!("the fault injection thread panicked"))??;
-            result
-        })
+            let panicked = |_| anyhow!("the fault injection thread panicked");
+            injector.join().map_err(panicked)??;
+            // A server that has exited explains why it has not recovered, so that error comes first.
+            let result = result?;
+            filler.map_or(Ok(()), |filler| filler.join().map_err(panicked)?).map(|()| result)
+        });
+        self.full_disks = full_disks;
+        result
     }
 
     fn inject_until(

@@ -95,7 +95,7 @@ pub struct FaultSchedule {
 }
 
 impl FaultSchedule {
-    /// Creates the schedule for `servers` servers from `seed`. `kinds` must not be empty.
+    /// Creates the schedule for `servers` servers from `seed`. Without `kinds`, no fault is ever due.
     pub fn new(seed: u64, servers: usize, kinds: &[FaultKind]) -> Self {
         Self { rng: Rng::new(seed), servers, kinds: kinds.to_vec() }
     }
@@ -107,7 +107,7 @@ impl FaultSchedule {
 
     /// Draws the next fault.
     pub fn draw(&mut self) -> ScheduledFault {
-        let pause = self.rng.duration(PAUSE_MIN, PAUSE_MAX);
+        let pause = if self.kinds.is_empty() { NEVER } else { self.rng.duration(PAUSE_MIN, PAUSE_MAX) };
         let kind = self.rng.pick(&self.kinds).copied().unwrap_or(FaultKind::Kill);
         let server = self.rng.index(self.servers);
         let fault = match kind {
@@ -145,6 +145,7 @@ impl FaultSchedule {
     }
 }
 
+const NEVER: Duration = Duration::from_secs(u32::MAX as u64);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_millis(1500);
 const SHORT_DURATION_MAX: Duration = Duration::from_millis(600);

@@ -20,13 +20,20 @@ pub(super) enum Due {
 /// The injection or the repair of a fault.
 pub(super) struct Step<F> {
     pub(super) due: Due,
-    kind: FaultKind,
+    /// The kind under which the fault is counted, if any.
+    kind: Option<FaultKind>,
     fault: F,
     is_repair: bool,
 }
 
 /// The two steps of a fault: its injection and its repair.
-pub(super) fn steps<F: Clone>(kind: FaultKind, fault: &F, from: Due, until: Due) -> [Step<F>; 2] {
+pub(super) fn steps<F: Clone>(
+    kind: impl Into<Option<FaultKind>>,
+    fault: &F,
+    from: Due,
+    until: Due,
+) -> [Step<F>; 2] {
+    let kind = kind.into();
     [(from, false), (until, true)].map(|(due, is_repair)| Step { due, kind, fault: fault.clone(), is_repair })
 }
 
@@ -72,7 +79,9 @@ pub(super) trait Injector {
                 break;
             } else {
                 progress(begun.elapsed(), &fault.to_string());
-                *counts.entry(kind).or_default() += 1;
+                if let Some(kind) = kind {
+                    *counts.entry(kind).or_default() += 1;
+                }
                 self.inject(&fault)?;
             }
         }

@@ -139,7 +139,7 @@ pub fn check() -> anyhow::Result<()> {
 /// Re-executes this program with `arguments` in new namespaces, and waits for it. The child's standard input
 /// is closed when this process exits.
 pub fn enter(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
-    check().context("cannot inject partitions; skip them with --faults kill,freeze")?;
+    check().context("cannot inject partitions or full disks; skip them with --faults kill,freeze")?;
     let program = std::env::current_exe().context("cannot find the path of this executable")?;
     // Only this process holds the write end of the pipe, so the child notices when this process exits, even
     // if it is killed.
@@ -167,7 +167,7 @@ fn ip(words: &[&str]) -> anyhow::Result<()> {
     run("ip", words)
 }
 
-fn run(program: &str, words: &[&str]) -> anyhow::Result<()> {
+pub(super) fn run(program: &str, words: &[&str]) -> anyhow::Result<()> {
     let done = Command::new(program).args(words).stdin(Stdio::null()).output();
     let done = done.with_context(|| format!("cannot run `{program}`"))?;
     ensure!(

@@ -47,7 +47,7 @@ pub struct Servers {
     folder: PathBuf,
     network_links: Option<NetworkLinks>,
     /// The servers' disks. Empty if no disk may be wiped.
-    disks: Vec<Disk>,
+    pub(super) disks: Vec<Disk>,
 }
 
 /// The network links of the servers.
@@ -185,18 +185,20 @@ impl Injector for Servers {
 }
 
 impl Disk {
+    /// Returns the server's status, a line of JSON.
+    pub(super) fn status(&self) -> std::io::Result<String> {
+        let stream = TcpStream::connect_timeout(&self.control, STATUS_TIMEOUT)?;
+        stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
+        (&stream).write_all(b"status\n")?;
+        let mut line = String::new();
+        BufReader::new(stream).read_line(&mut line)?;
+        Ok(line)
+    }
+
     /// Whether the server is a leader, follower or standby in each of its replicated logs. If so, it has
     /// every record that it ever acknowledged.
     fn is_complete(&self) -> bool {
-        let ask = || {
-            let stream = TcpStream::connect_timeout(&self.control, STATUS_TIMEOUT)?;
-            stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
-            (&stream).write_all(b"status\n")?;
-            let mut line = String::new();
-            BufReader::new(stream).read_line(&mut line)?;
-            std::io::Result::Ok(line)
-        };
-        ask().is_ok_and(|status| {
+        self.status().is_ok_and(|status| {
             let is_sound =
                 |rest: &str| ["leader ", "follower ", "standby "].iter().any(|role| rest.starts_with(role));
             status.contains("standing=") && status.split("standing=").skip(1).all(is_sound)
@@ -204,10 +206,10 @@ impl Disk {
     }
 }
 
-/// Deletes a data folder if it exists.
+/// Deletes a data folder if it exists. A folder that is a mount point is only emptied.
 pub(super) fn wipe(folder: &Path) -> anyhow::Result<()> {
     match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
+        Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => {
             Err(error).with_context(|| format!("cannot remove {}", folder.display()))
         }
         _ => Ok(()),

@@ -2,6 +2,7 @@
 //! clients observed.
 
 mod engine;
+mod fault_names;
 pub mod figures;
 
 use std::ffi::OsString;
@@ -15,6 +16,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use ovid_agent::text::{print_note, print_result};
 use serde_json::{Map, Value, json};
 
+use self::fault_names::FaultName;
 use crate::bench::groups::{self, Folder};
 use crate::chaos::engine::Engine;
 use crate::chaos::faults::FaultKind;
@@ -45,11 +47,11 @@ pub struct ChaosArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The faults to inject: kill (SIGKILL, sometimes to all servers), freeze (SIGSTOP), cut (network
-    /// partition; needs network namespaces), wipe (kill and delete the data; needs at least 3 servers) and
-    /// move (change the address; only for gossip) [default: kill,freeze; for gossip and herd, all that are
-    /// available]
+    /// partition; needs network namespaces), wipe (kill and delete the data; needs at least 3 servers), move
+    /// (change the address; only for gossip) and full (fill disks; only for kvs and chat; needs namespaces)
+    /// [default: kill,freeze; for gossip and herd, all that are available]
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
-    faults: Option<Vec<FaultKind>>,
+    faults: Option<Vec<FaultName>>,
     /// The maximum number of operations per second for each client; for chat, gossip and herd, the average
     /// number [default: 100, for chat 10, for gossip and herd 1]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -116,9 +118,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    fn json(&self, options: &Options) -> Value {
-        let faults: Map<String, Value> =
+    /// `fills` is the number of full disk faults, if the run has them.
+    fn json(&self, options: &Options, fills: Option<u64>) -> Value {
+        let mut faults: Map<String, Value> =
             self.faults.iter().map(|(kind, count)| (kind.name().to_owned(), json!(count))).collect();
+        faults.extend(fills.map(|count| ("full".to_owned(), json!(count))));
         let mut figures = self.figures.clone();
         figures["servers"] = json!(options.servers);
         figures["clients"] = json!(options.clients);
@@ -153,17 +157,34 @@ pub fn possible_faults(args: &ChaosArgs) -> Vec<FaultKind> {
     kinds
 }
 
+/// Returns the faults of a run, and whether full disks are among them.
+fn chosen_faults<T: Target>(args: &ChaosArgs) -> anyhow::Result<(Vec<FaultKind>, bool)> {
+    let mut kinds = match &args.faults {
+        Some(names) => names.iter().filter_map(|name| name.kind()).collect(),
+        None => T::default_faults(args),
+    };
+    kinds.sort_unstable();
+    kinds.dedup();
+    let fills_disks = args.faults.as_ref().is_some_and(|names| names.contains(&FaultName::Full));
+    ensure!(
+        fills_disks || !kinds.is_empty(),
+        "--faults is empty: expected kill, freeze, cut, wipe or several of them"
+    );
+    ensure!(T::HAS_LOG || !fills_disks, "--faults full: only kvs and chat can be tested with full disks");
+    Ok((kinds, fills_disks))
+}
+
 pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
     let defaults = T::DEFAULTS;
     let servers = args.servers.unwrap_or(defaults.servers + u8::from(args.shards.is_some()));
-    let mut kinds = args.faults.clone().unwrap_or_else(|| T::default_faults(args));
-    kinds.sort_unstable();
-    kinds.dedup();
-    ensure!(!kinds.is_empty(), "--faults is empty: expected kill, freeze, cut, wipe or several of them");
+    let (kinds, fills_disks) = chosen_faults::<T>(args)?;
     ensure!(args.shards.is_none() || T::HAS_LOG, "--shards: this service has no shards");
     T::check(usize::from(servers), args, &kinds)?;
     let mut engine = args.engine.engine(T::HAS_LOG)?;
-    if kinds.contains(&FaultKind::Cut) && !args.inside {
+    if fills_disks {
+        engine.fill_disks();
+    }
+    if (fills_disks || kinds.contains(&FaultKind::Cut)) && !args.inside {
         let mut arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
         arguments.push("--inside".into());
         return network::enter(&arguments);
@@ -193,10 +214,11 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         bar.set_message(what.to_owned());
     };
     let outcome = T::run(&mut engine, args.shards, &options, &progress);
+    let fills = engine.unmount_disks();
     let engine = engine.finish();
     bar.finish_and_clear();
     let folder = options.folder.display();
-    let outcome = match outcome {
+    let (outcome, fills) = match outcome.and_then(|outcome| Ok((outcome, fills?))) {
         Ok(outcome) => outcome,
         Err(error) => {
             run_folder.keep();
@@ -204,9 +226,11 @@ pub fn run<T: Target>(args: &ChaosArgs) -> anyhow::Result<ExitCode> {
         }
     };
     if args.json {
-        print_result(&outcome.json(&options).to_string())?;
+        print_result(&outcome.json(&options, fills).to_string())?;
     } else {
-        engine.iter().chain(&outcome.lines).try_for_each(|line| print_result(line))?;
+        let fills =
+            fills.map(|count| format!("disks were filled {count} times, and every server has recovered"));
+        engine.iter().chain(&fills).chain(&outcome.lines).try_for_each(|line| print_result(line))?;
     }
     if outcome.is_clean {
         return Ok(ExitCode::SUCCESS);

@@ -160,7 +160,7 @@ impl TestCluster {
         rows.keep(messenger.take_rows());
     }
 
-    fn input(&mut self, server: usize, input: Input<'_, MessengerMessage>) {
+    pub(super) fn input(&mut self, server: usize, input: Input<'_, MessengerMessage>) {
         let mut out = Outbox::default();
         self.servers[server].messenger.handle(self.now, input, &mut out);
         let outputs: Vec<_> = out.drain().collect();

@@ -285,6 +285,10 @@ impl ShardFront {
                 }
             }
             Reply::Busy { number } => self.router.finish(number, Err(Refusal::Busy)),
+            Reply::Full { number } => {
+                self.chat.front.refused_for_space = self.chat.front.refused_for_space.max(Some(number));
+                self.router.finish(number, Err(Refusal::Busy));
+            }
             Reply::Records { after, records } => {
                 if let Err(error) = feed.on_records(after, &records) {
                     let what = format_args!("a record of shard {} ({error})", shard + 1);

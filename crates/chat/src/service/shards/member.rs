@@ -15,6 +15,7 @@ use ovid_agent::{
 };
 
 use super::wire::{Reply, Request, ShardMessage};
+use crate::service::full_disk::adds_data;
 use crate::service::settings::{self, need_rows};
 use crate::service::state::Receipt;
 use crate::service::{ClusterKey, Command, Limits, MessengerMessage, ReadRequest, ReadResult, Record, State};
@@ -27,6 +28,8 @@ pub struct Member {
     key: ClusterKey,
     limits: Limits,
     leads: bool,
+    /// Whether the log lacks space for new data.
+    is_disk_full: bool,
     state: State,
     /// The reason why the state is unusable, if it is.
     failure: Option<String>,
@@ -78,6 +81,7 @@ impl Configure for Member {
             key: ClusterKey::new(setup.secret()),
             limits,
             leads: setup.log() == LogKeeper::Disk,
+            is_disk_full: false,
             state: State::new(),
             failure: None,
             recent: VecDeque::new(),
@@ -103,6 +107,7 @@ impl Agent for Member {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
             Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
+            Input::DiskSpace { space } => self.is_disk_full = space.is_full,
             Input::Committed { index, record } => self.apply(now, index, record),
             Input::Leads { leads } => {
                 self.leads = leads;
@@ -253,6 +258,9 @@ impl Member {
                 self.ask_barrier(out);
             }
             Request::Propose { record } => match Record::decode(&record) {
+                Ok(Record { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
+                    reply(self.shard, (peer, life), Reply::Full { number }, out);
+                }
                 Ok(_) => out.propose(record.into()),
                 // In the log, the record of a newer front would halt every member of this version.
                 Err(error) if log_throttle::should_log(&mut self.not_understood) => {

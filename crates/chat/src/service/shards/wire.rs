@@ -76,6 +76,10 @@ pub enum Reply {
     Busy {
         number: u64,
     },
+    /// Like `Busy`, because the log's disks are full.
+    Full {
+        number: u64,
+    },
     Records {
         after: u64,
         records: Vec<(Bytes, Receipt)>,
@@ -122,6 +126,7 @@ encoded! {
         4 "gone" => Gone { after },
         5 "summary" => Summary { attempt, offset, bytes, is_last },
         6 "messages" => Read { token, messages },
+        7 "full" => Full { number },
     }
 }
 

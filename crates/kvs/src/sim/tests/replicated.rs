@@ -95,3 +95,33 @@ fn a_store_that_loses_a_snapshot_row_is_caught() {
         assert!(linearizable.count() > 0, "{violations:?}");
     }
 }
+
+/// Injected bug: refuses a put on a full disk at once, although another store may have proposed it.
+struct Hasty(Kvs);
+
+impl Agent for Hasty {
+    type Msg = KvsMessage;
+
+    fn handle(&mut self, now: Time, input: Input<'_, KvsMessage>, out: &mut Outbox<KvsMessage>) {
+        match input {
+            Input::Message { from, message: ref put @ KvsMessage::Ask(ref ask), .. }
+                if self.0.quota.is_disk_full && matches!(ask.operation, Operation::Put { .. }) =>
+            {
+                let answer = crate::Quota::response(put, Answer::Nothing, None);
+                out.send(from, KvsMessage::Answer { session: ask.session, number: ask.number, answer });
+            }
+            input => self.0.handle(now, input, out),
+        }
+    }
+}
+
+#[test]
+fn a_store_that_refuses_a_put_without_the_log_is_caught() {
+    let is_caught = |seed| {
+        let plan = Plan { seed, faults: [Fault::DiskError].into(), ..ReplicatedKvsScenario.default_plan() };
+        let mut cluster = Cluster::replicated_of(&plan, |clients| Hasty(Kvs::new(clients)));
+        let violation = run_service(&mut cluster, &plan, None).violation;
+        format!("{violation:?}").contains("was refused, but a get returned it")
+    };
+    assert!((1..=SEEDS).any(is_caught));
+}

@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender, TrySendError};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
 use log::{error, info, warn};
 use mio::Waker;
 use ovid_agent::{Read, Write};
 use ovid_store::{LogStore, Opened, StoreError};
 
+use super::space::{CHECK_INTERVAL, SpaceWatch};
 use super::{Job, Request, Response};
 use crate::server::LogId;
 
@@ -18,18 +20,37 @@ pub(super) struct Logs {
     open: BTreeMap<LogId, LogStore>,
     /// Logs that were written since they were last synced.
     unsynced: BTreeSet<LogId>,
+    space: SpaceWatch,
 }
 
 impl Logs {
+    #[expect(clippy::disallowed_methods, reason = "other programs fill and free the disk in real time")]
     pub(super) fn serve(
         mut self,
         requests: &Receiver<Vec<Request>>,
         responses: &Sender<Response>,
         waker: &Waker,
     ) {
-        while let Ok(first) = requests.recv() {
-            let batch: Vec<Request> = first.into_iter().chain(requests.try_iter().flatten()).collect();
-            for response in self.execute(batch) {
+        let mut check_at = Instant::now() + CHECK_INTERVAL;
+        loop {
+            let received = requests.recv_deadline(check_at);
+            let is_idle = received.is_err();
+            let mut results = match received {
+                Ok(first) => self.execute(first.into_iter().chain(requests.try_iter().flatten()).collect()),
+                Err(RecvTimeoutError::Timeout) => Vec::new(),
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            let now = Instant::now();
+            let is_periodic = now >= check_at;
+            if is_periodic {
+                check_at = now + CHECK_INTERVAL;
+                self.space.watch_failed_logs(&mut results);
+            }
+            self.check_space(is_periodic, &mut results);
+            if is_idle && results.is_empty() {
+                continue;
+            }
+            for response in results {
                 if let Err(TrySendError::Full(response)) = responses.try_send(response) {
                     let _ = waker.wake();
                     if responses.send(response).is_err() {
@@ -43,6 +64,24 @@ impl Logs {
         }
     }
 
+    /// Checks the space of all logs if `is_periodic` is set, and otherwise of those that have written much.
+    fn check_space(&mut self, is_periodic: bool, responses: &mut Vec<Response>) {
+        let mut failed = Vec::new();
+        for (log, store) in
+            self.open.iter_mut().filter(|(_, store)| is_periodic || store.is_space_check_due())
+        {
+            match store.check_space() {
+                Ok(space) => {
+                    responses.extend(space.and_then(|space| self.space.report(*log, store.path(), space)));
+                }
+                Err(error) => failed.push((*log, error)),
+            }
+        }
+        for (log, error) in failed {
+            self.fail(log, &error, responses);
+        }
+    }
+
     /// Executes requests in order. Each log is synced once, at the end.
     fn execute(&mut self, batch: Vec<Request>) -> Vec<Response> {
         let mut responses = Vec::new();
@@ -53,7 +92,10 @@ impl Logs {
                 Request::Open { log, path, former } => {
                     responses.push(self.open(log, &path, former.as_deref()));
                 }
-                Request::Delete(log) => self.delete(log),
+                Request::Delete(log) => {
+                    self.space.forget(log);
+                    self.delete(log);
+                }
                 Request::Run { log, job: Job(work) } => {
                     if let Some(Err(error)) = self.open.get_mut(&log).map(work) {
                         self.fail(log, &error, &mut responses);
@@ -62,6 +104,7 @@ impl Logs {
                 Request::Close(log) => {
                     self.sync(&mut responses);
                     self.open.remove(&log);
+                    self.space.forget(log);
                 }
             }
         }
@@ -118,6 +161,9 @@ impl Logs {
         if !matches!(error, StoreError::Failed { .. }) {
             error!("disk: failed why=\"{error}\"");
             responses.push(Response::Failed { log, why: error.to_string() });
+            if let Some(store) = self.open.get(&log) {
+                self.space.failed(log, store.path(), error);
+            }
         }
     }
 
@@ -139,7 +185,10 @@ impl Logs {
                 self.open.insert(log, store);
                 Response::Opened { log, recovered }
             }
-            Err(error) => Response::Failed { log, why: error.to_string() },
+            Err(error) => {
+                self.space.failed(log, path, &error);
+                Response::Failed { log, why: error.to_string() }
+            }
         }
     }
 }

@@ -122,12 +122,18 @@ impl Core<BoxRole> {
     /// agent.
     pub(super) fn discard(&mut self, peer: Peer, now: Time) {
         let Some(id) = self.role.directory.id(peer).cloned() else { return };
-        let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
         let Some(log) = self.role.logs.own(peer) else {
             return self.role.refuse(peer, "this agent has no store of its own");
         };
         info!("server: deleting the copy of a log that has moved to other boxes agent={id}");
         self.outputs.act(Action::DeleteStore(log));
+        self.restart_agent(peer, now);
+    }
+
+    /// Replaces an agent with a new instance, which recovers from its log.
+    pub(super) fn restart_agent(&mut self, peer: Peer, now: Time) {
+        let Some(id) = self.role.directory.id(peer).cloned() else { return };
+        let Some(entry) = self.role.configuration.agents.get(&id).cloned() else { return };
         self.remove_agent(peer, &id, true);
         self.add_agent(peer, &id, &entry);
         self.role.apply_backups();

@@ -134,8 +134,9 @@ impl BoxRole {
                 dialled: core.connections.connections_of(peer, None) as u64,
             })
         };
-        let mut agents: Vec<AgentStatus> =
-            here.filter_map(|peer| Some(self.with_backup(peer, status(peer)?))).collect();
+        let mut agents: Vec<AgentStatus> = here
+            .filter_map(|peer| Some(self.with_backup(peer, self.with_space(peer, status(peer)?))))
+            .collect();
         agents.sort_by(|one, other| one.id.cmp(&other.id));
         agents
     }

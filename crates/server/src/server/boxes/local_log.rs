@@ -287,6 +287,22 @@ impl LocalLog {
         !failed && rows.delivered_bytes >= ROWS_AFTER_BYTES && rows.writing.is_none()
     }
 
+    /// Whether the agent has received records that the rows do not cover, and rows can be written now.
+    pub(super) fn has_unwritten_rows(&self) -> bool {
+        let is_behind = |rows: &Rows| rows.delivered_bytes > 0 && rows.writing.is_none();
+        matches!(self.stage, Stage::Open) && self.rows.as_ref().is_some_and(is_behind)
+    }
+
+    /// Compacts the log up to `wanted` because the disk asks for it, as far as the rows cover it.
+    pub(super) fn compact_for_space(&mut self, wanted: Index, out: &mut Outputs) {
+        let rows = self.rows.as_ref().filter(|rows| rows.delivered_bytes == 0 && rows.writing.is_none());
+        if let Some(rows) = rows.filter(|rows| (Index(1)..=rows.delivered).contains(&wanted))
+            && matches!(self.stage, Stage::Open)
+        {
+            self.write(Write::Compact { upto: rows.delivered }, out);
+        }
+    }
+
     /// Writes the agent's changed rows. The stored rows then cover exactly the records delivered so far.
     pub(super) fn keep(&mut self, changed: Vec<Row>, out: &mut Outputs) {
         let Some(rows) = &mut self.rows else { return };

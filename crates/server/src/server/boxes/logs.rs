@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use ovid_agent::{Index, Lsn, Peer, RECORD_BYTES_MAX, Read, Refusal, Row, Write};
+use ovid_agent::{DiskSpace, Index, Lsn, Peer, RECORD_BYTES_MAX, Read, Refusal, Row, Write};
 
 use super::local_log::LocalLog;
 use crate::server::agents::QueuedInput;
@@ -52,6 +52,8 @@ impl Log {
 #[derive(Debug, Default)]
 pub(super) struct Logs {
     by_agent: BTreeMap<Peer, Log>,
+    /// The last report on the disk of each agent's log.
+    pub(super) space: BTreeMap<Peer, DiskSpace>,
     ids_used: u64,
 }
 
@@ -84,6 +86,7 @@ impl Logs {
 
     /// Closes the log of a removed agent. The records that it has already proposed are still written.
     pub(super) fn close(&mut self, peer: Peer, out: &mut Outputs) {
+        self.space.remove(&peer);
         if let Some(id) = self.by_agent.remove(&peer).and_then(|log| log.id()) {
             out.act(Action::CloseLog(id));
         }

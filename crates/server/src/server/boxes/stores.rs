@@ -92,14 +92,20 @@ impl Core<BoxRole> {
     /// Delivers a record to an agent. If a snapshot is due, also writes the agent's rows.
     pub(super) fn deliver_record(&mut self, agent: Peer, index: Index, record: &Bytes, now: Time) {
         self.deliver(agent, Input::Committed { index, record }, now);
+        if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len())) {
+            self.write_rows(agent);
+        }
+    }
+
+    /// Writes an agent's changed rows to its local log.
+    pub(super) fn write_rows(&mut self, agent: Peer) {
         // The rows of a halted agent would claim to cover a record that it has not applied.
-        if self.role.logs.local(agent).is_some_and(|local| local.delivered(index, record.len()))
-            && self.agents.halted(agent).is_none()
-        {
-            let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
-            if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
-                local.keep(rows, &mut self.outputs);
-            }
+        if self.agents.halted(agent).is_some() {
+            return;
+        }
+        let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
+        if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
+            local.keep(rows, &mut self.outputs);
         }
     }
 

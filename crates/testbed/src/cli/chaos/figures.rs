@@ -8,7 +8,7 @@ use crate::chaos::faults::FaultKind;
 
 pub fn faults(faults: &[(FaultKind, u64)]) -> String {
     let faults: Vec<String> = faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
-    faults.join(", ")
+    if faults.is_empty() { "no other faults".to_owned() } else { faults.join(", ") }
 }
 
 /// Formats the violations in `shown`, and says how many of the `total` violations are omitted.

@@ -1,6 +1,6 @@
 //! Tests with servers that are disconnected, lagging or overloaded.
 
-use ovid_agent::{Agent as _, Refusal};
+use ovid_agent::{Agent as _, DiskSpace, Index, Input, Refusal};
 
 use super::super::test_cluster::*;
 use crate::proto::{ErrorCode, Route, WhoRequest};
@@ -205,4 +205,21 @@ fn a_server_with_damaged_rows_reports_them_and_refuses_clients() {
     assert!(cluster.servers[0].closed.contains(&client.conn));
     let why = ovid_agent::Agent::halted(&cluster.servers[0].messenger).expect("it has halted");
     assert!(why.contains("rows of format 99"), "{why}");
+}
+
+#[test]
+fn with_full_disks_users_log_in_and_read_and_their_messages_wait_for_room() {
+    let mut cluster = TestCluster::new(1);
+    let (ann, _) = (cluster.user(0, "ann"), cluster.user(0, "bob"));
+    assert_eq!(code(&cluster.ask(ann, post("bob", "before", Some(1)))), ErrorCode::None);
+    let report = |is_full| Input::DiskSpace { space: DiskSpace::new(is_full, 0, Index(0)) };
+    cluster.input(0, report(true));
+    let refusal = cluster.ask(ann, post("bob", "after", Some(2)));
+    assert_eq!(code(&refusal), ErrorCode::Busy);
+    assert!(format!("{refusal:?}").contains("disks are almost out of space"), "{refusal:?}");
+    let bob = cluster.log_in(0, "bob", login("bob"));
+    assert_eq!(cluster.texts(bob), ["before"]);
+    cluster.input(0, report(false));
+    assert_eq!(code(&cluster.ask(ann, post("bob", "after", Some(2)))), ErrorCode::None);
+    assert_eq!(cluster.texts(bob), ["after"]);
 }

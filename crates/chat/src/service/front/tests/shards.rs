@@ -195,3 +195,20 @@ fn a_front_with_too_few_shards_says_so() {
     let client = host.connect(NEAR);
     assert!(format!("{:?}", host.take(client, 0)).contains("more shards than the configuration"));
 }
+
+#[test]
+fn a_shard_with_full_disks_says_so_and_accepts_the_message_later() {
+    use ovid_agent::{DiskSpace, Index, Input};
+
+    let (mut host, [ann, bob, _]) = chat("{}");
+    host.done(ann, post("bob", "before", Some(1)));
+    let report = |is_full| Input::DiskSpace { space: DiskSpace::new(is_full, 0, Index(0)) };
+    host.input(ONE, report(true));
+    host.send(ann, post("bob", "after", Some(2)));
+    let refusal = format!("{:?}", host.take(ann, 1));
+    assert!(refusal.contains("disks are almost out of space"), "{refusal}");
+    assert_eq!(host.texts(bob), ["before"]);
+    host.input(ONE, report(false));
+    host.done(ann, post("bob", "after", Some(2)));
+    assert_eq!(host.texts(bob), ["after"]);
+}

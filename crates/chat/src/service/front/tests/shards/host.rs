@@ -161,7 +161,7 @@ impl Host {
         self.reply.take()
     }
 
-    fn input(&mut self, agent: u32, input: Input<'_, MessengerMessage>) {
+    pub(super) fn input(&mut self, agent: u32, input: Input<'_, MessengerMessage>) {
         let mut out = Outbox::default();
         self.agents.get_mut(&agent).expect("an agent").handle(self.now, input, &mut out);
         self.outputs.extend(out.drain().map(|output| (agent, output)));

@@ -1,0 +1,125 @@
+//! Refuses puts when the store has reached its quota or its disks are full.
+//!
+//! The replica that receives a put decides, before it proposes the put. Applying a record never depends on
+//! the quota, so replicas stay identical even if their quotas or disks differ.
+//!
+//! **A refusal goes through the log.** The client may have sent the same request to another replica, and a
+//! copy may still arrive later, when there is room. So the replica proposes a small *substitute* for the put:
+//! a request with the same session and sequence number, which deletes a key that cannot exist. Duplicate
+//! detection then lets only the first of the two take effect. If that is the put, the client gets `ok`. If it
+//! is the substitute, the session remembers the response `Nothing`, which no put has otherwise, and every
+//! copy of the put is refused.
+
+use std::collections::BTreeMap;
+
+use ovid_agent::Key;
+use ovid_log::front::SHARDS_MAX;
+
+use super::RequestId;
+use super::message::{Answer, Ask, KvsMessage, Operation};
+use super::state::State;
+
+/// The default of the attribute `quota_bytes`.
+pub(super) const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
+/// The start of the reason in every refusal.
+const FULL: &str = "the store is full: ";
+
+#[derive(Debug)]
+pub(super) struct Quota {
+    pub(super) bytes_max: u64,
+    pub(super) is_disk_full: bool,
+    /// The decisions on the puts that wait for the log: the number of bytes that a put adds, or the reason
+    /// for its refusal.
+    pending: BTreeMap<RequestId, Result<u64, String>>,
+    /// The number of bytes that all these puts add.
+    pending_bytes: u64,
+    /// The number of substitutes proposed.
+    pub(super) refused: u64,
+}
+
+impl Quota {
+    pub(super) fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, is_disk_full: false, pending: BTreeMap::new(), pending_bytes: 0, refused: 0 }
+    }
+
+    /// Decides on a request that is about to be proposed. Returns its substitute if it is refused.
+    pub(super) fn admit(&mut self, id: RequestId, request: &KvsMessage, state: &State) -> Option<KvsMessage> {
+        let KvsMessage::Ask(Ask { operation: Operation::Put { key, value }, .. }) = request else {
+            return None;
+        };
+        let decision = self.decide(state.growth(key, value), state);
+        let substitute = decision.is_err().then(|| {
+            let operation = Operation::Delete { key: substitute_key(key) };
+            KvsMessage::Ask(Ask { session: id.session, number: id.number, operation })
+        });
+        self.refused += u64::from(decision.is_err());
+        self.pending_bytes += decision.as_ref().unwrap_or(&0);
+        self.pending.insert(id, decision);
+        substitute
+    }
+
+    fn decide(&self, growth: u64, state: &State) -> Result<u64, String> {
+        if self.is_disk_full {
+            return Err("its disks are almost out of space; free some space or delete keys".to_owned());
+        }
+        if growth > 0 && state.bytes() + self.pending_bytes + growth > self.bytes_max {
+            return Err(format!(
+                "this put would exceed its quota of {} bytes; delete keys or raise the attribute quota_bytes",
+                self.bytes_max
+            ));
+        }
+        Ok(growth)
+    }
+
+    /// Forgets a request that no longer waits for the log. Returns the reason if it was refused here.
+    pub(super) fn settle(&mut self, id: RequestId) -> Option<String> {
+        let decision = self.pending.remove(&id)?;
+        self.pending_bytes -= decision.as_ref().unwrap_or(&0);
+        decision.err()
+    }
+
+    pub(super) fn forget_pending(&mut self) {
+        self.pending.clear();
+        self.pending_bytes = 0;
+    }
+
+    /// Converts the state's response to `request`, which may be a substitute, into the client's response.
+    /// `why` is the reason for a refusal, if this replica still knows it.
+    pub(super) fn response(request: &KvsMessage, answer: Answer, why: Option<&str>) -> Answer {
+        let is_put = matches!(request, KvsMessage::Ask(Ask { operation, .. })
+            if matches!(operation, Operation::Put { .. }) || operation.key().contains(' '));
+        if !is_put || answer != Answer::Nothing {
+            return answer;
+        }
+        let why = why.unwrap_or("its quota or its disks had no room for this put; delete keys or add space");
+        Answer::Refused(format!("{FULL}{why}"))
+    }
+}
+
+/// Returns the key of a put's substitute: the put's key, a space, which no valid key contains, and a number.
+///
+/// A replica of version 0.1 hashes the whole key, and skips a record whose key has moved to a later shard.
+/// The number is chosen so that this key never moves, and such a replica applies the substitute too.
+fn substitute_key(key: &str) -> String {
+    let mut keys = (0..u32::MAX).map(|number| format!("{key} {number}"));
+    keys.find(|key| Key::of(key).shard(SHARDS_MAX) == 0).expect("about one key in `SHARDS_MAX` fits")
+}
+
+/// Returns the key that decides the shard of a request. A substitute belongs to the shard of its put.
+pub(super) fn routing_key(key: &str) -> &str {
+    key.split_once(' ').map_or(key, |(key, _)| key)
+}
+
+/// Whether a response refuses a put for lack of space. Every replica gives the same response, so there is no
+/// point in asking another.
+pub(super) fn is_refusal(answer: &Answer) -> bool {
+    matches!(answer, Answer::Refused(why) if why.starts_with(FULL))
+}
+
+/// Whether a client's reply line refuses a put for lack of space.
+pub(super) fn is_refusal_line(line: &str) -> bool {
+    line.strip_prefix("error ").is_some_and(|why| why.starts_with(FULL))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,104 @@
+//! Decides which reports on disk space reach the event loop, and when a log that has run out of space is
+//! opened again.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use log::{info, warn};
+use ovid_agent::{DiskSpace, Index};
+use ovid_store::{StoreError, has_room_to_open};
+
+use super::Response;
+use crate::server::LogId;
+
+/// How often a thread checks the space of all its logs. Times in this module are counted in such checks.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct SpaceWatch {
+    /// The last report on each log, and whether its disk has ever been full.
+    reported: BTreeMap<LogId, (DiskSpace, bool)>,
+    /// The logs that have failed for lack of space, each with its folder and the earliest time to reopen it.
+    starved: BTreeMap<LogId, (PathBuf, u64)>,
+    /// For each folder, the time of its last such failure and the delay that followed.
+    delays: BTreeMap<PathBuf, (u64, u64)>,
+    checks: u64,
+}
+
+impl SpaceWatch {
+    /// Returns the response for the result of a check, unless there is nothing new in it. Once a disk has
+    /// been full, every result is passed on, because a replicated log relays them over links that may fail.
+    pub(super) fn report(&mut self, log: LogId, path: &Path, space: DiskSpace) -> Option<Response> {
+        let (last, has_been_full) = self.reported.entry(log).or_default();
+        let (path, free_bytes) = (path.display(), space.free_bytes);
+        match (last.is_full, space.is_full) {
+            (false, true) => warn!("disk: almost full, free some space path={path} free_bytes={free_bytes}"),
+            (true, false) => info!("disk: has room again path={path} free_bytes={free_bytes}"),
+            _ => {}
+        }
+        *has_been_full |= space.is_full;
+        let has_changed = free_bytes.abs_diff(last.free_bytes) > last.free_bytes / 64;
+        (*has_been_full || has_changed || space.compact_upto > Index(0)).then(|| {
+            *last = space;
+            Response::Space { log, space }
+        })
+    }
+
+    /// Notes that the log in the folder `path` has failed. If it keeps running out of space, the delay before
+    /// it is reopened doubles.
+    pub(super) fn failed(&mut self, log: LogId, path: &Path, error: &StoreError) {
+        if !error.is_disk_full() {
+            return;
+        }
+        let recent = self.delays.get(path).filter(|(at, _)| self.checks < at + 4 * DELAY_MAX);
+        let delay = recent.map_or(1, |(_, delay)| DELAY_MAX.min(2 * delay));
+        self.delays.insert(path.to_owned(), (self.checks, delay));
+        self.starved.insert(log, (path.to_owned(), self.checks + delay));
+    }
+
+    /// Reports on the logs that have run out of space. Call this once per [`CHECK_INTERVAL`].
+    pub(super) fn watch_failed_logs(&mut self, responses: &mut Vec<Response>) {
+        self.checks += 1;
+        for (&log, (path, at)) in &self.starved {
+            responses.push(if *at <= self.checks && has_room_to_open(path) {
+                Response::HasRoom { log }
+            } else {
+                Response::Space { log, space: DiskSpace::new(true, 0, Index(0)) }
+            });
+        }
+    }
+
+    pub(super) fn forget(&mut self, log: LogId) {
+        self.reported.remove(&log);
+        self.starved.remove(&log);
+    }
+}
+
+/// The longest delay before a log is reopened, in checks.
+const DELAY_MAX: u64 = 8;
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+
+    use super::*;
+
+    #[test]
+    fn a_log_is_reopened_with_backoff_but_never_after_a_failed_sync() {
+        let (folder, mut watch) = (tempfile::tempdir().expect("a folder"), SpaceWatch::default());
+        let mut checks_until_reopened = |doing| {
+            let error = StoreError::Io { doing, path: "a".into(), source: ErrorKind::StorageFull.into() };
+            watch.forget(LogId(1));
+            watch.failed(LogId(1), &folder.path().join("not/created/yet"), &error);
+            (1..100).find(|_| {
+                let mut responses = Vec::new();
+                watch.watch_failed_logs(&mut responses);
+                matches!(responses[..], [Response::HasRoom { .. }])
+            })
+        };
+        assert_eq!(["write to"; 5].map(&mut checks_until_reopened), [1, 2, 4, 8, 8].map(Some));
+        assert_eq!(checks_until_reopened("sync"), None);
+        assert_eq!(checks_until_reopened("write to"), Some(1), "the earlier failures were long ago");
+    }
+}

@@ -1,0 +1,64 @@
+//! Disk space: passes the host's reports to the agents and to the status, and restarts an agent whose log
+//! has run out of space once there is room again.
+
+use log::warn;
+use ovid_agent::time::Time;
+use ovid_agent::{DiskSpace, Index, Input, Peer};
+
+use super::BoxRole;
+use crate::server::core::{Core, Role};
+use crate::server::outputs::LogId;
+use crate::server::status::AgentStatus;
+
+impl Core<BoxRole> {
+    pub(in crate::server) fn store_space(&mut self, log: LogId, space: DiskSpace, now: Time) {
+        let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
+        let was_full = self.role.logs.space.insert(agent, space).is_some_and(|before| before.is_full);
+        let Some(local) = self.role.logs.local(agent) else { return self.tell_space(agent, space, now) };
+        // Deletions free space only once they have reached the rows, so a full disk cannot wait for more.
+        if (space.is_full || space.compact_upto > Index(0)) && local.has_unwritten_rows() {
+            self.write_rows(agent);
+        } else {
+            local.compact_for_space(space.compact_upto, &mut self.outputs);
+        }
+        if space.is_full != was_full {
+            self.tell_space(agent, space, now);
+        }
+    }
+
+    /// Tells an agent that has just started if its disk was found full while its log was being read.
+    pub(super) fn deliver_space(&mut self, agent: Peer, now: Time) {
+        if let Some(space) = self.role.logs.space.get(&agent).copied().filter(|space| space.is_full) {
+            self.tell_space(agent, space, now);
+        }
+    }
+
+    fn tell_space(&mut self, agent: Peer, space: DiskSpace, now: Time) {
+        if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
+            self.deliver(agent, Input::DiskSpace { space }, now);
+        }
+    }
+
+    /// A failed log does not know which of its last writes have reached the disk, so its agent recovers as it
+    /// would after a crash.
+    pub(in crate::server) fn store_has_room(&mut self, log: LogId, now: Time) {
+        let Some(agent) = self.role.logs.agent_of(log).filter(|_| !self.ending) else { return };
+        warn!("server: reopening a log whose disk has room again agent={}", self.role.agent_name(agent));
+        self.restart_agent(agent, now);
+    }
+}
+
+impl BoxRole {
+    /// Adds the state of an agent's disk to its status.
+    pub(super) fn with_space(&self, peer: Peer, mut agent: AgentStatus) -> AgentStatus {
+        let Some(space) = self.logs.space.get(&peer) else { return agent };
+        agent.counters.insert("disk_free_bytes".to_owned(), space.free_bytes);
+        agent.counters.insert("disk_full".to_owned(), space.is_full.into());
+        if space.is_full {
+            agent.about = Some(agent.about.map_or(FULL.to_owned(), |about| format!("{about} {FULL}")));
+        }
+        agent
+    }
+}
+
+const FULL: &str = "disk=full";

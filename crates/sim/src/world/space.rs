@@ -1,0 +1,61 @@
+//! Full disks, for agents that run a log protocol such as Raft themselves.
+//!
+//! A full disk still accepts writes, as a real one does while its reserve lasts. Its agent gets regular
+//! reports, which ask it to compact nearly all of its log. A reserve that is used up is a failed disk
+//! ([`World::fail_store`]).
+
+use std::time::Duration;
+
+use ovid_agent::{DiskSpace, Index, Input, Peer};
+use ovid_trace::What;
+
+use super::{Agent, Event, World, mark};
+
+/// The space on an agent's machine. It is not affected by crashes.
+#[derive(Debug, Default)]
+pub(super) struct Space {
+    is_full: bool,
+    /// The number of reports that are still to come. It counts down only while the disk has room.
+    reports_left: u32,
+}
+
+impl<A: Agent> World<A> {
+    /// Makes an agent's disk (see [`World::give_store`]) full, or gives it room again. Returns whether that
+    /// changed anything.
+    pub fn set_disk_full(&mut self, peer: Peer, is_full: bool) -> bool {
+        if self.written(peer).is_none() || self.node(peer).space.is_full == is_full {
+            return false;
+        }
+        let before =
+            std::mem::replace(&mut self.node_mut(peer).space, Space { is_full, reports_left: REPORTS });
+        self.digest(mark::SPACE, peer, is_full.into());
+        let text = if is_full { "its disk fills up" } else { "space is freed on its disk" };
+        self.trace_event(peer, |_| What::Note { text: text.to_owned() });
+        if before.reports_left == 0 {
+            self.push(self.now, Event::Space { peer });
+        }
+        true
+    }
+
+    pub(super) fn report_space(&mut self, peer: Peer) {
+        let node = self.node_mut(peer);
+        let (is_full, is_running) = (node.space.is_full, node.started && !node.paused);
+        // A paused agent misses the report, so it does not count.
+        node.space.reports_left -= u32::from(!is_full && !node.paused);
+        if node.space.reports_left > 0 {
+            self.push(self.now + REPORT_INTERVAL, Event::Space { peer });
+        }
+        if is_running {
+            let last = self.written(peer).filter(|_| is_full).map_or(0, |contents| contents.last().0);
+            let free_bytes = if is_full { 0 } else { u64::MAX };
+            let space = DiskSpace::new(is_full, free_bytes, Index(last.saturating_sub(ENTRIES_KEPT)));
+            self.apply_input(peer, Input::DiskSpace { space });
+        }
+    }
+}
+
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// The number of reports after space has been freed. They end, so that the world can become idle.
+const REPORTS: u32 = 40;
+/// The number of entries for which even a full disk has room.
+const ENTRIES_KEPT: u64 = 3;

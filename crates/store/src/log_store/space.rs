@@ -1,0 +1,95 @@
+//! Keeps a log within the space of its disk, by the rules in the module `capacity`.
+
+use bytes::Bytes;
+use ovid_agent::{DiskSpace, Index, Row, Write};
+
+use super::{FileError, Files, LogStore, StoreError};
+use crate::capacity::MIB;
+
+#[derive(Debug)]
+pub(super) struct Space {
+    is_full: bool,
+    /// The space that the disk can spare for segments, as of the last check.
+    pub(super) log_bytes_max: u64,
+    /// The approximate number of bytes written since the last check.
+    unchecked_bytes: usize,
+    /// The last entry that the agent has allowed to be deleted. A backup may still hold it.
+    released: Index,
+}
+
+impl Default for Space {
+    fn default() -> Self {
+        Self { is_full: false, log_bytes_max: u64::MAX, unchecked_bytes: CHECK_BYTES, released: Index(0) }
+    }
+}
+
+impl Space {
+    pub(super) fn count(&mut self, write: &Write) {
+        let of_row = |row: &Row| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        let bytes = match write {
+            Write::Append { entry } => entry.record.len(),
+            Write::Apply { rows, .. } | Write::Receive { rows, .. } => rows.iter().map(of_row).sum(),
+            Write::Install { .. } => CHECK_BYTES,
+            Write::State { .. } | Write::Truncate { .. } | Write::Compact { .. } => 0,
+        };
+        self.unchecked_bytes = self.unchecked_bytes.saturating_add(bytes + WRITE_OVERHEAD_BYTES);
+    }
+}
+
+impl<F: Files> LogStore<F> {
+    /// Whether the log's own use of the disk has changed enough to call [`LogStore::check_space`].
+    pub fn is_space_check_due(&self) -> bool {
+        self.space.unchecked_bytes >= CHECK_BYTES
+    }
+
+    /// Frees what the log can free without its agent, refills the reserve, and reports the result. Returns
+    /// `None` if the file system does not report its size. Call this regularly, because other programs use
+    /// the disk too.
+    pub fn check_space(&mut self) -> Result<Option<DiskSpace>, StoreError> {
+        self.check_not_failed()?;
+        let space = self.make_room().map_err(|error| error.at(&self.path));
+        self.space.unchecked_bytes = 0;
+        self.remember_failure(space)
+    }
+
+    fn make_room(&mut self) -> Result<Option<DiskSpace>, FileError> {
+        let Some(before) = self.files.capacity() else { return Ok(None) };
+        self.space.log_bytes_max = before.log_bytes_max(self.log.bytes());
+        if self.space.released > Index(0) {
+            self.compact(self.space.released)?;
+        }
+        if before.is_full(self.space.is_full) {
+            self.rows.shrink()?;
+        }
+        // Without rows, nothing can be compacted.
+        if self.rows_index() > Index(0) {
+            self.log.end_segment_above(self.space.log_bytes_max)?;
+        }
+        let rows_bytes = self.rows.file_bytes();
+        let has_reserve = self.files.keep_reserve(before.reserve_bytes(self.log.bytes() + rows_bytes));
+        let after = self.files.capacity().unwrap_or(before);
+        self.space.is_full = !has_reserve || after.is_full(self.space.is_full);
+        // Old entries only serve members that lag behind. Once the entries are much larger than the rows, it
+        // is cheaper to send the rows (Ongaro's thesis, section 5.1.2).
+        let bytes_max = self.space.log_bytes_max.min(USEFUL_BYTES_MIN.max(2 * rows_bytes));
+        Ok(Some(DiskSpace::new(self.space.is_full, after.free_bytes, self.log.excess(bytes_max))))
+    }
+
+    /// Deletes the segments that hold only entries up to `upto`, unless a backup still needs them.
+    pub(super) fn compact(&mut self, upto: Index) -> Result<(), FileError> {
+        self.space.released = self.space.released.max(upto);
+        let before = self.log.bytes();
+        self.log.compact(self.compactable(upto))?;
+        if self.log.bytes() < before {
+            // Refill the reserve before another program takes the space.
+            self.space.unchecked_bytes = CHECK_BYTES;
+        }
+        Ok(())
+    }
+}
+
+/// The space is checked after this many bytes have been written.
+const CHECK_BYTES: usize = 256 * 1024;
+const WRITE_OVERHEAD_BYTES: usize = 32;
+/// On a roomy disk, a log may always grow to this size, however small its rows are.
+const USEFUL_BYTES_MIN: u64 = 64 * MIB;

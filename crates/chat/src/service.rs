@@ -293,7 +293,7 @@ impl Messenger {
     }
 
     /// False if this server has halted, or if a sharded chat was started without its shards. The Postgres
-    /// archive must not be written then, because it mirrors the state and would lose whatever the state lacks.
+    /// archive must not be written then, because it mirrors the state and would lose what the state lacks.
     fn has_whole_state(&self) -> bool {
         self.halted.is_none() && (self.state.is_view() || self.state.shards().is_none())
     }

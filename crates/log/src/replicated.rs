@@ -134,7 +134,7 @@ enum Phase {
 #[derive(Debug)]
 enum LogRequest {
     Propose(Bytes),
-    /// A proposal that must not reach the log, because it would be mistaken for a change of the feature level.
+    /// A proposal that must not reach the log, because it looks like a change of the feature level.
     Refuse(Vec<u8>),
     Barrier(u64),
     Scan(RangeScan),

@@ -101,8 +101,8 @@ pub struct AgentStatus {
     /// A free-form description that the agent provides.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub about: Option<String>,
-    /// Why the agent has halted, or the error that occurred in its log on disk. If set, the agent cannot store
-    /// anything.
+    /// Why the agent has halted, or the error that occurred in its log on disk. If set, the agent cannot
+    /// store anything.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub trouble: Option<String>,
     /// The status of the replicated log that the agent is a member of.

@@ -73,6 +73,15 @@ fn pair(version: u32, b_attrs: &str) -> String {
 }
 
 #[test]
+fn the_body_of_an_http_request_is_not_executed() {
+    let mut single = SingleBox::new(&pair(1, ""));
+    let conn = single.server.accepted(PortKind::Masters, single.now);
+    let request = "POST / HTTP/1.1\r\nHost: localhost\r\n\r\nattach a";
+    assert_eq!(single.ask(conn, request), ["error this port does not speak HTTP"]);
+    assert!(single.ask(conn, "status").is_empty());
+}
+
+#[test]
 fn pending_requests_are_answered_when_their_agent_is_removed() {
     let mut host = SingleBox::new(&pair(1, ""));
     let session = host.session("a");

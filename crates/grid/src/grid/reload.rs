@@ -34,7 +34,7 @@ pub(super) fn run(args: &ReloadArgs, registry: &Registry) -> anyhow::Result<Exit
 }
 
 /// Polls the boxes until all data has moved to its new shards and boxes. Prints each pending move when it
-/// first appears. Returns `false` if a shard cannot be observed while a box does not respond.
+/// first appears. Returns `false` if a shard cannot be observed.
 #[expect(clippy::disallowed_methods, reason = "the boxes move their data in real time")]
 fn wait(configuration: &Configuration) -> anyhow::Result<bool> {
     let mut shown = Vec::new();
@@ -47,10 +47,8 @@ fn wait(configuration: &Configuration) -> anyhow::Result<bool> {
         let pending = configuration.pending_moves(&reports);
         if pending.is_empty() {
             let mut lines = configuration.unseen_shards(&reports);
-            let is_silent =
-                |response: &Result<_, _>| !matches!(response, Ok(_) | Err(ControlError::Elsewhere));
-            let is_confirmed = lines.is_empty() || !responses.iter().any(|(_, response)| is_silent(response));
-            let which = if lines.is_empty() { "all data" } else { "all other data" };
+            let is_confirmed = lines.is_empty();
+            let which = if is_confirmed { "all data" } else { "all other data" };
             lines.push(format!(
                 "{which} is where the configuration places it, according to {answered} of {} boxes",
                 responses.len()

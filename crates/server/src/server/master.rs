@@ -39,6 +39,7 @@ struct Master {
     /// The master is standard input, which has no connection to close.
     console: bool,
     last_received: Time,
+    bytes_received: u64,
     bad_lines: u64,
 }
 
@@ -114,7 +115,10 @@ impl Masters {
             );
         }
         let master = self.by_conn.get_mut(&conn)?;
-        master.leave(self.count_max);
+        master.leave(format!(
+            "error busy the limit of {} sessions is reached, and this session was idle the longest",
+            self.count_max
+        ));
         out.touch(conn);
         Some(conn)
     }
@@ -131,6 +135,7 @@ impl Masters {
             leaving: false,
             console,
             last_received: now,
+            bytes_received: 0,
             bad_lines: 0,
         };
         self.by_conn.insert(conn, master);
@@ -147,6 +152,12 @@ impl Masters {
     ) {
         let Some(master) = self.by_conn.get_mut(&conn).filter(|master| !master.leaving) else { return };
         master.last_received = now;
+        // Any web page can make a browser post to a loopback port. The lines of the body would be commands.
+        if master.bytes_received == 0 && !master.console && bytes.starts_with(b"POST /") {
+            note_bad_line(&mut master.bad_lines, conn, "an HTTP request");
+            return master.leave("error this port does not speak HTTP".to_owned());
+        }
+        master.bytes_received += bytes.len() as u64;
         if master.held.is_empty() {
             master.read(conn, bytes, handle);
         } else {
@@ -232,13 +243,11 @@ impl Masters {
 
 impl Master {
     /// Evicts the master, sending a final error line in place of all outstanding replies.
-    fn leave(&mut self, count_max: usize) {
+    fn leave(&mut self, error: String) {
         (self.ended, self.leaving) = (true, true);
         self.held = Vec::new();
         self.replies.slots.clear();
-        self.replies.say(Bytes::from(format!(
-            "error busy the limit of {count_max} sessions is reached, and this session was idle the longest"
-        )));
+        self.replies.say(error.into());
     }
 
     /// Handles the held-back lines, if back-pressure allows it.

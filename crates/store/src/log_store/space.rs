@@ -58,7 +58,8 @@ impl<F: Files> LogStore<F> {
         if self.space.released > Index(0) {
             self.compact(self.space.released)?;
         }
-        if before.is_full(self.space.is_full) {
+        // Moving rows needs some space itself, and must not be what makes the log fail.
+        if before.is_full(self.space.is_full) && self.files.keep_reserve(MIB) {
             self.rows.shrink()?;
         }
         // Without rows, nothing can be compacted.

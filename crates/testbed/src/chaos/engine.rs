@@ -42,7 +42,7 @@ impl Engine {
     /// If the run has full disks, gives each of `servers` a small one. Call this before they start. Returns
     /// whether the run has full disks.
     pub fn mount_disks(&mut self, servers: &Servers, options: &Options) -> anyhow::Result<bool> {
-        let mounted = self.full_disks.as_mut().map(|disks| disks.mount(&servers.disks, options));
+        let mounted = self.full_disks.as_mut().map(|disks| disks.mount(servers, options));
         Ok(mounted.transpose()?.is_some())
     }
 

@@ -14,12 +14,14 @@ use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 
 use super::injector::{Due, Injector, steps};
 use super::network::run;
-use super::servers::Disk;
+use super::servers::{Disk, Servers};
 use super::{Options, Progress, create_folder};
 
 #[derive(Debug, Default)]
 pub(super) struct FullDisks {
     disks: Vec<Disk>,
+    /// For each disk, its server's number in the network, if there is a network.
+    hosts: Vec<Option<usize>>,
     /// The files that fill disks now. They have no names, so they survive a wipe.
     fillers: Vec<File>,
     /// The number of faults so far.
@@ -48,17 +50,18 @@ impl fmt::Display for Fill {
 
 impl FullDisks {
     /// Mounts a file system on each data folder, with room for the data that the run can produce.
-    pub(super) fn mount(&mut self, disks: &[Disk], options: &Options) -> anyhow::Result<()> {
+    pub(super) fn mount(&mut self, servers: &Servers, options: &Options) -> anyhow::Result<()> {
         // Without partitions, nothing else sets up the network of the new namespace.
         run("ip", &["link", "set", "lo", "up"])?;
         let requests =
             (options.duration.as_secs() * options.clients as u64).saturating_mul(options.rate.into());
         let size =
             format!("size={}k", (DISK_KIB_MIN + requests.saturating_mul(KIB_PER_REQUEST)).min(DISK_KIB_MAX));
-        for disk in disks {
+        for (disk, host) in servers.disks() {
             create_folder(&disk.data)?;
             run("mount", &["-t", "tmpfs", "-o", &size, "tmpfs", text(&disk.data)?])?;
             self.disks.push(disk.clone());
+            self.hosts.push(host);
         }
         Ok(())
     }
@@ -82,8 +85,8 @@ impl FullDisks {
         });
         self.apply(schedule.flatten(), Duration::MAX, has_ended, progress)?;
         let limit = Instant::now() + RECOVERY_TIMEOUT;
-        for disk in &self.disks {
-            while let Err(why) = check_recovered(disk) {
+        for (disk, host) in self.disks.iter().zip(&self.hosts) {
+            while let Err(why) = check_recovered(disk, *host) {
                 ensure!(Instant::now() < limit, "{} has not recovered from its full disk: {why}", name(disk));
                 thread::sleep(POLL_INTERVAL);
             }
@@ -158,8 +161,8 @@ fn remove_reserves(folder: &Path) {
 }
 
 /// Fails with the server's status if one of its logs has failed or counts its disk as full.
-fn check_recovered(disk: &Disk) -> Result<(), String> {
-    let status = disk.status().map_err(|error| error.to_string())?;
+fn check_recovered(disk: &Disk, host: Option<usize>) -> Result<(), String> {
+    let status = disk.status(host).map_err(|error| error.to_string())?;
     let is_sound = status.contains(r#""disk_full":0"#)
         && !status.contains(r#""disk_full":1"#)
         && !status.contains(r#""trouble":"#);

@@ -47,7 +47,7 @@ pub struct Servers {
     folder: PathBuf,
     network_links: Option<NetworkLinks>,
     /// The servers' disks. Empty if no disk may be wiped.
-    pub(super) disks: Vec<Disk>,
+    disks: Vec<Disk>,
 }
 
 /// The network links of the servers.
@@ -70,6 +70,12 @@ impl Servers {
     pub fn with_disks(mut self, disks: Vec<Disk>) -> Self {
         self.disks = disks;
         self
+    }
+
+    /// The disks, each with its server's number in the network, if there is a network.
+    pub(super) fn disks(&self) -> impl Iterator<Item = (&Disk, Option<usize>)> {
+        let first = self.network_links.as_ref().map(|links| links.first);
+        self.disks.iter().enumerate().map(move |(server, disk)| (disk, first.map(|first| first + server)))
     }
 
     /// Runs `program` instead of the current executable.
@@ -160,7 +166,8 @@ impl Injector for Servers {
             Fault::Freeze(server) => self.signal(*server, Signal::STOP)?,
             Fault::Cut(server) => self.change_link(*server, Network::cut)?,
             Fault::Wipe(server) => {
-                let is_redundant = self.disks.len() > 2 && self.disks.iter().all(Disk::is_complete);
+                let is_redundant =
+                    self.disks.len() > 2 && self.disks().all(|(disk, host)| disk.is_complete(host));
                 self.kill(*server);
                 if is_redundant {
                     wipe(&self.disks[*server].data)?;
@@ -185,9 +192,16 @@ impl Injector for Servers {
 }
 
 impl Disk {
-    /// Returns the server's status, a line of JSON.
-    pub(super) fn status(&self) -> std::io::Result<String> {
-        let stream = TcpStream::connect_timeout(&self.control, STATUS_TIMEOUT)?;
+    /// Returns the server's status, a line of JSON. `host` is the server's number in the network, if it has
+    /// its own namespace. Its control port may then listen only on the loopback address there.
+    pub(super) fn status(&self, host: Option<usize>) -> anyhow::Result<String> {
+        let connect = |to| anyhow::Ok(TcpStream::connect_timeout(&to, STATUS_TIMEOUT)?);
+        let stream = connect(self.control).or_else(|error| {
+            let host = host.ok_or(error)?;
+            let loopback = SocketAddr::from(([127, 0, 0, 1], self.control.port()));
+            let inside = || Network::enter_host(host).and_then(|()| connect(loopback));
+            std::thread::scope(|scope| scope.spawn(inside).join().expect("connecting does not panic"))
+        })?;
         stream.set_read_timeout(Some(STATUS_TIMEOUT))?;
         (&stream).write_all(b"status\n")?;
         let mut line = String::new();
@@ -197,8 +211,8 @@ impl Disk {
 
     /// Whether the server is a leader, follower or standby in each of its replicated logs. If so, it has
     /// every record that it ever acknowledged.
-    fn is_complete(&self) -> bool {
-        self.status().is_ok_and(|status| {
+    fn is_complete(&self, host: Option<usize>) -> bool {
+        self.status(host).is_ok_and(|status| {
             let is_sound =
                 |rest: &str| ["leader ", "follower ", "standby "].iter().any(|role| rest.starts_with(role));
             status.contains("standing=") && status.split("standing=").skip(1).all(is_sound)

@@ -227,9 +227,12 @@ fn a_stream_is_refused_while_it_expires_messages_and_then_gets_its_size_limit() 
     await_status(&boxes, 0, "a", "needs to have no `max_age`");
     config["max_age"] = json!(0);
     assert!(nats.request("STREAM.UPDATE.s", &config.to_string())["error"].is_null());
-    wait_until("the stream is limited", || {
-        nats.request("STREAM.INFO.s", "")["config"]["max_bytes"] == 1 << 26
-    });
+    wait_until("the box warns", || boxes.stderr_of(0).contains("nats stream edit s --max-bytes 67108864"));
+    boxes.kill(0);
+    config["max_bytes"] = json!(1 << 20);
+    assert!(nats.request("STREAM.UPDATE.s", &config.to_string())["error"].is_null());
+    boxes.start(0, &[]);
+    wait_until("the limit is raised", || nats.request("STREAM.INFO.s", "")["config"]["max_bytes"] == 1 << 26);
 }
 
 #[test]

@@ -246,7 +246,10 @@ impl JetStream {
         }
         self.counters.consumers += 1;
         let (inbox, subscription) = self.connection.subscribe_to_new_inbox();
-        let request = self.request(&api::create_consumer(&self.settings, &inbox, position.max(info.first)));
+        // A service without rows has no snapshots to look for.
+        let audits = self.disk.kept > Index(0) && self.trimming.begin_audit();
+        let start = if audits { info.first } else { position.max(info.first) };
+        let request = self.request(&api::create_consumer(&self.settings, &inbox, start));
         let must_compare = info.first <= position;
         self.reading.stage = Stage::Consuming(Consumer {
             request,
@@ -264,6 +267,7 @@ impl JetStream {
     fn fetch_gap(&mut self, next: Index) -> bool {
         self.stop_consumer();
         self.abandon_snapshot();
+        self.trimming.is_audited = false;
         self.fetch(Index(next.0 - 1))
     }
 
@@ -316,7 +320,17 @@ impl JetStream {
                     "was replaced: its message {sequence} differs from the one that this member applied"
                 )));
             }
-            Ordering::Less | Ordering::Equal => {}
+            Ordering::Less | Ordering::Equal => {
+                if let Some(piece) =
+                    Piece::of_message(&message.payload).filter(|_| self.trimming.lacks_snapshot())
+                {
+                    self.on_piece(&piece);
+                    if !self.trimming.lacks_snapshot() {
+                        // The audit has found a snapshot. A new consumer skips the other applied messages.
+                        return self.stop_consumer();
+                    }
+                }
+            }
             Ordering::Greater if sequence.0 > self.state.position.0 + 1 => {
                 if !self.fetch_gap(sequence) {
                     self.report_gap(sequence);
@@ -341,6 +355,7 @@ impl JetStream {
         self.reading.until = self.clock + IDLE_TIMEOUT;
         if !consumer.is_current && !consumer.must_compare && self.state.position >= consumer.end {
             (consumer.is_current, self.reading.failures, self.problem) = (true, 0, None);
+            self.trimming.is_audited = true;
         }
     }
 

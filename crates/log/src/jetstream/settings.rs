@@ -22,8 +22,8 @@ pub struct Settings {
     pub service: String,
     /// The number of stream replicas. An existing stream with fewer replicas is rejected.
     pub replicas: u64,
-    /// The size above which the stream discards its oldest messages. `None` leaves the stream's limit as it
-    /// is, and sets none on a new stream.
+    /// The size above which the stream discards its oldest messages. The limit of an existing stream is only
+    /// ever raised. `None` sets no limit.
     pub max_bytes: Option<u64>,
     pub login: Login,
     /// Whether to reject servers that are known to acknowledge before they fsync.

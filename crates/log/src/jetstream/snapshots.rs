@@ -23,6 +23,7 @@ pub(super) struct Piece {
     /// The position of this piece in the snapshot, starting at 0.
     pub(super) number: u64,
     pub(super) ends_part: bool,
+    pub(super) ends_snapshot: bool,
     pub(super) bytes: Bytes,
 }
 
@@ -33,7 +34,9 @@ pub(super) struct Part {
     pub(super) last: Option<Applied>,
 }
 
-encoded! { struct Piece { log as Fixed, id as Fixed, index, number, ends_part, bytes as Rest } }
+encoded! {
+    struct Piece { log as Fixed, id as Fixed, index, number, ends_part, ends_snapshot, bytes as Rest }
+}
 encoded! { struct Part { rows, last } }
 
 /// Follows the snapshot that began last. The writer and the readers of a snapshot both use this rule, so if
@@ -148,8 +151,9 @@ mod tests {
 
     #[test]
     fn the_format_of_a_piece_is_stable_and_the_log_skips_it() {
-        let message =
-            Bytes::from_static(b"\0ovsn\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09\x05\0\x01\x01\x01k\x01v\0");
+        let message = Bytes::from_static(
+            b"\0ovsn\x01\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x09\x05\0\x01\x01\x01\x01k\x01v\0",
+        );
         let piece = Piece::of_message(&message).unwrap();
         assert_eq!(
             (piece.log, piece.id, piece.index, piece.to_message()),
@@ -171,6 +175,7 @@ mod tests {
                 index: Index(1),
                 number,
                 ends_part: false,
+                ends_snapshot: false,
                 bytes: Bytes::new(),
             })
         });

@@ -8,6 +8,10 @@
 //! stream alone can always restore the service. There is one exception, because a full stream has no room for
 //! a snapshot: it is purged first, provided that this member has the snapshot on its disk and a majority of
 //! the members has applied the messages.
+//!
+//! **Repair.** A crash at that point, or an operator's purge, leaves a stream that no snapshot covers. The
+//! leader then publishes one whatever its size. To notice this case, a member that has missed messages, as
+//! after a restart, reads a purged stream from its beginning until it has seen a complete snapshot.
 
 use std::time::Duration;
 
@@ -36,6 +40,13 @@ pub(super) struct Trimming {
     measure_at: Time,
     /// Whether the stream's configuration allows purging.
     is_allowed: bool,
+    /// The number of messages that the stream has lost at its beginning, and the number that the best known
+    /// snapshot in the stream covers. A stream that drops messages by its size limit counts as having lost
+    /// none.
+    purged: u64,
+    covered: u64,
+    /// Whether this member has seen enough of the stream to know `covered`.
+    pub(super) is_audited: bool,
 }
 
 #[derive(Debug, Default)]
@@ -84,6 +95,22 @@ impl Trimming {
     pub(super) fn on_info(&mut self, info: &api::StreamInfo) {
         (self.stream_bytes, self.counted, self.is_allowed) = (info.bytes, info.last, info.allows_purge());
         self.measure_bytes = self.measure_bytes.min(with_headroom(info.bytes));
+        let drops_messages = info.max_bytes().is_some() && info.discards_old();
+        self.purged = if drops_messages { 0 } else { info.first.0.saturating_sub(1) };
+    }
+
+    /// Whether no snapshot in the stream is known to cover the purged messages.
+    pub(super) fn lacks_snapshot(&self) -> bool {
+        self.covered < self.purged
+    }
+
+    /// Prepares to read the stream from its beginning, and returns `true`, if that is necessary.
+    pub(super) fn begin_audit(&mut self) -> bool {
+        let is_needed = !self.is_audited && self.lacks_snapshot();
+        if is_needed {
+            self.sequencer = Sequencer::default();
+        }
+        is_needed
     }
 
     pub(super) fn count(&mut self, sequence: Index, bytes: usize, clock: Time) {
@@ -151,7 +178,7 @@ impl JetStream {
             Stage::Measuring { token, bytes } => {
                 *bytes += size_of_rows(&rows) as u64;
                 let token = *token;
-                if *bytes > trimming.stream_bytes / 2 {
+                if *bytes > trimming.stream_bytes / 2 && !trimming.lacks_snapshot() {
                     trimming.measure_bytes = with_headroom(trimming.stream_bytes);
                     trimming.measure_at = self.clock + WARNING_INTERVAL;
                     self.abandon_snapshot();
@@ -176,6 +203,9 @@ impl JetStream {
         if piece.log != self.state.log || !self.trimming.sequencer.accepts(piece) {
             return;
         }
+        if piece.ends_snapshot {
+            self.trimming.covered = self.trimming.covered.max(piece.index.0);
+        }
         let Stage::Publishing(publishing) = &mut self.trimming.stage else { return };
         if piece.id != publishing.id {
             // Readers now follow the other snapshot, unless this one has yet to begin.
@@ -187,8 +217,8 @@ impl JetStream {
         self.full = None;
         publishing.rest.advance(piece.bytes.len().min(publishing.rest.len()));
         (publishing.number, publishing.send_at) = (piece.number + 1, self.clock);
-        let Publishing { token, part, index, is_last_part, .. } = *publishing;
-        if piece.ends_part && is_last_part {
+        let Publishing { token, part, index, .. } = *publishing;
+        if piece.ends_snapshot {
             self.counters.snapshots += 1;
             self.abandon_snapshot();
             self.plan_purge(index, PEER_WAIT);
@@ -205,7 +235,8 @@ impl JetStream {
     fn is_trimming_due(&self) -> bool {
         let Trimming { stream_bytes, measure_bytes, measure_at, purge, .. } = &self.trimming;
         let is_large = *stream_bytes >= self.settings.compact_bytes.min(STREAM_BYTES_MIN).max(*measure_bytes);
-        (is_large || self.full.is_some() && *measure_at <= self.clock) && purge.is_none() && self.may_trim()
+        let is_stuck = self.full.is_some() && *measure_at <= self.clock;
+        (is_large || is_stuck || self.trimming.lacks_snapshot()) && purge.is_none() && self.may_trim()
     }
 
     fn publish_piece(&mut self) {
@@ -215,9 +246,10 @@ impl JetStream {
             return;
         }
         publishing.send_at = self.clock + RESEND_TIMEOUT;
-        let Publishing { id, index, number, ref rest, .. } = *publishing;
+        let Publishing { id, index, number, is_last_part, ref rest, .. } = *publishing;
         let (ends_part, bytes) = (rest.len() <= room, rest.slice(..rest.len().min(room)));
-        let piece = Piece { log: self.state.log, id, index, number, ends_part, bytes };
+        let ends_snapshot = ends_part && is_last_part;
+        let piece = Piece { log: self.state.log, id, index, number, ends_part, ends_snapshot, bytes };
         self.connection.request(&self.settings.log_subject(), &piece.to_message());
     }
 }

@@ -1,5 +1,6 @@
 //! Watches the stream while it is in use, because an operator can change its configuration at any time. Also
-//! applies the setting `max_bytes` to an existing stream.
+//! raises the size limit of an existing stream to the setting `max_bytes`. It never lowers the limit, because
+//! that could drop messages which an operator has made room for.
 
 use std::time::Duration;
 
@@ -66,9 +67,13 @@ impl JetStream {
     fn check_limits(&mut self, info: &StreamInfo) {
         let stream = &self.settings.stream;
         let warning = match (self.settings.max_bytes, info.max_bytes()) {
-            (Some(wanted), found) if found != Some(wanted) => {
+            (Some(wanted), Some(found)) if found < wanted => {
                 return self.send_watch_request(&api::limit_stream(&self.settings, info, wanted), true);
             }
+            (Some(wanted), found) if found != Some(wanted) => format!(
+                "the stream {stream} may grow beyond \"max_bytes\", and lowering its limit could drop \
+                 messages: run `nats stream edit {stream} --max-bytes {wanted}`, or change the setting"
+            ),
             (None, Some(bytes)) if info.discards_old() => format!(
                 "the stream {stream} drops its oldest messages above {bytes} bytes, and then cannot restore \
                  members that have all lost their disks: give it `discard: new`, or accept this \

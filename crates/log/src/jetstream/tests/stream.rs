@@ -29,6 +29,10 @@ fn lose_all_disks(cluster: &mut Cluster) {
     cluster.settle();
 }
 
+fn snapshots(cluster: &Cluster) -> u64 {
+    MEMBERS.iter().map(|peer| cluster.counter(*peer, "jetstream_snapshots")).sum()
+}
+
 fn stream_bytes(cluster: &Cluster) -> usize {
     cluster.store.lock().unwrap().bytes()
 }
@@ -52,6 +56,12 @@ fn a_snapshot_of_several_parts_is_restored() {
     cluster.settle();
     cluster.run_ms(20_000);
     assert!((300_000..400_000).contains(&stream_bytes(&cluster)), "{}", stream_bytes(&cluster));
+    for peer in MEMBERS {
+        cluster.restart(peer, None);
+    }
+    cluster.settle();
+    cluster.run_ms(5000);
+    assert!(stream_bytes(&cluster) < 400_000 && snapshots(&cluster) == 0, "the stream needs no new snapshot");
     lose_all_disks(&mut cluster);
 }
 
@@ -99,8 +109,7 @@ fn a_stream_that_could_not_be_purged_is_trimmed_later_even_if_it_is_full_and_has
     cluster.store.lock().unwrap().denies_purge = true;
     write(&mut cluster, 20, 3000);
     cluster.settle();
-    let snapshots: u64 = MEMBERS.iter().map(|peer| cluster.counter(*peer, "jetstream_snapshots")).sum();
-    assert_eq!((snapshots, cluster.store.lock().unwrap().logins), (1, 3));
+    assert_eq!((snapshots(&cluster), cluster.store.lock().unwrap().logins), (1, 3));
     for peer in MEMBERS {
         cluster.world.crash(peer);
     }
@@ -110,8 +119,30 @@ fn a_stream_that_could_not_be_purged_is_trimmed_later_even_if_it_is_full_and_has
     for peer in MEMBERS {
         cluster.restart(peer, None);
     }
+    // The members crash between the purge and the snapshot.
+    let is_purged = (0..20_000).any(|_| {
+        cluster.run_ms(1);
+        stream_bytes(&cluster) < 50_000
+    });
+    assert!(is_purged);
+    for peer in MEMBERS {
+        cluster.restart(peer, None);
+    }
     cluster.settle();
     cluster.run_ms(3000);
+    lose_all_disks(&mut cluster);
+}
+
+#[test]
+fn a_stream_that_was_purged_by_hand_gets_a_snapshot_whatever_its_size() {
+    let mut cluster = filled(true);
+    cluster.store.lock().unwrap().messages.clear();
+    for peer in MEMBERS {
+        cluster.restart(peer, None);
+    }
+    cluster.settle();
+    cluster.run_ms(5000);
+    assert_eq!(snapshots(&cluster), 1);
     lose_all_disks(&mut cluster);
 }
 
@@ -131,13 +162,16 @@ fn a_limit_that_drops_messages_is_refused_even_if_it_is_added_later() {
 }
 
 #[test]
-fn max_bytes_is_applied_to_an_existing_stream() {
+fn the_size_limit_of_an_existing_stream_is_raised_but_never_lowered() {
     let mut cluster = filled(true);
     cluster.settings.max_bytes = Some(1 << 26);
-    cluster.restart(MEMBERS[0], None);
-    cluster.run_ms(3000);
-    let config = cluster.store.lock().unwrap().config.clone().unwrap();
-    assert_eq!((&config["max_bytes"], &config["deny_delete"]), (&json!(1 << 26), &json!(true)));
+    for (found, expected) in [(-1, -1), (1 << 27, 1 << 27), (1 << 25, 1 << 26)] {
+        cluster.store.lock().unwrap().config.as_mut().unwrap()["max_bytes"] = json!(found);
+        cluster.restart(MEMBERS[0], None);
+        cluster.run_ms(3000);
+        let config = cluster.store.lock().unwrap().config.clone().unwrap();
+        assert_eq!((&config["max_bytes"], &config["deny_delete"]), (&json!(expected), &json!(true)));
+    }
 }
 
 #[test]

@@ -184,6 +184,12 @@ fn with_all_disks_full_no_line_is_acknowledged_and_none_is_lost() {
         make_room(&boxes, id);
     }
     wait_until("there is room", || !sessions.iter_mut().any(is_refused));
+    for id in MEMBERS {
+        boxes.kill(id);
+    }
+    start(&mut boxes, &MEMBERS);
+    leader(&boxes, &MEMBERS);
+    lines.check(&boxes, &MEMBERS);
     assert_eq!(lines.append(&mut boxes.attach(2, "s2")), Vec::<String>::new());
     lines.check(&boxes, &MEMBERS);
 }

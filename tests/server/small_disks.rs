@@ -2,7 +2,7 @@
 //! processes do not see them and the kernel cleans them up.
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -63,6 +63,14 @@ impl SmallDisks {
         let filler = File::create(inside.join(FILLER)).expect("created");
         rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, bytes.max(1))
             .expect("there is room");
+    }
+
+    /// Deletes the file `reserve`, and takes all space that is left at `folder`. Can be called repeatedly.
+    pub(crate) fn exhaust(&self, folder: &Path, reserve: &str) {
+        let inside = self.path_from_outside(folder);
+        let mut filler = File::options().create(true).append(true).open(inside.join(FILLER)).expect("opened");
+        let _ = fs::remove_file(inside.join(reserve));
+        while filler.write_all(&[0; 4096]).is_ok() {}
     }
 
     /// Frees the space that [`SmallDisks::fill`] has used.

@@ -289,6 +289,8 @@ impl Client {
                 if answer == Answer::Forgotten {
                     self.session = None;
                 }
+                // A store of version 0.1 passes on the stored response of a refused put unchanged.
+                let answer = super::Quota::response(&attempt.message, answer, None);
                 self.accept_or_try_next(now, answer, out);
             }
             // Ignore a response to an earlier request.

@@ -3,13 +3,13 @@
 
 use ovid_agent::hash::scramble;
 use ovid_agent::rng::Rng;
-use ovid_agent::{ErasedAgent, Outcome, Routed, WireError};
+use ovid_agent::{ErasedAgent, Outcome, Port, Routed, Wire, WireError};
 use ovid_log::shard::Divisible;
 
 use super::Kvs;
 use super::client::ClientPool;
 use super::message::{Answer, Ask, ClientSession, KvsMessage};
-use super::quota::{is_refusal, routing_key};
+use super::quota::{is_refusal, is_substitute, routing_key};
 
 impl Divisible for Kvs {
     fn route(message: &KvsMessage) -> Routed<&str> {
@@ -38,6 +38,11 @@ impl Divisible for Kvs {
 
     fn console(rng: Rng) -> Option<Box<dyn ErasedAgent>> {
         Some(<dyn ErasedAgent>::of(ClientPool::new(rng)))
+    }
+
+    /// Version 0.1 applies every substitute for a refused put, so this version must do the same.
+    fn is_applied_anywhere(record: &[u8]) -> bool {
+        KvsMessage::decode(Port::ANSWERS, record).is_ok_and(|message| is_substitute(&message))
     }
 
     fn first_shards(&self) -> u32 {

@@ -71,7 +71,7 @@ use ovid_log::shard;
 
 pub use self::client::{Client, ClientMessage, RetryPolicy};
 pub use self::message::{Answer, Ask, ClientSession, KEY_BYTES_MAX, KvsMessage, Operation, VALUE_BYTES_MAX};
-use self::quota::{QUOTA_BYTES_DEFAULT, Quota};
+use self::quota::Quota;
 use self::state::{Lookup, State};
 
 /// The `kvs` agent: the store. It accepts requests on any port.
@@ -106,8 +106,8 @@ impl Configure for Kvs {
         if clients_max == 0 {
             return Err(Mistake::in_attr("clients", "the session limit must be at least 1"));
         }
-        let quota = Quota::new(setup.attr_or("quota_bytes", QUOTA_BYTES_DEFAULT)?);
-        if quota.bytes_max == 0 {
+        let quota = Quota::new(setup.attr("quota_bytes")?);
+        if quota.bytes_max == Some(0) {
             return Err(Mistake::in_attr("quota_bytes", "the quota must be at least 1"));
         }
         let store = Self { quota, ..Self::new(clients_max) };
@@ -126,7 +126,7 @@ impl Kvs {
         Self {
             state: State::new(clients_max),
             waiting: BTreeMap::new(),
-            quota: Quota::new(QUOTA_BYTES_DEFAULT),
+            quota: Quota::new(None),
             counts: Counts::default(),
             halted: None,
         }
@@ -279,7 +279,7 @@ impl Agent for Kvs {
             ("missing", self.state.missing()),
             ("keys", self.state.keys() as u64),
             ("bytes", self.state.bytes()),
-            ("quota_bytes", self.quota.bytes_max),
+            ("quota_bytes", self.quota.bytes_max.unwrap_or(0)),
             ("refused_full", self.quota.refused),
             ("clients", self.state.clients() as u64),
             ("waiting", self.waiting.len() as u64),

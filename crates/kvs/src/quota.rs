@@ -19,14 +19,12 @@ use super::RequestId;
 use super::message::{Answer, Ask, KvsMessage, Operation};
 use super::state::State;
 
-/// The default of the attribute `quota_bytes`.
-pub(super) const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
 /// The start of the reason in every refusal.
 const FULL: &str = "the store is full: ";
 
 #[derive(Debug)]
 pub(super) struct Quota {
-    pub(super) bytes_max: u64,
+    pub(super) bytes_max: Option<u64>,
     pub(super) is_disk_full: bool,
     /// The decisions on the puts that wait for the log: the number of bytes that a put adds, or the reason
     /// for its refusal.
@@ -38,7 +36,7 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    pub(super) fn new(bytes_max: u64) -> Self {
+    pub(super) fn new(bytes_max: Option<u64>) -> Self {
         Self { bytes_max, is_disk_full: false, pending: BTreeMap::new(), pending_bytes: 0, refused: 0 }
     }
 
@@ -62,10 +60,12 @@ impl Quota {
         if self.is_disk_full {
             return Err("its disks are almost out of space; free some space or delete keys".to_owned());
         }
-        if growth > 0 && state.bytes() + self.pending_bytes + growth > self.bytes_max {
+        if let Some(bytes_max) = self.bytes_max
+            && growth > 0
+            && state.bytes() + self.pending_bytes + growth > bytes_max
+        {
             return Err(format!(
-                "this put would exceed its quota of {} bytes; delete keys or raise the attribute quota_bytes",
-                self.bytes_max
+                "this put would exceed its quota of {bytes_max} bytes; delete keys or raise the attribute quota_bytes"
             ));
         }
         Ok(growth)
@@ -86,9 +86,8 @@ impl Quota {
     /// Converts the state's response to `request`, which may be a substitute, into the client's response.
     /// `why` is the reason for a refusal, if this replica still knows it.
     pub(super) fn response(request: &KvsMessage, answer: Answer, why: Option<&str>) -> Answer {
-        let is_put = matches!(request, KvsMessage::Ask(Ask { operation, .. })
-            if matches!(operation, Operation::Put { .. }) || operation.key().contains(' '));
-        if !is_put || answer != Answer::Nothing {
+        let is_put = matches!(request, KvsMessage::Ask(Ask { operation: Operation::Put { .. }, .. }));
+        if answer != Answer::Nothing || !(is_put || is_substitute(request)) {
             return answer;
         }
         let why = why.unwrap_or("its quota or its disks had no room for this put; delete keys or add space");
@@ -105,7 +104,12 @@ fn substitute_key(key: &str) -> String {
     keys.find(|key| Key::of(key).shard(SHARDS_MAX) == 0).expect("about one key in `SHARDS_MAX` fits")
 }
 
-/// Returns the key that decides the shard of a request. A substitute belongs to the shard of its put.
+pub(super) fn is_substitute(request: &KvsMessage) -> bool {
+    matches!(request, KvsMessage::Ask(Ask { operation: Operation::Delete { key }, .. }) if key.contains(' '))
+}
+
+/// Returns the key that decides the shard of a request. If a put's key has moved before its substitute is
+/// committed, the put is not refused but redirected, and the key's new shard decides again.
 pub(super) fn routing_key(key: &str) -> &str {
     key.split_once(' ').map_or(key, |(key, _)| key)
 }

@@ -89,6 +89,13 @@ pub trait Divisible: Agent {
         None
     }
 
+    /// Whether a record is applied even if its key has moved away. The service still gets [`Refusal::Busy`]
+    /// first, so it does not respond.
+    #[doc(hidden)]
+    fn is_applied_anywhere(_record: &[u8]) -> bool {
+        false
+    }
+
     /// Returns the number of shards before the first move. Only older `kvs` stores started with more than
     /// one.
     #[doc(hidden)]
@@ -262,7 +269,8 @@ impl<A: Divisible> Shard<A> {
             && with_route::<A, _>(Port::ANSWERS, record, |routed| self.admits(routed, None, out)) == Ok(false)
         {
             self.pass(now, Input::NotCommitted { record, why: &Refusal::Busy }, out);
-            return self.pass(now, Input::Committed { index, record: &[] }, out);
+            let record = if A::is_applied_anywhere(record) { record } else { &[] };
+            return self.pass(now, Input::Committed { index, record }, out);
         }
         self.pass(now, Input::Committed { index, record }, out);
     }

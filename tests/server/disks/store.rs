@@ -82,6 +82,8 @@ fn a_store_reads_and_deletes_from_its_reserve_while_another_program_fills_most_d
     }
     wait_until("puts are refused", || store.ask("put third value").starts_with(FULL));
     assert_eq!(MEMBERS.map(|id| is_full(&boxes, id)), [false, true, true]);
+    let status = boxes.ovid("grid status grid.json");
+    assert!(!status.is_ok() && status.to_string().contains("has a full disk"), "{status}");
     assert_eq!([store.ask("delete second"), store.ask("get second")], ["ok", "nothing"]);
     // Reads go through the log, so these need several new segments.
     let key = "k".repeat(256);
@@ -93,6 +95,38 @@ fn a_store_reads_and_deletes_from_its_reserve_while_another_program_fills_most_d
     make_room(&boxes, 1);
     wait_until("a majority has room", || store.ask("put third value") == "ok");
     assert_no_log_has_failed(&boxes, &MEMBERS);
+}
+
+#[test]
+fn when_most_logs_have_run_out_of_space_no_put_is_acknowledged_and_none_is_lost() {
+    let Some((mut boxes, mut store)) = started(REPLICATED, &MEMBERS) else { return };
+    for number in 0..5 {
+        assert_eq!(store.ask(&format!("put key-{number} {}", value(number))), "ok");
+    }
+    let exhaust =
+        |id: u16| disks(&boxes).exhaust(&boxes.data_of(id), &format!("store-{}.store/reserve", id + 1));
+    MEMBERS.into_iter().for_each(exhaust);
+    // Reads go through the log, so they use up the space that it has left.
+    store.send(&vec![format!("get {}", "k".repeat(256)); 3000].join("\n"));
+    let mut members = MEMBERS.map(|id| boxes.attach(id, &format!("store-{}", id + 1)));
+    wait_until("most logs have failed", || {
+        MEMBERS.into_iter().for_each(exhaust);
+        let statuses = members.iter_mut().map(|member| member.ask("log status"));
+        statuses.filter(|status| status.contains("standing=failed")).count() >= 2
+    });
+    let mut other = boxes.attach(1, "store@2");
+    let answer = other.ask("put late value");
+    assert!(answer.contains("No space left on device"), "{answer}");
+    for id in MEMBERS {
+        boxes.kill(id);
+        make_room(&boxes, id);
+    }
+    start(&mut boxes, &MEMBERS);
+    let mut store = boxes.attach(2, "store@3");
+    for number in 0..5 {
+        assert_eq!(store.ask(&format!("get key-{number}")), format!("value {}", value(number)));
+    }
+    assert_eq!(store.ask("put after value"), "ok");
 }
 
 #[test]

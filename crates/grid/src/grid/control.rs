@@ -107,6 +107,7 @@ impl AgentStatus {
             _ if self.about.as_ref().is_some_and(|about| about.contains("backup=failing")) => {
                 "cannot write its backup"
             }
+            _ if self.counters.get("disk_full") == Some(&1) => "has a full disk",
             _ if self.counters.get("archive_failing") == Some(&1) => "cannot write its archive",
             _ => return None,
         };

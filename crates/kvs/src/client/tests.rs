@@ -253,3 +253,13 @@ fn configuration_errors_are_reported() {
     let stray = "routes.store: unknown route; known are kvs, kvs-<anything> and tty";
     assert_eq!(made("{}", &["kvs", "store"]), Err(stray.to_owned()));
 }
+
+#[test]
+fn the_response_of_an_old_store_to_a_refused_put_is_a_refusal() {
+    let mut harness = Harness::new(&["kvs-1", "kvs-2"]);
+    harness.command("put k v");
+    harness.open();
+    let put = harness.last_request();
+    harness.answer(&put, Answer::Nothing);
+    assert!(harness.answers[0].starts_with("error the store is full: "), "{:?}", harness.answers);
+}

@@ -15,7 +15,7 @@ struct Replicas {
 
 impl Replicas {
     fn with_quotas(quotas: [u64; 2]) -> Self {
-        let stores = quotas.map(|bytes| Kvs { quota: Quota::new(bytes), ..Kvs::new(100) });
+        let stores = quotas.map(|bytes| Kvs { quota: Quota::new(Some(bytes)), ..Kvs::new(100) });
         Self { stores, log: Vec::new(), committed: 0, answers: Vec::new() }
     }
 
@@ -129,4 +129,23 @@ fn a_substitute_is_routed_like_its_put() {
         (Kvs::route(&put), Some(Kvs::route(&put)))
     );
     assert!((1..=SHARDS_MAX).all(|shards| Key::of(&substitute_key("k")).shard(shards) == 0));
+}
+
+#[test]
+fn a_put_that_took_effect_in_one_shard_is_not_refused_because_of_another() {
+    let mut replicas = Replicas::with_quotas([0; 2]);
+    let put = replicas.request("put k v");
+    replicas.send(0, &put);
+    replicas.commit();
+    assert!(Kvs::is_applied_anywhere(&replicas.log[1]) && !Kvs::is_applied_anywhere(&replicas.log[0]));
+    let KvsMessage::Ask(ask) = &put else { panic!("a request") };
+    let mut other = Kvs::new(100).of_later_shard();
+    other.state.apply(Index(1), &put);
+    let mut third = Kvs::new(100).of_later_shard();
+    let exports = [replicas.stores[0].export(&[]), other.export(&["k"])];
+    other.import(&exports[0]).expect("valid");
+    exports.iter().for_each(|export| third.import(export).expect("valid"));
+    for shard in [other, third] {
+        assert_eq!(shard.state.known(ask), crate::Lookup::Answered(Answer::Done));
+    }
 }

@@ -81,8 +81,12 @@ impl State {
     fn merge(&mut self, index: u64, theirs: &Client) {
         let last =
             theirs.last.map(|(number, done)| (number, if done { Answer::Done } else { Answer::Nothing }));
+        // A put that has taken effect at its key's new shard outranks its refusal at the old one (`quota`).
+        let rank = |last: &Option<(u64, Answer)>| {
+            last.as_ref().map(|(number, answer)| (*number, *answer == Answer::Done))
+        };
         match self.clients.get_mut(&index) {
-            Some(own) if own.nonce == theirs.nonce && own.last < last => own.last = last,
+            Some(own) if own.nonce == theirs.nonce && rank(&own.last) < theirs.last => own.last = last,
             None if self.evicted_max.is_some_and(|evicted| index > evicted) => {
                 self.clients.insert(index, SessionState { nonce: theirs.nonce, used: self.applied.0, last });
                 self.by_use.insert((self.applied.0, index));

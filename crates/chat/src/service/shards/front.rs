@@ -287,7 +287,6 @@ impl ShardFront {
             Reply::Busy { number } => self.router.finish(number, Err(Refusal::Busy)),
             Reply::Full { number } => {
                 self.chat.front.refused_for_space = self.chat.front.refused_for_space.max(Some(number));
-                self.router.finish(number, Err(Refusal::Busy));
             }
             Reply::Records { after, records } => {
                 if let Err(error) = feed.on_records(after, &records) {

@@ -260,6 +260,7 @@ impl Member {
             Request::Propose { record } => match Record::decode(&record) {
                 Ok(Record { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
                     reply(self.shard, (peer, life), Reply::Full { number }, out);
+                    reply(self.shard, (peer, life), Reply::Busy { number }, out);
                 }
                 Ok(_) => out.propose(record.into()),
                 // In the log, the record of a newer front would halt every member of this version.

@@ -76,7 +76,8 @@ pub enum Reply {
     Busy {
         number: u64,
     },
-    /// Like `Busy`, because the log's disks are full.
+    /// Precedes a `Busy` whose cause is that the log's disks are full. A front of version 0.1 cannot decode
+    /// this reply and drops it, but still gets the `Busy`.
     Full {
         number: u64,
     },

@@ -143,7 +143,6 @@ impl Agent for Probe {
             | Input::Recovered { .. }
             | Input::Stored { .. }
             | Input::StoreFailed { .. }
-            | Input::DiskSpace { .. }
             | Input::Found { .. }
             | Input::Stopping => return,
         };

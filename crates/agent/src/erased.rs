@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{Agent, Input, LogStatus, Outbox, Port, Row, Wire, WireError};
+use super::{Agent, DiskSpace, Input, LogStatus, Outbox, Port, Row, Wire, WireError};
 use crate::time::Time;
 
 /// An encoded message.
@@ -59,6 +59,9 @@ pub trait ErasedAgent: Send {
 
     /// See [`Agent::set_feature_level`].
     fn set_feature_level(&mut self, _level: u8) {}
+
+    /// See [`Agent::set_disk_space`].
+    fn set_disk_space(&mut self, _space: DiskSpace) {}
 }
 
 /// Adapts a typed agent to [`ErasedAgent`].
@@ -130,6 +133,10 @@ where
 
     fn feature_level(&self) -> u8 {
         self.agent.feature_level()
+    }
+
+    fn set_disk_space(&mut self, space: DiskSpace) {
+        self.agent.set_disk_space(space);
     }
 
     fn set_feature_level(&mut self, level: u8) {
@@ -223,6 +230,10 @@ impl Agent for AnyAgent {
 
     fn feature_level(&self) -> u8 {
         self.agent.feature_level()
+    }
+
+    fn set_disk_space(&mut self, space: DiskSpace) {
+        self.agent.set_disk_space(space);
     }
 
     fn set_feature_level(&mut self, level: u8) {

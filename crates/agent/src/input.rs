@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::{Commands, DiskSpace, Done, Found, Lsn, NetworkEvent, Peer, Port, RangeRows, Recovered, Row};
+use super::{Commands, Done, Found, Lsn, NetworkEvent, Peer, Port, RangeRows, Recovered, Row};
 use crate::wire::Messages;
 
 /// One input to an agent. Borrowed data is only valid until [`super::Agent::handle`] returns.
@@ -144,12 +144,6 @@ pub enum Input<'a, M> {
         /// The reason, as text.
         why: &'a str,
     },
-    /// The disk of the agent's log has become full, or has room again. The report may be repeated. Until the
-    /// first report, the disk has room.
-    DiskSpace {
-        /// The current state of the disk.
-        space: DiskSpace,
-    },
     /// The result of a read ([`super::Outbox::read`]).
     Found {
         /// The data that was read.
@@ -187,7 +181,6 @@ impl<'a, M> Input<'a, M> {
             Self::Recovered { recovered } => Input::Recovered { recovered },
             Self::Stored { upto } => Input::Stored { upto },
             Self::StoreFailed { why } => Input::StoreFailed { why },
-            Self::DiskSpace { space } => Input::DiskSpace { space },
             Self::Found { found } => Input::Found { found },
             Self::Stopping => Input::Stopping,
         })

@@ -198,4 +198,8 @@ pub trait Agent {
     /// Replicas learn of a change at different times, so the level must not affect how a record is applied.
     /// Level 0 means that a member may still run the first release of ovid.
     fn set_feature_level(&mut self, _level: u8) {}
+
+    /// Tells the agent that the disk of its log has become full, or has room again. The report may be
+    /// repeated. Until the first report, the disk has room. An agent that wraps another should pass it on.
+    fn set_disk_space(&mut self, _space: DiskSpace) {}
 }

@@ -249,7 +249,7 @@ pub enum Found {
     },
 }
 
-/// A report on the space that is left for a log ([`Input::DiskSpace`](super::Input::DiskSpace)).
+/// A report on the space that is left for a log ([`Agent::set_disk_space`](super::Agent::set_disk_space)).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DiskSpace {

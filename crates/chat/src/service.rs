@@ -179,6 +179,10 @@ impl Agent for Messenger {
             .min()
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.space = space;
+    }
+
     fn halted(&self) -> Option<&str> {
         self.halted.as_deref()
     }
@@ -274,7 +278,6 @@ impl Messenger {
             }
             Input::Message { from, message, .. } => self.front.on_server_message(turn, from, message),
             Input::Leads { leads } => self.leads(now, leads, out),
-            Input::DiskSpace { space } => self.space = space,
             Input::Restore { rows, first, last } => self.restore(now, rows, (first, last), out),
             Input::Commands { commands } if Operator::is_import_command(&commands) => {
                 self.operator.handle_command(turn, &self.links, commands);

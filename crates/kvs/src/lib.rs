@@ -256,9 +256,12 @@ impl Agent for Kvs {
             Input::Committed { index, record } => self.committed(index, record, out),
             Input::NotCommitted { record, why } => self.not_committed(record, why, out),
             Input::Restore { rows, first, last } => self.restore(rows, first, last),
-            Input::DiskSpace { space } => self.quota.is_disk_full = space.is_full,
             _ => {}
         }
+    }
+
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.quota.is_disk_full = space.is_full;
     }
 
     fn halted(&self) -> Option<&str> {

@@ -315,7 +315,6 @@ impl Agent for Ledger {
             }
             Input::Restore { rows, first, .. } => self.restore(rows, first, out),
             Input::StoreFailed { why } => self.store_failed(why, out),
-            Input::DiskSpace { space } => self.is_disk_full = space.is_full,
             _ => {}
         }
     }
@@ -324,6 +323,10 @@ impl Agent for Ledger {
         let appending = self.appending.first_key_value().map(|(_, (_, until))| *until);
         let reading = self.reading.first_key_value().map(|(_, (_, until, _))| *until);
         [appending, reading].into_iter().flatten().min()
+    }
+
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.is_disk_full = space.is_full;
     }
 
     fn halted(&self) -> Option<&str> {

@@ -223,14 +223,19 @@ impl<L: ReplicatedLog, A: Agent> Agent for Replicated<L, A> {
         if self.halted().is_some() {
             return;
         }
+        self.pass_space_to_log(now, out);
         self.dispatch(now, input, out);
-        self.report_space(now, out);
+        self.report_space();
         if self.leads
             && let Some(record) = self.level.raise(now, self.members.own_id(), || self.log.status())
         {
             self.log_requests.push_back(LogRequest::Propose(record));
         }
         self.flush_log_requests(now, out);
+    }
+
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.space.update(space);
     }
 
     fn halted(&self) -> Option<&str> {
@@ -325,7 +330,6 @@ impl<L: ReplicatedLog, A: Agent> Replicated<L, A> {
                 self.pass_to_log(now, LogInput::StoreFailed(why), out);
                 self.pass_to_service(now, Input::StoreFailed { why }, out);
             }
-            Input::DiskSpace { space } => self.on_space(now, space, out),
             Input::Found { found } => self.pass_to_log(now, LogInput::Found(found), out),
             Input::Lines { from, lines } => self.pass_to_service(now, Input::Lines { from, lines }, out),
             Input::Outside(event) if self.offer_to_log(now, HostEvent::Network(&event), out) => {}

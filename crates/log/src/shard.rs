@@ -414,6 +414,10 @@ impl<A: Divisible> Agent for Shard<A> {
         self.service.feature_level()
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.service.set_disk_space(space);
+    }
+
     fn set_feature_level(&mut self, level: u8) {
         self.service.set_feature_level(level);
     }

@@ -224,6 +224,10 @@ impl<A: Agent> Agent for Overlaid<A> {
         self.agent.feature_level()
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.agent.set_disk_space(space);
+    }
+
     fn set_feature_level(&mut self, level: u8) {
         self.agent.set_feature_level(level);
     }

@@ -122,6 +122,10 @@ impl<A: Agent, F: FnMut(&[u8])> Agent for Called<A, F> {
         self.agent.deadline()
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.agent.set_disk_space(space);
+    }
+
     fn halted(&self) -> Option<&str> {
         self.agent.halted()
     }

@@ -46,6 +46,12 @@ impl Agent for Node {
         }
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        if let Self::Server(server) = self {
+            server.set_disk_space(space);
+        }
+    }
+
     fn about(&self) -> Option<String> {
         match self {
             Self::Server(server) => server.about(),

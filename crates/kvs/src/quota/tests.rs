@@ -63,7 +63,7 @@ impl Replicas {
     }
 
     fn set_disk_full(&mut self, is_full: bool) {
-        self.input(0, Input::DiskSpace { space: DiskSpace::new(is_full, 0, Index(0)) });
+        self.stores[0].set_disk_space(DiskSpace::new(is_full, 0, Index(0)));
     }
 }
 

@@ -87,6 +87,12 @@ impl<M: ServiceMessage> Agent for Node<M> {
         }
     }
 
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        if let Self::Store(store) = self {
+            store.set_disk_space(space);
+        }
+    }
+
     fn about(&self) -> Option<String> {
         match self {
             Self::Store(store) => store.about(),

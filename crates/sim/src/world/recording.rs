@@ -190,8 +190,6 @@ fn text_of<M>(input: &Input<'_, M>) -> &'static str {
         Input::Recovered { .. } => "it has read its disk",
         Input::Stored { .. } => "its writes are durable",
         Input::StoreFailed { .. } => "its disk has failed",
-        Input::DiskSpace { space } if space.is_full => "its disk is full",
-        Input::DiskSpace { .. } => "its disk has room",
         Input::Found { .. } | Input::Looked { .. } => "a disk read has completed",
         Input::Computed { .. } => "a computation has finished",
         Input::Rerouted { .. } => "its routes have changed",

@@ -49,7 +49,10 @@ impl<A: Agent> World<A> {
             let last = self.written(peer).filter(|_| is_full).map_or(0, |contents| contents.last().0);
             let free_bytes = if is_full { 0 } else { u64::MAX };
             let space = DiskSpace::new(is_full, free_bytes, Index(last.saturating_sub(ENTRIES_KEPT)));
-            self.apply_input(peer, Input::DiskSpace { space });
+            if let Some(agent) = &mut self.node_mut(peer).agent {
+                agent.set_disk_space(space);
+            }
+            self.apply_input(peer, Input::Timeout);
         }
     }
 }

@@ -107,7 +107,6 @@ impl Agent for Member {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
             Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
-            Input::DiskSpace { space } => self.is_disk_full = space.is_full,
             Input::Committed { index, record } => self.apply(now, index, record),
             Input::Leads { leads } => {
                 self.leads = leads;
@@ -149,6 +148,10 @@ impl Agent for Member {
 
     fn deadline(&self) -> Option<Time> {
         self.flush_at.or(Some(self.tick_at))
+    }
+
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.is_disk_full = space.is_full;
     }
 
     fn halted(&self) -> Option<&str> {

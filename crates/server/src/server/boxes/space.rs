@@ -34,8 +34,9 @@ impl Core<BoxRole> {
     }
 
     fn tell_space(&mut self, agent: Peer, space: DiskSpace, now: Time) {
-        if self.agents.get(agent).is_some_and(|hosted| hosted.started) {
-            self.deliver(agent, Input::DiskSpace { space }, now);
+        if let Some(hosted) = self.agents.get_mut(agent).filter(|hosted| hosted.started) {
+            hosted.agent.set_disk_space(space);
+            self.deliver(agent, Input::Timeout, now);
         }
     }
 

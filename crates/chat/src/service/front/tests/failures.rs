@@ -212,14 +212,14 @@ fn with_full_disks_users_log_in_and_read_and_their_messages_wait_for_room() {
     let mut cluster = TestCluster::new(1);
     let (ann, _) = (cluster.user(0, "ann"), cluster.user(0, "bob"));
     assert_eq!(code(&cluster.ask(ann, post("bob", "before", Some(1)))), ErrorCode::None);
-    let report = |is_full| Input::DiskSpace { space: DiskSpace::new(is_full, 0, Index(0)) };
-    cluster.input(0, report(true));
+    let report = |is_full| DiskSpace::new(is_full, 0, Index(0));
+    cluster.servers[0].messenger.set_disk_space(report(true));
     let refusal = cluster.ask(ann, post("bob", "after", Some(2)));
     assert_eq!(code(&refusal), ErrorCode::Busy);
     assert!(format!("{refusal:?}").contains("disks are almost out of space"), "{refusal:?}");
     let bob = cluster.log_in(0, "bob", login("bob"));
     assert_eq!(cluster.texts(bob), ["before"]);
-    cluster.input(0, report(false));
+    cluster.servers[0].messenger.set_disk_space(report(false));
     assert_eq!(code(&cluster.ask(ann, post("bob", "after", Some(2)))), ErrorCode::None);
     assert_eq!(cluster.texts(bob), ["after"]);
 }

@@ -198,17 +198,17 @@ fn a_front_with_too_few_shards_says_so() {
 
 #[test]
 fn a_shard_with_full_disks_says_so_and_accepts_the_message_later() {
-    use ovid_agent::{DiskSpace, Index, Input};
+    use ovid_agent::{DiskSpace, Index};
 
     let (mut host, [ann, bob, _]) = chat("{}");
     host.done(ann, post("bob", "before", Some(1)));
-    let report = |is_full| Input::DiskSpace { space: DiskSpace::new(is_full, 0, Index(0)) };
-    host.input(ONE, report(true));
+    let report = |is_full| DiskSpace::new(is_full, 0, Index(0));
+    host.set_disk_space(ONE, report(true));
     host.send(ann, post("bob", "after", Some(2)));
     let refusal = format!("{:?}", host.take(ann, 1));
     assert!(refusal.contains("disks are almost out of space"), "{refusal}");
     assert_eq!(host.texts(bob), ["before"]);
-    host.input(ONE, report(false));
+    host.set_disk_space(ONE, report(false));
     host.done(ann, post("bob", "after", Some(2)));
     assert_eq!(host.texts(bob), ["after"]);
 }

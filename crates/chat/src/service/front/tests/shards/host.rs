@@ -161,10 +161,14 @@ impl Host {
         self.reply.take()
     }
 
-    pub(super) fn input(&mut self, agent: u32, input: Input<'_, MessengerMessage>) {
+    fn input(&mut self, agent: u32, input: Input<'_, MessengerMessage>) {
         let mut out = Outbox::default();
         self.agents.get_mut(&agent).expect("an agent").handle(self.now, input, &mut out);
         self.outputs.extend(out.drain().map(|output| (agent, output)));
+    }
+
+    pub(super) fn set_disk_space(&mut self, agent: u32, space: ovid_agent::DiskSpace) {
+        self.agents.get_mut(&agent).expect("an agent").set_disk_space(space);
     }
 
     fn settle(&mut self) {

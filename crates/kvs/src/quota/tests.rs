@@ -144,7 +144,9 @@ fn a_put_that_took_effect_in_one_shard_is_not_refused_because_of_another() {
     let mut third = Kvs::new(100).of_later_shard();
     let exports = [replicas.stores[0].export(&[]), other.export(&["k"])];
     other.import(&exports[0]).expect("valid");
-    exports.iter().for_each(|export| third.import(export).expect("valid"));
+    for export in &exports {
+        third.import(export).expect("valid");
+    }
     for shard in [other, third] {
         assert_eq!(shard.state.known(ask), crate::Lookup::Answered(Answer::Done));
     }

@@ -1,6 +1,6 @@
 //! Tests with servers that are disconnected, lagging or overloaded.
 
-use ovid_agent::{Agent as _, DiskSpace, Index, Input, Refusal};
+use ovid_agent::{Agent as _, DiskSpace, Index, Refusal};
 
 use super::super::test_cluster::*;
 use crate::proto::{ErrorCode, Route, WhoRequest};

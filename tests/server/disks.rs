@@ -11,8 +11,10 @@ use crate::support::{Master, wait_until};
 
 /// The size of each small file system, which is enough for a few log segments.
 const DISK_BYTES: u64 = 24 * 1024 * 1024;
-/// The free space that [`fill`] leaves.
-const LEFT_BYTES: u64 = 4 * 1024 * 1024;
+/// The free space that [`fill`] leaves. A log also has its reserve.
+const LEFT_BYTES: u64 = 1024 * 1024;
+/// The free space below which such a file system counts as full.
+const MARGIN_BYTES: u64 = 4 * 1024 * 1024;
 /// The length of the lines that fill the logs.
 const LINE_BYTES: usize = 4000;
 /// More lines than fit on a disk.
@@ -166,7 +168,7 @@ fn with_all_disks_full_no_line_is_acknowledged_and_none_is_lost() {
     start(&mut boxes, &MEMBERS);
     leader(&boxes, &MEMBERS);
     for id in MEMBERS {
-        disks(&boxes).fill(&boxes.data_of(id), 2 * LEFT_BYTES);
+        disks(&boxes).fill(&boxes.data_of(id), MARGIN_BYTES + 2 * LEFT_BYTES);
     }
     let mut sessions: Vec<Master> = MEMBERS.iter().map(|id| boxes.attach(*id, &format!("s{id}"))).collect();
     let mut lines = Lines::default();

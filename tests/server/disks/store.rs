@@ -86,10 +86,13 @@ fn a_store_reads_and_deletes_from_its_reserve_while_another_program_fills_most_d
     assert!(!status.is_ok() && status.to_string().contains("has a full disk"), "{status}");
     assert_eq!([store.ask("delete second"), store.ask("get second")], ["ok", "nothing"]);
     // Reads go through the log, so these need several new segments.
-    let key = "k".repeat(256);
-    for _ in 0..25 {
-        store.send(&vec![format!("get {key}"); 100].join("\n"));
-        (0..100).for_each(|_| assert_eq!(store.answer(), "nothing"));
+    let gets = vec![format!("get {}", "k".repeat(256)); 100].join("\n");
+    let mut readers: Vec<Master> = (0..25).map(|_| boxes.attach(0, "store@1")).collect();
+    for reader in &mut readers {
+        reader.send(&gets);
+    }
+    for reader in &mut readers {
+        (0..100).for_each(|_| assert_eq!(reader.answer(), "nothing"));
     }
     assert_eq!(store.ask("get first"), "value value");
     make_room(&boxes, 1);

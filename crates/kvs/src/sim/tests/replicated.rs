@@ -113,6 +113,10 @@ impl Agent for Hasty {
             input => self.0.handle(now, input, out),
         }
     }
+
+    fn set_disk_space(&mut self, space: ovid_agent::DiskSpace) {
+        self.0.set_disk_space(space);
+    }
 }
 
 #[test]

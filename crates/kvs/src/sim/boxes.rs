@@ -216,8 +216,15 @@ impl<'a> Run<'a> {
 
     fn finish_growth(&mut self) -> Result<(), Failure> {
         let Some(mut growth) = self.growth.take() else { return Ok(()) };
-        // Let earlier reloads arrive first.
+        // Each reload has its own connection, so an earlier one could otherwise undo the final one.
+        let give_up = self.world.now() + SERVED_LIMIT;
         self.run_for(CHECK_INTERVAL * 10)?;
+        while growth.is_reloading(&mut self.world) {
+            if self.world.now() >= give_up {
+                return Err(("moved", format!("a reload has had no response for {SERVED_LIMIT:?}")));
+            }
+            self.run_for(CHECK_INTERVAL)?;
+        }
         growth.finish(&mut self.world);
         let give_up = self.world.now() + SERVED_LIMIT;
         loop {

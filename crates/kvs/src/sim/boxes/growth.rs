@@ -10,7 +10,7 @@ use ovid_agent::rng::{Probability, Rng};
 use ovid_server::config::Configuration;
 use ovid_server::server::PortKind;
 use ovid_testbed::sim::layout::{Layout, pending_moves};
-use ovid_testbed::sim::servers::ServerWorld;
+use ovid_testbed::sim::servers::{ServerWorld, Visitor};
 use serde_json::{Map, Value, json};
 
 use super::{add_clients, address, read, registry, store_attrs};
@@ -27,6 +27,8 @@ pub(super) struct Growth {
     pub(super) file: Rc<RefCell<Configuration>>,
     /// The boxes that still run an older configuration.
     outdated: BTreeSet<u16>,
+    /// The connections of the reloads that may be unanswered.
+    reloads: Vec<Visitor>,
     rng: Rng,
 }
 
@@ -35,7 +37,15 @@ impl Growth {
         let boxes: Vec<_> = (0..[1, 3][rng.index(2)]).map(address).collect();
         let layout = Layout { replicas: boxes.len(), boxes, drain: Vec::new(), shards: 1 };
         let attrs = store_attrs(clients, &mut rng);
-        let growth = Self { layout, attrs, clients, file: Rc::default(), outdated: BTreeSet::new(), rng };
+        let growth = Self {
+            layout,
+            attrs,
+            clients,
+            file: Rc::default(),
+            outdated: BTreeSet::new(),
+            reloads: Vec::new(),
+            rng,
+        };
         growth.write_file();
         growth
     }
@@ -57,6 +67,12 @@ impl Growth {
             self.outdated = (0..BOXES + self.clients).collect();
         }
         self.reload(world, || rng.chance(Probability::percent(30)));
+    }
+
+    /// Whether a reload is still on its way to a box.
+    pub(super) fn is_reloading(&mut self, world: &mut ServerWorld) -> bool {
+        self.reloads.retain(|&session| !world.is_closed(session) && world.take(session).is_empty());
+        !self.reloads.is_empty()
     }
 
     /// Starts any boxes that are down, and reloads all boxes with the final configuration.
@@ -83,6 +99,7 @@ impl Growth {
                 let session = world.connect(id, PortKind::Masters);
                 world.send(session, format!("reload {}\n", self.file.borrow().to_line()).as_bytes());
                 self.outdated.remove(&id);
+                self.reloads.push(session);
             }
         }
     }

@@ -42,7 +42,7 @@ class Estimates(unittest.TestCase):
     def test_a_test_whose_rerun_is_cut_off_has_no_verdict(self):
         runner = Runner(mock.Mock(), Settings(Limits()))
 
-        def attempt(_case, pace):
+        def attempt(_case, pace, _limit_seconds):
             if pace == "lab":
                 runner.over = (NOT_RUN, "the time limit")
             return Attempt(False, 1.0, ["too early"], curable=True, interrupted=pace == "lab")

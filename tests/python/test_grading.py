@@ -94,7 +94,9 @@ class Examples(InSandbox):
         self.check(
             "forks-without-end",
             "alive",
-            "reached the limit of 512 processes (--process-limit)",
+            "reached the limit of 32 processes (--process-limit)",
+            # A busy machine cannot start the default 512 before the master gives up on the server.
+            options=("--process-limit", 32),
         )
         self.assertEqual(running(str(EXAMPLES / "forks-without-end" / "server.py")), [])
 

@@ -9,8 +9,12 @@ mod chaos;
 mod guide;
 #[cfg(feature = "full")]
 mod manual;
+#[cfg(feature = "full")]
+mod new;
 #[cfg(all(test, feature = "full"))]
 mod reference;
+#[cfg(feature = "full")]
+pub(crate) mod service;
 #[cfg(feature = "full")]
 mod sim;
 mod trace;
@@ -82,11 +86,15 @@ pub fn run_with_files(registry: Registry, files: &'static [File]) -> ExitCode {
 #[expect(clippy::needless_pass_by_value, reason = "`main` has no further use for it")]
 fn start(registry: Registry, extras: whole::Extras) -> ExitCode {
     let cli = Cli::try_parse().unwrap_or_else(|error| whole::explain(error).exit());
-    let outcome = match cli.command {
+    exit_code(match cli.command {
         Command::Server(args) => server::run(&args, &LABS, &registry),
         Command::Trace(command) => trace::run(&command),
         Command::Whole(command) => whole::run(command, &registry, extras),
-    };
+    })
+}
+
+/// Reports the error of a command, if it has failed.
+fn exit_code(outcome: anyhow::Result<ExitCode>) -> ExitCode {
     match outcome {
         Ok(code) => code,
         Err(error) if error.chain().any(text::is_closed_output) => ExitCode::from(EXIT_CLOSED_OUTPUT),

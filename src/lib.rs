@@ -1,7 +1,9 @@
 //! A toolkit for teaching, testing and running distributed systems.
 //!
-//! Write a service as an [`agent`], test it in a deterministic simulation ([`sim`]), and run it with the
-//! commands of [`cli`]. [`member`] lets a program join an overlay network. [`agents`] has wrappers that shard
+//! Write a replicated [`service`] as a state machine, or any other protocol as an [`agent`]. Test it in a
+//! deterministic simulation ([`sim`]), and run it with the commands of [`cli`].
+//!
+//! [`member`] lets a program join an overlay network. [`agents`] has wrappers that shard
 //! a service or run it on an overlay. The modules shown here are the supported interface. The underlying
 //! `ovid-*` crates are internal and have no stability guarantees.
 //!
@@ -22,9 +24,9 @@ mod simulated;
 mod supported;
 mod unsupported;
 
-#[cfg(feature = "full")]
-pub use self::supported::sim;
 pub use self::supported::{agent, agents, member, rng, time, trace};
+#[cfg(feature = "full")]
+pub use self::supported::{prelude, service, sim};
 #[cfg(feature = "full")]
 #[doc(hidden)]
 pub use self::unsupported::{bench, chaos, compute, maelstrom, store, talk};

@@ -35,6 +35,7 @@ impl Registry {
         Self::empty()
             .with::<ovid_labs::bayou::Server>("bayou")
             .with::<ovid_labs::bayou::client::Client>("bayou-client")
+            .with::<ovid_service::Replica<ovid_service::counter::Counter>>("bench-counter")
             .with::<ovid_labs::chain::Chain>("chain")
             .with::<ovid_grid::talk_demo::Chat>("talk-demo")
             .with_former_name("chat", "talk-demo")

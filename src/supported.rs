@@ -45,6 +45,36 @@ pub mod agent {
     pub use crate::registry::Registry;
 }
 
+#[cfg(feature = "full")]
+pub mod service {
+    //! A replicated service from one `apply` function.
+    //!
+    //! Implement [`StateMachine`], and pass a [`Simulation`] to [`service_main!`](crate::service_main). The
+    //! resulting program runs the service with replication, sharding, snapshots and an HTTP port, and tests
+    //! it under fault injection. `ovid new NAME` writes such a program.
+
+    #[doc(inline)]
+    pub use ovid_service::{Context, Replica, Simulation, StateMachine, Step, Table};
+
+    #[doc(inline)]
+    pub use crate::cli::service::run;
+}
+
+/// Everything that a [`service`] needs: `use ovid::prelude::*;`.
+#[cfg(feature = "full")]
+pub mod prelude {
+    pub use std::collections::{BTreeMap, BTreeSet, VecDeque};
+    pub use std::time::Duration;
+
+    // The code that `JsonSchema` generates refers to the crate by name.
+    pub use ovid_service::schemars::{self, JsonSchema};
+    pub use serde::{Deserialize, Serialize};
+    pub use serde_json::{Value, json};
+
+    pub use crate::rng::Rng;
+    pub use crate::service::{Context, Simulation, StateMachine, Step, Table};
+}
+
 /// Wrappers that add a capability to an agent of your own.
 pub mod agents {
     #[doc(hidden)]

@@ -15,7 +15,7 @@ use super::Cli;
 
 const GROUPS: [(&str, &[&str]); 4] = [
     ("Students and teachers", &["lab", "grade", "master", "maelstrom", "trace", "killall", "server"]),
-    ("Building and testing services", &["grid", "sim", "chaos", "bench"]),
+    ("Building and testing services", &["new", "grid", "sim", "chaos", "bench"]),
     ("Running services", &["gossip", "chat", "herd", "backup", "log", "cert"]),
     ("Help", &["help", "man", "completions"]),
 ];
@@ -35,9 +35,9 @@ const SCRIPT_FLAGS: &str = include_str!("script_flags.tsv");
 const GUESSES: [(&[&str], &str); 7] = [
     (&["demo"], "`ovid chat demo` starts a replicated chat"),
     (
-        &["init", "new"],
-        "`ovid lab init DIR` starts a lab, `ovid grid init` writes a configuration, and `ovid chat init` \
-         writes the nodes file of a chat",
+        &["init"],
+        "`ovid lab init DIR` starts a lab, `ovid new NAME` starts a replicated service, `ovid grid init` \
+         writes a configuration, and `ovid chat init` writes the nodes file of a chat",
     ),
     (
         &["test"],

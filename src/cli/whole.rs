@@ -9,7 +9,7 @@ use ovid_labs::cli::{self as course, File};
 use ovid_sim::Scenario;
 
 pub(super) use super::guide::explain;
-use super::{bench, chaos, manual, sim};
+use super::{bench, chaos, manual, new, sim};
 
 /// What a program built on this library can add to the command line, besides agent types.
 #[derive(Default)]
@@ -32,6 +32,8 @@ pub(super) enum Command {
     /// List the labs, set up a folder for one, or check your own lab.
     #[command(subcommand)]
     Lab(course::LabCommand),
+    /// Write a Rust crate with a replicated service and its simulation test.
+    New(new::NewArgs),
     /// Start, inspect and reconfigure the servers of a configuration.
     Grid(grid::GridArgs),
     /// Measure throughput, latency, failure detection and memory.
@@ -71,7 +73,8 @@ pub(super) fn run(command: Command, registry: &Registry, extras: Extras) -> anyh
         Command::Grade(args) => course::run_grader(&args, extras.files),
         Command::Killall(args) => course::run_killall(&args, extras.files),
         Command::Lab(command) => course::run_lab(&command, extras.files),
-        Command::Grid(args) => grid::run(args, registry, &EXAMPLES),
+        Command::New(args) => new::run(&args),
+        Command::Grid(args) => grid::run(args, registry, Some(&EXAMPLES)),
         Command::Bench(args) => bench::run(args),
         Command::Chaos(args) => chaos::run(&args),
         Command::Chat(command) => ovid_chat::cli::run(&command, registry),

@@ -20,6 +20,7 @@ pub mod cpu_limit;
 mod deprecated;
 mod division;
 mod erased;
+mod gateway;
 pub mod grid;
 pub mod hash;
 mod http;
@@ -50,6 +51,7 @@ use std::str::FromStr;
 pub use self::commands::{Commands, Request, Session, Taken};
 pub use self::division::{Division, Key, Outcome, Routed};
 pub use self::erased::{AgentBytes, AnyAgent, ErasedAgent};
+pub use self::gateway::Gateway;
 #[cfg(feature = "full")]
 pub use self::http::EVENT_STREAM;
 #[cfg(feature = "full")]

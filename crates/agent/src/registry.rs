@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Agent, Configure, Division, ErasedAgent, FRONT, Mistake, OwnFronts, SHARD, Setup};
+use super::{Agent, Configure, Division, ErasedAgent, FRONT, Gateway, Mistake, OwnFronts, SHARD, Setup};
 
 /// The constructor of one agent type.
 pub(crate) type Make = fn(&mut Setup<'_>) -> Result<Box<dyn ErasedAgent>, Mistake>;
@@ -21,6 +21,7 @@ struct AgentType {
     make: Make,
     division: Option<Division>,
     own_fronts: Option<OwnFronts>,
+    gateway: Option<Gateway>,
 }
 
 impl fmt::Debug for Registry {
@@ -44,7 +45,7 @@ impl Registry {
         let make: Make = |setup| A::configure(setup).map(<dyn ErasedAgent>::of);
         self.types.insert(
             name.to_owned(),
-            AgentType { make, division: A::division(), own_fronts: A::own_fronts() },
+            AgentType { make, division: A::division(), own_fronts: A::own_fronts(), gateway: A::gateway() },
         );
         self
     }
@@ -75,6 +76,11 @@ impl Registry {
     /// shards).
     pub fn own_fronts(&self, name: &str) -> Option<OwnFronts> {
         self.find(name)?.own_fronts
+    }
+
+    /// Returns the agent that serves clients in the generic fronts of type `name`, if it has one.
+    pub fn gateway(&self, name: &str) -> Option<Gateway> {
+        self.find(name)?.gateway
     }
 
     /// Returns the constructor of `T/front` or `T/shard`, for a type `T` with its own fronts.

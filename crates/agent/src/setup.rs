@@ -59,6 +59,12 @@ pub trait Configure: Agent + Sized + Send + 'static {
     fn own_fronts() -> Option<super::OwnFronts> {
         None
     }
+
+    /// Returns the agent that serves clients in each of the service's generic fronts.
+    #[doc(hidden)]
+    fn gateway() -> Option<super::Gateway> {
+        None
+    }
 }
 
 /// Where an agent's log is kept.

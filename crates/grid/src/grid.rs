@@ -61,9 +61,12 @@ enum Command {
     Attach(attach::AttachArgs),
 }
 
-pub fn run(args: GridArgs, registry: &Registry, examples: &Examples) -> anyhow::Result<ExitCode> {
+/// Runs a subcommand. A program without the built-in agent types has no `examples`.
+pub fn run(args: GridArgs, registry: &Registry, examples: Option<&Examples>) -> anyhow::Result<ExitCode> {
     match args.command {
-        Command::Init(args) => init::run(&args, examples),
+        Command::Init(args) => {
+            init::run(&args, examples.context("this program has no example configurations")?)
+        }
         Command::Check(args) => check::run(&args, registry),
         Command::Run(args) => run::run(&args, registry),
         Command::Up(args) => up::run(&args, registry),

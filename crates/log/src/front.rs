@@ -34,8 +34,8 @@ use std::fmt;
 pub use ovid_agent::FRONT;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, AgentBytes, Commands, Division, ErasedAgent, Input, Key, Mistake, Outbox, Outcome, Output, Peer,
-    Port, Routed, Setup,
+    Agent, AgentBytes, Commands, Division, ErasedAgent, Gateway, Input, Key, Mistake, Outbox, Outcome,
+    Output, Peer, Port, Routed, Setup,
 };
 
 use self::calls::{Call, Calls};
@@ -52,7 +52,8 @@ pub struct Front {
     divided: u32,
     probe_at: Option<Time>,
     calls: Calls,
-    /// The console: a built-in client that executes the text commands that users send to the front.
+    /// The console: a built-in client that executes the text commands that users send to the front. If the
+    /// service has a [`Gateway`], that is the console, and it may also open ports.
     console: Option<Box<dyn ErasedAgent>>,
     counts: Counts,
 }
@@ -95,6 +96,13 @@ impl Front {
                 Err(Mistake::in_route(&name, "is required but missing"))
             }
         }
+    }
+
+    /// Makes the service's gateway, if it has one, the console.
+    #[doc(hidden)]
+    pub fn with_gateway(self, setup: &mut Setup<'_>, gateway: Option<Gateway>) -> Result<Self, Mistake> {
+        let gateway = gateway.map(|gateway| gateway.make(setup)).transpose()?;
+        Ok(Self { console: gateway.or(self.console), ..self })
     }
 
     fn reroute(&mut self, routes: &[String]) {
@@ -255,7 +263,11 @@ impl Agent for Front {
         match input {
             // Do not probe the shards yet, because a box's links come up only after its agents have started.
             // A probe is sent on each `LinkUp` instead.
-            Input::Start => self.probe_at = Some(now + shards::PROBE_INTERVAL),
+            Input::Start => {
+                self.probe_at = Some(now + shards::PROBE_INTERVAL);
+                self.console(now, Input::Start, out);
+            }
+            Input::Outside(event) => self.console(now, Input::Outside(event), out),
             Input::Timeout => {
                 if self.probe_at.is_some_and(|at| at <= now) {
                     self.probe(now, out);
@@ -289,14 +301,16 @@ impl Agent for Front {
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {
-        vec![
+        let mut counters = vec![
             ("shards", u64::from(self.divided)),
             ("answered", self.counts.answered),
             ("waiting", self.calls.len() as u64),
             ("repeated", self.counts.repeated),
             ("refused", self.counts.refused),
             ("dropped", self.counts.dropped),
-        ]
+        ];
+        counters.extend(self.console.iter().flat_map(|console| console.counters()));
+        counters
     }
 
     fn about(&self) -> Option<String> {

@@ -39,8 +39,8 @@ use log::warn;
 use ovid_agent::rng::Rng;
 use ovid_agent::time::Time;
 use ovid_agent::{
-    Agent, Configure, Division, ErasedAgent, Index, Input, Key, LogKeeper, Outbox, Peer, Port, Refusal,
-    Routed, Row, Wire, WireError, unknown_data,
+    Agent, Configure, Dest, Division, ErasedAgent, Index, Input, Key, LogKeeper, Outbox, Output, Peer, Port,
+    Refusal, Routed, Row, Wire, WireError, unknown_data,
 };
 
 pub use self::history::{Misfit, MoveHistory};
@@ -94,6 +94,13 @@ pub trait Divisible: Agent {
     #[doc(hidden)]
     fn is_applied_anywhere(_record: &[u8]) -> bool {
         false
+    }
+
+    /// If `message` answers a read that did not go through the log, returns the read's key and ID. The shard
+    /// redirects the read instead if the key has moved in the meantime.
+    #[doc(hidden)]
+    fn answered_read(_message: &Self::Msg) -> Option<Routed<&str>> {
+        None
     }
 
     /// Returns the number of shards before the first move. Only older `kvs` stores started with more than
@@ -194,7 +201,17 @@ impl<A: Divisible> Shard<A> {
             self.service_out = Outbox::new(out.tracing());
         }
         self.service.handle(now, input, &mut self.service_out);
-        self.service_out.drain().for_each(|output| out.push(output.map(ShardMessage::Service)));
+        let mut outputs = std::mem::take(&mut self.service_out);
+        for output in outputs.drain() {
+            if let Output::Send { to: Dest::Peer(front, _), message } = &output
+                && self.progress().to > 1
+                && A::answered_read(message).is_some_and(|read| !self.admits(read, Some(*front), out))
+            {
+                continue;
+            }
+            out.push(output.map(ShardMessage::Service));
+        }
+        self.service_out = outputs;
     }
 
     /// Returns whether the service may handle this message. If not, the fronts are told to redirect it to the

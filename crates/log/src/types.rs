@@ -12,7 +12,9 @@ pub fn make_any(
     setup: &mut Setup<'_>,
 ) -> Option<Result<Box<dyn ErasedAgent>, Mistake>> {
     if let Some(division) = front_of(registry, name) {
-        return Some(Front::configure(setup, division).map(<dyn ErasedAgent>::of));
+        let gateway = name.strip_suffix(FRONT).and_then(|service| registry.gateway(service));
+        let front = Front::configure(setup, division).and_then(|front| front.with_gateway(setup, gateway));
+        return Some(front.map(<dyn ErasedAgent>::of));
     }
     match registry.division(name).filter(|_| setup.is_shard()) {
         Some(division) => Some((division.make)(setup)),

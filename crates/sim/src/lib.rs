@@ -31,7 +31,7 @@ pub use self::digest::Digest;
 pub use self::driver::{Checker, Service, run_service};
 pub use self::explore::{Exploration, Model, ShortestPath, explore};
 pub use self::faults::{Faults, Severity};
-pub use self::run::{PlanError, parse_faults, replay_command, run_safely, validate};
+pub use self::run::{PlanError, panic_text, parse_faults, replay_command, run_safely, validate};
 pub use self::scenario::{
     Carrier, FailureModel, Fault, Figures, Outcome, Plan, Scenario, UNDECIDED, Violation,
 };

@@ -122,7 +122,7 @@ pub fn run_safely(scenario: &dyn Scenario, plan: &Plan, trace: Option<&mut Vec<E
 }
 
 /// The message of a panic.
-pub(super) fn panic_text(panic: &(dyn Any + Send)) -> String {
+pub fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no message").to_owned()
 }

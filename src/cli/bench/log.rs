@@ -69,6 +69,8 @@ pub(crate) struct LogArgs {
 enum SystemName {
     Ovid,
     Rows,
+    Counter,
+    Counters,
     Local,
     Echo,
     Messenger,
@@ -142,6 +144,8 @@ impl LogArgs {
         let engine = |name: &SystemName| match name {
             SystemName::Ovid => Ok(Engine::Ours),
             SystemName::Rows => Ok(Engine::Rows),
+            SystemName::Counter => Ok(Engine::Counter(1)),
+            SystemName::Counters => Ok(Engine::Counter(10_000)),
             SystemName::Local => Ok(Engine::Local),
             SystemName::Echo => Ok(Engine::Echo),
             SystemName::Messenger => Ok(Engine::from(Chat::default())),

@@ -377,6 +377,12 @@ impl<'a> Reader<'a> {
             self.errors.report_in(member, &mistake, true);
             None
         });
+        if part.is_none() && self.registry.gateway(kind).is_some() {
+            let what =
+                "this type runs as a service: replace \"box\" with a list \"boxes\", and set \"replicas\"";
+            let mistake = Mistake { field: vec!["box".to_owned()], what: what.to_owned() };
+            return self.errors.report_in(member, &mistake, true);
+        }
         let of_overlay: Vec<String> =
             overlay.into_iter().flat_map(|choice| choice.routes.into_keys()).collect();
         if let Some(name) = of_overlay.iter().find(|name| routes.contains_key(*name)) {

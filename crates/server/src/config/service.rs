@@ -24,7 +24,7 @@ mod placement;
 use std::collections::{BTreeMap, BTreeSet};
 
 use ovid_agent::grid::BoxAddress;
-use ovid_agent::{Attrs, Mistake, OwnFronts, Registry};
+use ovid_agent::{Attrs, Gateway, Mistake, OwnFronts, Registry};
 use ovid_log::front::SHARDS_MAX;
 use ovid_log::replicated::Goal;
 use serde::{Deserialize, Serialize};
@@ -131,6 +131,7 @@ struct Service<'a> {
     /// Whether other agents can send to the service.
     has_fronts: bool,
     own_fronts: Option<OwnFronts>,
+    gateway: Option<Gateway>,
 }
 
 /// The valid services of a configuration by id, and the ids of the invalid ones.
@@ -207,7 +208,8 @@ fn read<'a>(errors: &mut ErrorList<'_>, registry: &Registry, entry: &'a Member) 
         return None;
     }
     let shards = placement(shards, members, &usable);
-    Some(Service { entry, kind, boxes, shards, is_replicated: replicas.is_some(), has_fronts, own_fronts })
+    let (is_replicated, gateway) = (replicas.is_some(), registry.gateway(kind));
+    Some(Service { entry, kind, boxes, shards, is_replicated, has_fronts, own_fronts, gateway })
 }
 
 /// Parses a count and returns it with its offset: `None` if it is invalid, `Some(None)` if it is missing.

@@ -7,6 +7,7 @@ use ovid_agent::grid::BoxAddress;
 use ovid_agent::{Port, Registry};
 use ovid_log::front::{FRONT, route};
 
+use super::own_fronts::MEMBER_ONLY_ATTRS;
 use super::{PART_ATTR, Part, SERVICE_FIELDS, Service, member_name, read_all, text};
 use crate::config::LOG_ATTR;
 use crate::config::errors::ErrorList;
@@ -220,6 +221,7 @@ impl Service<'_> {
         }
         for attrs in fields.iter_mut().filter(|field| field.name == "attrs") {
             let Value::Table(attrs) = &mut attrs.node.value else { continue };
+            attrs.retain(|attr| self.gateway.is_none() || MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
             attrs.push(self.part(part));
             if !self.is_replicated {
                 continue;
@@ -253,11 +255,15 @@ impl Service<'_> {
                 }
             }
         }
-        let part = Part { service: self.entry.name.clone(), shard: None, leads: false };
+        let part = self.part(&Part { service: self.entry.name.clone(), shard: None, leads: false });
+        let attrs = match self.gateway.filter(|_| position < self.boxes.len()) {
+            Some(gateway) => self.front_attrs(gateway.addresses, position, part),
+            None => vec![part],
+        };
         let fields = vec![
             self.new_member("type", Value::Text(format!("{}{FRONT}", self.kind))),
             self.new_member("box", Value::Text(on.to_string())),
-            self.new_member("attrs", Value::Table(vec![self.part(&part)])),
+            self.new_member("attrs", Value::Table(attrs)),
             self.new_member("routes", Value::Table(routes)),
         ];
         self.new_member(&front_name(&self.entry.name, position), Value::Table(fields))

@@ -21,19 +21,23 @@ use crate::config::{BACKUP_ATTR, LOG_ATTR};
 impl Service<'_> {
     /// Validates the client addresses.
     pub(super) fn check_addresses(&self, errors: &mut ErrorList<'_>) {
-        let Some(sharding) = self.own_fronts else { return };
+        let (addresses, advertised, is_on_each_box) = match (self.own_fronts, self.gateway) {
+            (Some(sharding), _) => (sharding.addresses, sharding.advertised, self.shards.len() > 1),
+            (None, Some(gateway)) => (gateway.addresses, "", true),
+            (None, None) => return,
+        };
         let boxes = self.boxes.len();
         let hosts: BTreeSet<_> = self.boxes.iter().flatten().map(|on| on.ip()).collect();
-        for attr in attrs(self.entry).filter(|attr| sharding.addresses.contains(&attr.name.as_str())) {
+        for attr in attrs(self.entry).filter(|attr| addresses.contains(&attr.name.as_str())) {
             let has_port = |text: &str| text.parse::<SocketAddr>().is_ok_and(|at| at.port() != 0);
             let what = match &attr.node.value {
                 Value::List(all) if all.len() != boxes => {
                     format!("expected one address for each of the {boxes} boxes, found {}", all.len())
                 }
                 Value::Text(one)
-                    if self.shards.len() > 1
+                    if is_on_each_box
                         && hosts.len() < self.boxes.iter().flatten().count()
-                        && attr.name != sharding.advertised
+                        && attr.name != advertised
                         && has_port(one) =>
                 {
                     "boxes on one machine cannot share a port; give a list with one address for each box"
@@ -60,7 +64,7 @@ impl Service<'_> {
             };
             let own: Vec<Member> = attrs(member)
                 .filter(|attr| is_kept(&attr.name))
-                .map(|attr| on_box(sharding, attr, position))
+                .map(|attr| on_box(sharding.addresses, attr, position))
                 .collect();
             let fields =
                 member.node.members().unwrap_or_default().iter().map(|field| match field.name.as_str() {
@@ -92,17 +96,19 @@ impl Service<'_> {
             }
         }
         let part = self.part(&Part { service: self.entry.name.clone(), shard: None, leads: false });
-        let own = attrs(self.entry).filter(|attr| !MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
         let fields = vec![
             self.new_member("type", Value::Text(format!("{}{FRONT}", self.kind))),
             self.new_member("box", Value::Text(on.to_string())),
-            self.new_member(
-                "attrs",
-                Value::Table(own.map(|attr| on_box(sharding, attr, position)).chain([part]).collect()),
-            ),
+            self.new_member("attrs", Value::Table(self.front_attrs(sharding.addresses, position, part))),
             self.new_member("routes", Value::Table(routes)),
         ];
         self.new_member(&front_name(&self.entry.name, position), Value::Table(fields))
+    }
+
+    /// The attributes of a front that serves clients on the box at `position`.
+    pub(super) fn front_attrs(&self, addresses: &[&str], position: usize, part: Member) -> Vec<Member> {
+        let own = attrs(self.entry).filter(|attr| !MEMBER_ONLY_ATTRS.contains(&attr.name.as_str()));
+        own.map(|attr| on_box(addresses, attr, position)).chain([part]).collect()
     }
 
     /// The position of a member's box in `boxes`.
@@ -122,9 +128,9 @@ fn shard_of(member: &Member) -> Option<usize> {
 }
 
 /// The value of an attribute for the box at `position`. Picks that box's address from a list.
-fn on_box(sharding: &OwnFronts, attr: &Member, position: usize) -> Member {
+fn on_box(addresses: &[&str], attr: &Member, position: usize) -> Member {
     match &attr.node.value {
-        Value::List(all) if sharding.addresses.contains(&attr.name.as_str()) => {
+        Value::List(all) if addresses.contains(&attr.name.as_str()) => {
             Member { node: all[position].clone(), ..attr.clone() }
         }
         _ => attr.clone(),
@@ -136,5 +142,5 @@ fn with_value(member: &Member, value: Value) -> Member {
 }
 
 /// The attributes that the shards' members get, but the fronts do not.
-const MEMBER_ONLY_ATTRS: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
+pub(super) const MEMBER_ONLY_ATTRS: [&str; 3] = [BACKUP_ATTR, LOG_ATTR, PART_ATTR];
 const PORT: Port = Port(1);

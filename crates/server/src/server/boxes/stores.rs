@@ -104,6 +104,8 @@ impl Core<BoxRole> {
             return;
         }
         let rows = self.agents.get_mut(agent).map(|hosted| hosted.agent.take_rows());
+        // An agent halts if it cannot produce its rows. The snapshot must then not advance.
+        let rows = rows.filter(|_| self.agents.halted(agent).is_none());
         if let (Some(rows), Some(local)) = (rows, self.role.logs.local(agent)) {
             local.keep(rows, &mut self.outputs);
         }

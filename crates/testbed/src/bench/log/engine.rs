@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use ovid_log::jetstream::can_sync;
+use ovid_server::config::member_name;
 
 use super::etcd::{self, EtcdWire};
 use super::jetstream::{self, JetStreamWire};
@@ -46,6 +47,8 @@ pub enum Engine {
     Ours,
     /// Like `Ours`, but the service stores each record as a row, so that the log can be compacted.
     Rows,
+    /// Like `Ours`, but the service is a state machine that counts records under this many keys.
+    Counter(u32),
     /// One box with a local log, which bypasses consensus.
     Local,
     /// A server that responds immediately and stores nothing. Measuring it shows the load generator's own
@@ -67,6 +70,8 @@ impl Engine {
         match self {
             Self::Ours => "ovid",
             Self::Rows => "rows",
+            Self::Counter(1) => "counter",
+            Self::Counter(_) => "counters",
             Self::Local => "local",
             Self::Echo => "echo",
             Self::Service(service) => service.name(),
@@ -88,7 +93,7 @@ impl Engine {
             Self::Ours => format!("ovid {ours}, log only"),
             Self::Rows => format!("ovid {ours}, with rows"),
             Self::Etcd(program) | Self::Nats(program) | Self::OnJetStream(program) => versioned(program),
-            Self::Local | Self::Echo | Self::Service(_) => self.name().to_owned(),
+            Self::Local | Self::Echo | Self::Service(_) | Self::Counter(_) => self.name().to_owned(),
         }
     }
 
@@ -116,6 +121,10 @@ impl Engine {
             Self::Rows => "ovid, with rows: acknowledges once a majority has called fdatasync; its service \
                 keeps each record in a database, as stores do"
                 .to_owned(),
+            Self::Counter(keys) => format!(
+                "{}: a state machine on ovid's log with {keys} key(s); a record is a command in JSON",
+                self.name()
+            ),
             Self::Service(service) => service.describe(),
             Self::Local => "local: one box of ovid, acknowledges after its own fdatasync".to_owned(),
             Self::Echo => "echo: responds immediately, stores nothing, guarantees nothing".to_owned(),
@@ -152,6 +161,7 @@ impl Engine {
                 matches!(self, Self::Local),
                 matches!(self, Self::Rows),
             ),
+            Self::Counter(_) => ours::write_counter_configuration(places, folder),
             Self::OnJetStream(_) => ours::write_configuration(places, folder, false, true),
             Self::Service(service) => service.write_configuration(places, folder, attrs),
             Self::Echo | Self::Etcd(_) | Self::Nats(_) => Ok(()),
@@ -166,9 +176,12 @@ impl Engine {
         id: usize,
     ) -> anyhow::Result<Command> {
         match self {
-            Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) | Self::Service(_) => {
-                ours::command(places, folder, id)
-            }
+            Self::Ours
+            | Self::Rows
+            | Self::Local
+            | Self::OnJetStream(_)
+            | Self::Service(_)
+            | Self::Counter(_) => ours::command(places, folder, id),
             Self::Echo => {
                 let mut command =
                     Command::new(std::env::current_exe().context("cannot find this executable")?);
@@ -198,6 +211,9 @@ impl Engine {
         };
         match self {
             Self::Ours | Self::Rows | Self::OnJetStream(_) => each(&|id, place| ours::role(place, id)),
+            Self::Counter(_) => {
+                each(&|id, place| ours::state_at(place.client_port, &member_name("counter", 1, id + 1)))
+            }
             Self::Service(service) => each(&|id, place| service.state(place, id)),
             // A single server counts as the leader as soon as it accepts a connection.
             Self::Local | Self::Echo => each(&|_, place| {
@@ -218,6 +234,7 @@ impl Engine {
     pub(in crate::bench) fn wire(&self, place: &Place, id: usize, connection: u64) -> Box<dyn Wire> {
         match self {
             Self::Ours | Self::Rows | Self::Local | Self::OnJetStream(_) => Box::new(LineWire::of_member(id)),
+            Self::Counter(keys) => Box::new(LineWire::of_counter(id, *keys)),
             Self::Echo => Box::new(LineWire::default()),
             Self::Service(service) => service.wire(connection),
             Self::Etcd(_) => Box::new(EtcdWire::new(place, connection)),

@@ -43,6 +43,22 @@ pub(super) fn write_configuration(
     file.write(&folder.join("ovid.json"))
 }
 
+/// Writes the configuration of boxes that run the state machine `bench-counter` instead of the ledger.
+pub(super) fn write_counter_configuration(places: &[Place], folder: &Path) -> anyhow::Result<()> {
+    let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let boxes: Vec<SocketAddr> = places.iter().map(|place| at(place.peer_port)).collect();
+    let attrs = json!({"log": {"election_ms": ELECTION_MS, "heartbeat_ms": HEARTBEAT_MS}});
+    let mut file = BoxesFile::default();
+    file.set(
+        "counter",
+        json!({"type": "bench-counter", "replicas": boxes.len(), "boxes": boxes, "attrs": attrs}),
+    );
+    for (place, on) in places.iter().zip(boxes) {
+        file.settings(on, at(place.client_port), Some(&place.folder));
+    }
+    file.write(&folder.join("ovid.json"))
+}
+
 /// The command that starts one box.
 pub(super) fn command(places: &[Place], folder: &Path, id: usize) -> anyhow::Result<Command> {
     let mut command = Command::new(std::env::current_exe().context("cannot find this executable")?);
@@ -91,6 +107,8 @@ fn state_of(line: &str) -> Option<LogState> {
 pub(super) struct LineWire {
     /// The agent to attach to, or `None` if the server needs no `attach`.
     agent: Option<String>,
+    /// The number of keys, if the service is the counter.
+    keys: Option<u32>,
     lines: Lines,
     /// The numbers of the unanswered records, oldest first. Responses arrive in the same order.
     unanswered: VecDeque<u32>,
@@ -102,6 +120,11 @@ impl LineWire {
     /// A session with the ledger of member `id`.
     pub(super) fn of_member(id: usize) -> Self {
         Self { agent: Some(name(id)), ..Self::default() }
+    }
+
+    /// A session with the counter's front on box `id`.
+    pub(super) fn of_counter(id: usize, keys: u32) -> Self {
+        Self { agent: Some(format!("counter@{}", id + 1)), keys: Some(keys), ..Self::default() }
     }
 }
 
@@ -115,9 +138,12 @@ impl Wire for LineWire {
     }
 
     fn append(&mut self, number: u32, record: &[u8], out: &mut Vec<u8>) -> anyhow::Result<()> {
-        out.extend_from_slice(b"append ");
+        match self.keys {
+            Some(keys) => write!(out, r#"{{"name":"{}","text":""#, number % keys)?,
+            None => out.extend_from_slice(b"append "),
+        }
         out.extend_from_slice(record);
-        out.push(b'\n');
+        out.extend_from_slice(if self.keys.is_some() { b"\"}\n" } else { b"\n" });
         self.unanswered.push_back(number);
         Ok(())
     }
@@ -142,7 +168,8 @@ impl Wire for LineWire {
     }
 
     fn collect_indexes(&mut self) {
-        self.indexes = Some(Vec::new());
+        // The counts of different keys are not unique.
+        self.indexes = self.keys.is_none_or(|keys| keys == 1).then(Vec::new);
     }
 
     fn indexes(&mut self) -> Vec<u64> {

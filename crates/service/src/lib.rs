@@ -1,0 +1,27 @@
+//! Turns a [`StateMachine`] into a replicated, sharded service with an HTTP port.
+//!
+//! ```text
+//! client ── HTTP ──► gateway ──► front ──► replica ──► log ──► `apply` on every replica
+//! ```
+//!
+//! Every box runs a `gateway` inside the service's [front](ovid_log::front). The gateway batches commands and
+//! retries them until a shard responds. Each member of a shard is a [`Replica`], which proposes the batches
+//! and applies the committed ones to its `state`. A [`Simulation`] runs the same agents under fault
+//! injection.
+
+pub mod counter;
+mod gateway;
+mod machine;
+mod message;
+mod replica;
+mod sim;
+mod state;
+mod table;
+mod tracked;
+
+pub use schemars;
+
+pub use self::machine::{Context, StateMachine};
+pub use self::replica::Replica;
+pub use self::sim::{Simulation, Step};
+pub use self::table::Table;

@@ -1,0 +1,126 @@
+//! The interface that a builder implements.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// The state of a replicated service, and the rules that change it.
+///
+/// A service starts with the [default](Default) state. A service with a [`KEY`](Self::KEY) has one state per
+/// key, and a key whose state equals the default takes no space.
+pub trait StateMachine: Default + PartialEq + Serialize + DeserializeOwned + Send + 'static {
+    /// A request that may change the state. Commands are stored in the log as JSON, so a later version must
+    /// still be able to deserialize them.
+    type Command: Serialize + DeserializeOwned + JsonSchema;
+    /// A request that only reads the state. Use `()` if there is just one kind.
+    type Query: Serialize + DeserializeOwned + JsonSchema;
+    /// The response to a command or a query.
+    type Reply: Serialize + JsonSchema;
+
+    /// Returns the key of the state to which a command applies. Only a service with keys can be sharded.
+    const KEY: Option<fn(&Self::Command) -> &str> = None;
+
+    /// The version of this state machine. Increase it whenever you change a type or the effect of a command.
+    const VERSION: u8 = 1;
+
+    /// Executes a command. Every replica calls this for every command, in the same order, so the result must
+    /// depend only on the arguments: use no clock, random numbers, I/O or hash order.
+    ///
+    /// A panic halts the shard until it is restarted with a fixed program.
+    fn apply(&mut self, command: Self::Command, cx: &mut Context<Self::Command>) -> Self::Reply;
+
+    /// Answers a query.
+    fn query(&self, query: Self::Query) -> Self::Reply;
+
+    /// Converts the JSON of a state that the earlier version `from` has stored into the JSON of this version.
+    /// An error halts the replica and leaves the stored data unchanged.
+    fn migrate(from: u8, state: Value) -> Result<Value, String> {
+        let _ = from;
+        Ok(state)
+    }
+}
+
+/// The inputs of [`StateMachine::apply`] besides the command. They are the same on every replica.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Context<C> {
+    now_ms: u64,
+    version: u8,
+    /// The scheduled commands, each with the time at which it is due.
+    scheduled: Vec<(u64, C)>,
+}
+
+impl<C> Context<C> {
+    /// Creates a context, for unit tests of a state machine.
+    pub fn new(now_ms: u64, version: u8) -> Self {
+        Self { now_ms, version, scheduled: Vec::new() }
+    }
+
+    /// The agreed time of this command, in milliseconds since the Unix epoch. It never decreases for a key.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The highest [`VERSION`](StateMachine::VERSION) that all replicas supported when this command was
+    /// proposed. Change the effect of an existing command only if this has reached the new version.
+    pub fn version(&self) -> u8 {
+        self.version
+    }
+
+    /// Applies `command` to this state once, after `delay` (at least 1 ms) and before any later command. Its
+    /// reply is discarded. It survives crashes and resharding, and cannot be cancelled.
+    pub fn schedule(&mut self, delay: Duration, command: C) {
+        let delay_ms = u64::try_from(delay.as_millis()).unwrap_or(u64::MAX).max(1);
+        self.scheduled.push((self.now_ms.saturating_add(delay_ms), command));
+    }
+}
+
+/// The result of one call of `apply`.
+pub(crate) struct Effect<R> {
+    pub(crate) reply: R,
+    /// The scheduled commands as JSON, each with the time at which it is due.
+    pub(crate) scheduled: Vec<(u64, String)>,
+}
+
+impl<R: Serialize> Effect<R> {
+    /// Everything that the call has produced, in a form that a simulation can compare and show.
+    pub(crate) fn results(&self, state: &impl Serialize) -> Result<Value, String> {
+        let reply =
+            serde_json::to_value(&self.reply).map_err(|error| format!("the reply is not JSON: {error}"))?;
+        let state = serde_json::to_value(state).map_err(|error| format!("the state is not JSON: {error}"))?;
+        Ok(serde_json::json!({"state": state, "reply": reply, "scheduled": self.scheduled}))
+    }
+}
+
+/// Applies a command that is given as JSON. After an error, `state` may be inconsistent.
+pub(crate) fn apply<S: StateMachine>(
+    state: &mut S,
+    command: &str,
+    mut cx: Context<S::Command>,
+) -> Result<Effect<S::Reply>, String> {
+    let shown = || format!("{:.300}", command.trim_end());
+    let parsed = serde_json::from_str(command)
+        .map_err(|error| format!("this version cannot deserialize the command {}: {error}", shown()))?;
+    let reply = catch(|| state.apply(parsed, &mut cx))
+        .map_err(|panic| format!("`apply` panicked at the command {}: {panic}", shown()))?;
+    let scheduled = cx.scheduled.iter().map(|(due_ms, command)| {
+        let json = serde_json::to_string(command);
+        Ok((*due_ms, json.map_err(|error| format!("cannot serialize a scheduled command: {error}"))?))
+    });
+    Ok(Effect { reply, scheduled: scheduled.collect::<Result<_, String>>()? })
+}
+
+/// Returns the key of a command that is given as JSON, which also validates the command.
+pub(crate) fn key_of<S: StateMachine>(command: &str) -> Result<std::sync::Arc<str>, String> {
+    let command: S::Command = serde_json::from_str(command).map_err(|error| error.to_string())?;
+    catch(|| S::KEY.map_or("", |key| key(&command)).into())
+}
+
+/// Runs the builder's code, and returns the message of a panic as an error.
+pub(crate) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| ovid_sim::panic_text(&*panic))
+}

@@ -1,0 +1,304 @@
+//! The agent that runs a state machine as one member of a shard.
+//!
+//! **Commands.** A replica stamps a batch with its clock and proposes it. Every replica applies the committed
+//! batch, and the one that proposed it responds. If the log rejects a batch, the replica stays silent: an
+//! earlier copy may still commit, so the gateway has to retry in any case.
+//!
+//! **Queries** write nothing to the log (`reads`). **Scheduled commands** run before the next batch for their
+//! key, or when the leader proposes a tick for the key (`ticks`).
+
+mod reads;
+mod ticks;
+
+use std::sync::{Arc, Mutex};
+
+use ovid_agent::codec::Encoded as _;
+use ovid_agent::rng::Rng;
+use ovid_agent::time::{Calendar, Time};
+use ovid_agent::{
+    Agent, Configure, DiskSpace, Division, Index, Input, LogKeeper, Mistake, Outbox, Peer, Port, Routed, Row,
+    Setup, Wire as _, WireError, unknown_data,
+};
+use ovid_log::shard::{Divisible, division};
+
+use self::reads::Reads;
+use self::ticks::Ticks;
+use crate::gateway::Gateway;
+use crate::machine::{self, StateMachine};
+use crate::message::{Batch, Message, Response, Stamp};
+use crate::state::{Execution, State};
+
+/// The agent type of the service `S`. To combine several services, or a service and other agents, in one
+/// program, add this to a registry: `registry.with::<Replica<Lock>>("locks")`.
+pub struct Replica<S> {
+    state: State<S>,
+    reads: Reads,
+    ticks: Ticks,
+    incarnation: u64,
+    rng: Rng,
+    calendar: Calendar,
+    keeps_rows: bool,
+    /// The version that all members support.
+    version: u8,
+    is_disk_full: bool,
+    has_failed: bool,
+    /// How far the agreed time was ahead of this server's clock at the last record.
+    clock_behind_ms: u64,
+    halted: Option<String>,
+    journal: Option<Journal>,
+}
+
+/// Where a simulated replica reports the calls of `apply`, grouped by record.
+pub(crate) type Journal = Arc<Mutex<Vec<(Index, Vec<Execution>)>>>;
+
+impl<S: StateMachine> Configure for Replica<S> {
+    fn configure(setup: &mut Setup<'_>) -> Result<Self, Mistake> {
+        if S::KEY.is_none() && setup.shard() > 0 {
+            let what =
+                "this service cannot be sharded, because its state machine defines no `KEY`".to_owned();
+            return Err(Mistake { field: vec!["shards".to_owned()], what });
+        }
+        let (mut rng, keeps_rows) = (setup.rng(), setup.log_keeps_rows());
+        Ok(Self {
+            state: State::new(rng.number(), keeps_rows),
+            reads: Reads::default(),
+            ticks: Ticks::new(setup.log() != LogKeeper::Members),
+            incarnation: rng.number(),
+            rng,
+            calendar: setup.calendar(),
+            keeps_rows,
+            version: S::VERSION.max(1),
+            is_disk_full: false,
+            has_failed: false,
+            clock_behind_ms: 0,
+            halted: None,
+            journal: None,
+        })
+    }
+
+    fn division() -> Option<Division> {
+        Some(division::<Self>())
+    }
+
+    fn gateway() -> Option<ovid_agent::Gateway> {
+        Some(ovid_agent::Gateway::of::<Gateway<S>>(&["http"]))
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    pub(crate) fn with_journal(self, journal: Journal) -> Self {
+        Self { journal: Some(journal), ..self }
+    }
+
+    fn stamp(&self, now: Time, front: Peer) -> Stamp {
+        let unix_ms = self.calendar.unix_ms(now);
+        Stamp { unix_ms, version: self.version, replica: self.incarnation, front: front.0 }
+    }
+
+    fn propose(&self, now: Time, front: Peer, mut batch: Batch, out: &mut Outbox<Message>) {
+        // The gateway has validated the commands, but it may run another version. A command that cannot be
+        // deserialized would halt every replica.
+        let invalid = batch.commands.iter().find_map(|command| machine::key_of::<S>(&command.json).err());
+        let response = match invalid {
+            Some(why) => {
+                Response::error(503, format!("a replica runs another version of the service: {why}"))
+            }
+            None if self.is_disk_full => {
+                Response::error(507, "the disks of the shard are almost full: free some space")
+            }
+            None => {
+                batch.stamp = self.stamp(now, front);
+                return out.propose(Message::Batch(batch).encoded());
+            }
+        };
+        out.send(
+            front,
+            Message::Replies { call: batch.call, responses: vec![response; batch.commands.len()] },
+        );
+    }
+
+    fn apply(
+        &mut self,
+        now: Time,
+        index: Index,
+        record: &[u8],
+        out: &mut Outbox<Message>,
+    ) -> Result<(), String> {
+        self.state.executions = self.journal.is_some().then(Vec::new);
+        let at_record = |why| format!("record {index}: {why}");
+        let key = match Message::decode(Port::ANSWERS, record) {
+            Ok(Message::Batch(batch)) => {
+                if let Some(responses) = self.state.apply_batch(&batch).map_err(at_record)?
+                    && batch.stamp.replica == self.incarnation
+                {
+                    out.send(Peer(batch.stamp.front), Message::Replies { call: batch.call, responses });
+                }
+                batch.key
+            }
+            Ok(Message::Tick { key, stamp, .. }) => {
+                self.state.tick(&key, stamp).map_err(at_record)?;
+                self.ticks.on_applied(&key);
+                key
+            }
+            _ => return Err(unknown_data::error(format_args!("record {index}"))),
+        };
+        self.clock_behind_ms = self.state.now_ms().saturating_sub(self.calendar.unix_ms(now));
+        self.reads.on_change(now, &key);
+        if let (Some(journal), Some(executions)) = (&self.journal, self.state.executions.take()) {
+            for Execution { command, results, .. } in &executions {
+                out.note(|| format!("apply {} -> {results}", command.trim_end()));
+            }
+            journal.lock().expect("a simulation has one thread").push((index, executions));
+        }
+        Ok(())
+    }
+
+    fn dispatch(
+        &mut self,
+        now: Time,
+        input: Input<'_, Message>,
+        out: &mut Outbox<Message>,
+    ) -> Result<(), String> {
+        match input {
+            Input::Message { .. } if self.has_failed => {}
+            Input::Message { from, message: Message::Batch(batch), .. } => {
+                self.propose(now, from, batch, out);
+            }
+            Input::Message { from, message: Message::Query(query), .. } => {
+                self.reads.start(now, from, query, &self.state, out);
+            }
+            Input::Barrier { token } => self.reads.on_barrier(now, token, &self.state, out),
+            // An empty record takes the place of a record of the log or the shard.
+            Input::Start | Input::Committed { record: [], .. } => self.ticks.check_soon(now),
+            Input::Committed { index, record } => {
+                self.apply(now, index, record, out)?;
+                if self.state.schedule().next().is_some() {
+                    self.ticks.check_soon(now);
+                }
+            }
+            Input::Restore { rows, first, last } => {
+                if first {
+                    self.state = State::new(self.rng.number(), self.keeps_rows);
+                }
+                self.state.restore(rows, last.is_some())?;
+                self.ticks.check_soon(now);
+            }
+            Input::Leads { leads } => {
+                self.ticks = Ticks::new(leads);
+                self.ticks.check_soon(now);
+            }
+            Input::Timeout => {
+                self.reads.on_timeout(now, &self.state, out);
+                let stamp = self.stamp(now, Peer(0));
+                self.ticks.on_timeout(now, stamp, &self.state, out);
+            }
+            Input::StoreFailed { .. } => self.has_failed = true,
+            Input::Commands { commands } => commands.obey(out, |_, _| {
+                Some("error usage this is one replica: attach to the service to send commands".to_owned())
+            }),
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl<S: StateMachine> Agent for Replica<S> {
+    type Msg = Message;
+
+    fn handle(&mut self, now: Time, input: Input<'_, Message>, out: &mut Outbox<Message>) {
+        if self.halted.is_none() {
+            self.halted = self.dispatch(now, input, out).err();
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.reads.deadline().into_iter().chain(self.ticks.deadline()).min()
+    }
+
+    fn keeps_rows(&self) -> bool {
+        self.keeps_rows
+    }
+
+    fn take_rows(&mut self) -> Vec<Row> {
+        self.state.take_rows().unwrap_or_else(|why| {
+            self.halted = Some(why);
+            Vec::new()
+        })
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters = self.state.counters();
+        counters.extend(self.reads.counters());
+        counters.push(("clock_behind_ms", self.clock_behind_ms));
+        counters
+    }
+
+    fn about(&self) -> Option<String> {
+        if self.clock_behind_ms > CLOCK_BEHIND_MS_MAX {
+            let seconds = self.clock_behind_ms / 1000;
+            return Some(format!("the agreed time is {seconds} s ahead of this server's clock"));
+        }
+        let bytes = self.state.largest_bytes();
+        (bytes > STATE_BYTES_MAX)
+            .then(|| format!("a state of {bytes} bytes slows down snapshots: use keys or a `Table`"))
+    }
+
+    fn visible_state(&self) -> Vec<(&'static str, String)> {
+        let shown =
+            |(key, state): (_, &S)| format!("{key} {}", serde_json::to_string(state).unwrap_or_default());
+        let states: Vec<String> = self.state.iter().map(shown).collect();
+        vec![("state", states.join("; ")), ("scheduled commands", self.state.schedule().count().to_string())]
+    }
+
+    fn halted(&self) -> Option<&str> {
+        self.halted.as_deref()
+    }
+
+    fn feature_level(&self) -> u8 {
+        S::VERSION
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.version = level.max(1);
+    }
+
+    fn set_disk_space(&mut self, space: DiskSpace) {
+        self.is_disk_full = space.is_full;
+    }
+}
+
+impl<S: StateMachine> Divisible for Replica<S> {
+    fn route(message: &Message) -> Routed<&str> {
+        message.route()
+    }
+
+    fn route_bytes(bytes: &[u8]) -> Option<Routed<&str>> {
+        Message::route_bytes(bytes)
+    }
+
+    fn answered_read(message: &Message) -> Option<Routed<&str>> {
+        let Message::Answer { call, key, .. } = message else { return None };
+        Some(Routed::Request { key: Some(key), call: *call })
+    }
+
+    fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        self.state.keys_from(first)
+    }
+
+    fn export(&self, keys: &[&str]) -> Vec<u8> {
+        // The new shard halts at an empty parcel, so the keys are not lost.
+        self.state.export(keys).unwrap_or_default()
+    }
+
+    fn import(&mut self, exported: &[u8]) -> Result<(), WireError> {
+        self.state.import(exported)
+    }
+
+    fn remove(&mut self, key: &str) {
+        self.state.remove(key);
+    }
+}
+
+/// The thresholds for the warnings in the status.
+const CLOCK_BEHIND_MS_MAX: u64 = 5000;
+const STATE_BYTES_MAX: usize = 1024 * 1024;

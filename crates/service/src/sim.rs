@@ -1,0 +1,190 @@
+//! Deterministic simulation of a service. The state machine is its own specification (`model`), so a builder
+//! supplies only commands.
+
+mod clients;
+mod cluster;
+mod layout;
+mod model;
+mod node;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use ovid_agent::rng::Rng;
+use ovid_agent::{HttpRequest, Registry};
+use ovid_sim::{
+    Carrier, FailureModel, Fault, Figures, Outcome, Plan, Scenario, Violation, replay_command, run_safely,
+    run_service, shrink, validate,
+};
+use ovid_trace::Event;
+
+use self::cluster::Cluster;
+use self::layout::Layout;
+use crate::{Replica, StateMachine};
+
+/// The simulation test of a service.
+///
+/// It runs the service's configuration with crashes, partitions, lost disks, clock jumps and resharding. It
+/// checks that the service is linearizable and deterministic, that its state survives serialization, that
+/// every request is eventually answered, and that the builder's invariants hold.
+pub struct Simulation<S: StateMachine> {
+    name: &'static str,
+    configuration: String,
+    workload: Workload<S>,
+    /// Whether some run's history has been applied again, later, with the same results.
+    ignores_clock: AtomicBool,
+}
+
+/// The builder's generators and invariants.
+struct Workload<S: StateMachine> {
+    commands: Generator<S::Command>,
+    queries: Option<Generator<S::Query>>,
+    invariants: Vec<(&'static str, Invariant<S>)>,
+    /// Lets this crate's tests break the clients, to show that the checker notices.
+    tamper: fn(HttpRequest) -> HttpRequest,
+}
+
+impl<S: StateMachine> Clone for Workload<S> {
+    fn clone(&self) -> Self {
+        let (commands, queries) = (Arc::clone(&self.commands), self.queries.clone());
+        Self { commands, queries, invariants: self.invariants.clone(), tamper: self.tamper }
+    }
+}
+
+type Generator<T> = Arc<dyn Fn(&mut Rng) -> T + Send + Sync>;
+type Invariant<S> = Arc<dyn Fn(&Step<'_, S>) -> bool + Send + Sync>;
+
+/// One call of [`StateMachine::apply`], as an invariant sees it.
+#[non_exhaustive]
+pub struct Step<'a, S: StateMachine> {
+    /// The state before the command.
+    pub before: &'a S,
+    /// The command, from a client or from [`Context::schedule`](crate::Context::schedule).
+    pub command: &'a S::Command,
+    /// The state after the command.
+    pub after: &'a S,
+    /// The reply.
+    pub reply: &'a S::Reply,
+    /// The agreed time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+}
+
+impl<S: StateMachine> Simulation<S> {
+    /// Creates the test of the agent type `name`. `configuration` is the text of a JSON or TOML file with a
+    /// service of that type. `commands` generates a random command; use few keys, so that commands conflict.
+    pub fn new(
+        name: &'static str,
+        configuration: &str,
+        commands: impl Fn(&mut Rng) -> S::Command + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            name,
+            configuration: configuration.to_owned(),
+            workload: Workload {
+                commands: Arc::new(commands),
+                queries: None,
+                invariants: Vec::new(),
+                tamper: |request| request,
+            },
+            ignores_clock: AtomicBool::new(false),
+        }
+    }
+
+    /// Sets the generator of queries. Without one, queries are tested only if their type is `()`.
+    #[must_use]
+    pub fn queries(mut self, queries: impl Fn(&mut Rng) -> S::Query + Send + Sync + 'static) -> Self {
+        self.workload.queries = Some(Arc::new(queries));
+        self
+    }
+
+    /// Adds a property that must hold for every command.
+    #[must_use]
+    pub fn invariant(
+        mut self,
+        name: &'static str,
+        holds: impl Fn(&Step<'_, S>) -> bool + Send + Sync + 'static,
+    ) -> Self {
+        self.workload.invariants.push((name, Arc::new(holds)));
+        self
+    }
+
+    /// Runs the seeds from 1 to `runs`, in a `#[test]`.
+    ///
+    /// # Panics
+    /// At the first violation, with the command that replays the shrunk run.
+    pub fn test(&self, runs: u64) {
+        for seed in 1..=runs {
+            let plan = Plan { seed, ..self.default_plan() };
+            let Some(violation) = run_safely(self, &plan, None).violation else { continue };
+            let is_valid = |plan: &Plan| validate(self, plan).is_ok();
+            let shrunk = shrink(&plan, &violation, is_valid, |plan| run_safely(self, plan, None).violation);
+            let Violation { checker, what, .. } = &shrunk.violation;
+            panic!("{checker}: {what}\nreplay: {}", replay_command("cargo run --", self, &shrunk.plan));
+        }
+    }
+
+    /// A registry with just this service.
+    #[doc(hidden)]
+    pub fn registry(&self) -> Registry {
+        Registry::empty().with::<Replica<S>>(self.name)
+    }
+}
+
+impl<S: StateMachine> Scenario for Simulation<S> {
+    fn name(&self) -> &'static str {
+        self.name
+    }
+
+    fn about(&self) -> &'static str {
+        "the service in its configuration, with random commands"
+    }
+
+    fn default_plan(&self) -> Plan {
+        let (carrier, failure_model) = (Carrier::Stream, FailureModel::Rst);
+        let (servers, faults) = (self.servers_max(), self.faults(carrier));
+        Plan { servers, seed: 1, faults, steps: 200, carrier, failure_model, wire: false }
+    }
+
+    fn carriers(&self) -> &'static [Carrier] {
+        &[Carrier::Stream]
+    }
+
+    fn faults(&self, carrier: Carrier) -> BTreeSet<Fault> {
+        carrier.faults().into_iter().chain([Fault::Damage, Fault::DiskError]).collect()
+    }
+
+    fn servers_max(&self) -> u32 {
+        Layout::boxes(self)
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "only real time can reveal that `apply` reads a real clock"
+    )]
+    fn run(&self, plan: &Plan, trace: Option<&mut Vec<Event>>) -> Outcome {
+        let violation = |checker, what| Some(Violation { checker, step: plan.steps, at_ns: 0, what });
+        let mut cluster = match Layout::new(self, plan) {
+            Ok(layout) => Cluster::new(self, layout, plan),
+            Err(what) => {
+                return Outcome { figures: Figures::default(), violation: violation("configuration", what) };
+            }
+        };
+        let started = Instant::now();
+        let mut outcome = run_service(&mut cluster, plan, trace);
+        // Simulated replicas apply a command within microseconds of real time, so a clock with a resolution
+        // of seconds shows them all the same value.
+        if outcome.violation.is_none() && cluster.has_history() && !self.ignores_clock.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(Duration::from_secs(1).saturating_sub(started.elapsed()));
+            match cluster.apply_again() {
+                Ok(()) => self.ignores_clock.store(true, Ordering::Relaxed),
+                Err((checker, what)) => outcome.violation = violation(checker, what),
+            }
+        }
+        outcome
+    }
+}

@@ -1,0 +1,127 @@
+//! The sequential specification: one copy of the state per key, which is never snapshotted or moved.
+//!
+//! A command takes effect at the moment when any replica first applies it. The model applies it at the same
+//! moment. If each client's reply matches the model at some moment between request and response (`clients`),
+//! those moments are a linearization. The check therefore needs no search, and always reaches a verdict.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::{Step, Workload};
+use crate::machine::{self, Context, StateMachine, catch};
+use crate::state::Execution;
+
+/// The name of the violated property, and a description.
+pub(super) type Failure = (&'static str, String);
+
+pub(super) const DETERMINISTIC: &str = "deterministic";
+pub(super) const SERIALIZABLE: &str = "snapshot";
+pub(super) const SCHEDULED: &str = "scheduled";
+
+#[derive(Default)]
+pub(super) struct Model<S> {
+    states: BTreeMap<Arc<str>, S>,
+    /// The time of the last command for each key.
+    times: BTreeMap<Arc<str>, u64>,
+    /// The commands that are scheduled and not yet applied, by key, each with the time at which it is due.
+    scheduled: BTreeMap<Arc<str>, Vec<(u64, String)>>,
+    pub(super) history: Vec<Execution>,
+}
+
+impl<S: StateMachine> Model<S> {
+    /// Applies a command that `replica` was the first to apply, and checks the results.
+    pub(super) fn apply(
+        &mut self,
+        workload: &Workload<S>,
+        replica: &str,
+        execution: &Execution,
+    ) -> Result<(), Failure> {
+        self.check_time(execution).map_err(|what| (SCHEDULED, format!("{}: {what}", describe(execution))))?;
+        let Execution { key, command, now_ms, version, .. } = execution;
+        let state = self.states.entry(Arc::clone(key)).or_default();
+        let before = round_trip(state)?;
+        let applied = machine::apply(state, command, Context::new(*now_ms, *version));
+        let effect = applied.map_err(|what| (DETERMINISTIC, what))?;
+        let results = effect.results(state).map_err(|what| (SERIALIZABLE, what))?;
+        round_trip(state).map_err(|(name, what)| (name, format!("after {}, {what}", describe(execution))))?;
+        compare(replica, execution, "a second execution", &results)?;
+        let parsed = serde_json::from_str(command).expect("it has just been applied");
+        let step =
+            Step { before: &before, command: &parsed, after: state, reply: &effect.reply, now_ms: *now_ms };
+        if let Some((name, _)) = workload.invariants.iter().find(|(_, holds)| !holds(&step)) {
+            let before = serde_json::to_value(&before).unwrap_or_default();
+            let (after, reply) = (&results["state"], &results["reply"]);
+            let what = format!("{} changed {before} to {after} and replied {reply}", describe(execution));
+            return Err((name, what));
+        }
+        self.scheduled.entry(Arc::clone(key)).or_default().extend(effect.scheduled);
+        self.history.push(execution.clone());
+        Ok(())
+    }
+
+    pub(super) fn query(&self, key: &str, query: &str) -> Value {
+        let default = S::default();
+        let state = self.states.get(key).unwrap_or(&default);
+        let reply = serde_json::from_str(query).ok().and_then(|query| catch(|| state.query(query)).ok());
+        reply.and_then(|reply| serde_json::to_value(reply).ok()).unwrap_or_default()
+    }
+
+    /// The earliest scheduled command that has not been applied.
+    pub(super) fn next_scheduled(&self) -> Option<&(u64, String)> {
+        self.scheduled.values().flatten().min()
+    }
+
+    /// Checks that time does not go back, and that scheduled commands run once, in order and on time.
+    fn check_time(&mut self, execution: &Execution) -> Result<(), &'static str> {
+        let Execution { key, command, now_ms, is_scheduled, .. } = execution;
+        if self.times.insert(Arc::clone(key), *now_ms).is_some_and(|before| before > *now_ms) {
+            return Err("the agreed time has decreased");
+        }
+        let scheduled = self.scheduled.entry(Arc::clone(key)).or_default();
+        scheduled.sort_by_key(|(due_ms, _)| *due_ms);
+        match scheduled.first().filter(|(due_ms, _)| due_ms <= now_ms) {
+            Some((_, due)) if *is_scheduled && due == command => drop(scheduled.remove(0)),
+            Some(_) => return Err("it overtook a scheduled command"),
+            None if *is_scheduled => return Err("it was not due"),
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Checks that `other` got the same `results` as `replica`.
+pub(super) fn compare(
+    replica: &str,
+    execution: &Execution,
+    other: &str,
+    results: &Value,
+) -> Result<(), Failure> {
+    let differs = |part: &&str| execution.results[part] != results[part];
+    let Some(part) = ["state", "reply", "scheduled"].into_iter().find(differs) else { return Ok(()) };
+    let what = format!(
+        "the results of {} differ: {replica} has {part} {}, but {other} has {}. `apply` must not depend on a \
+         clock, random numbers, a global variable or the order of a HashMap or HashSet",
+        describe(execution),
+        execution.results[part],
+        results[part],
+    );
+    Err((DETERMINISTIC, what))
+}
+
+pub(super) fn describe(execution: &Execution) -> String {
+    let origin = if execution.is_scheduled { "scheduled " } else { "" };
+    format!("the {origin}command {}", execution.command.trim_end())
+}
+
+/// Copies a state through JSON, as a snapshot does, and checks that nothing is lost.
+fn round_trip<S: StateMachine>(state: &S) -> Result<S, Failure> {
+    let json = serde_json::to_string(state).map_err(|error| (SERIALIZABLE, error.to_string()))?;
+    let why = match serde_json::from_str(&json) {
+        Ok(copy) if copy == *state => return Ok(copy),
+        Ok(_) => "the copy is different".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err((SERIALIZABLE, format!("the state cannot be restored from its JSON, {json}: {why}")))
+}

@@ -1,0 +1,204 @@
+//! The replicated state of one shard: the builder's state for each key, the scheduled commands, and what is
+//! needed to execute each command only once. Only committed records change it.
+//!
+//! **Invariants.**
+//! - A key that has timers or remembered replies also has an entry in `states`, so that it moves with them.
+//! - A record changes the state and the timers of only its own key. A key that is frozen for a move
+//!   therefore stays as it was exported.
+
+mod idempotency;
+mod parcel;
+mod rows;
+mod sessions;
+#[cfg(test)]
+mod tests;
+mod timers;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ovid_agent::hash::fnv;
+
+use self::idempotency::Remembered;
+use self::sessions::{Admission, Sessions};
+use self::timers::Timers;
+use crate::machine::{self, Context, StateMachine};
+use crate::message::{Batch, Command, REPLY_BYTES_MAX, Response, Stamp};
+use crate::table::TableStore;
+use crate::tracked::Tracked;
+
+pub(crate) struct State<S> {
+    /// Declared before `states`, so that dropping the whole state does not collect its rows as garbage.
+    tables: TableStore,
+    states: Tracked<Arc<str>, S>,
+    default: S,
+    /// The agreed time: the latest timestamp of any record.
+    now_ms: u64,
+    /// The agreed time in the snapshot.
+    stored_ms: u64,
+    timers: Timers,
+    sessions: Sessions,
+    remembered: Remembered,
+    /// The size of the largest state in any snapshot of this incarnation, excluding its tables.
+    largest_bytes: usize,
+    applied: u64,
+    /// The calls of `apply` since the owner last took them. Only a simulation records them.
+    pub(crate) executions: Option<Vec<Execution>>,
+}
+
+/// One call of `apply`, with its results.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Execution {
+    pub(crate) key: Arc<str>,
+    pub(crate) command: String,
+    pub(crate) is_scheduled: bool,
+    pub(crate) now_ms: u64,
+    pub(crate) version: u8,
+    pub(crate) results: serde_json::Value,
+}
+
+impl<S: StateMachine> State<S> {
+    /// Creates the initial state. `keeps_rows` says whether snapshots will be taken.
+    pub(crate) fn new(seed: u64, keeps_rows: bool) -> Self {
+        Self {
+            tables: TableStore::new(seed),
+            states: Tracked::new(BTreeMap::new(), keeps_rows),
+            default: S::default(),
+            now_ms: 0,
+            stored_ms: 0,
+            timers: Timers::new(keeps_rows),
+            sessions: Sessions::new(keeps_rows),
+            remembered: Remembered::new(keeps_rows),
+            largest_bytes: 0,
+            applied: 0,
+            executions: None,
+        }
+    }
+
+    pub(crate) fn get(&self, key: &str) -> &S {
+        self.states.get(key).unwrap_or(&self.default)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &S)> {
+        self.states.iter()
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The time and key of every scheduled command, earliest first.
+    pub(crate) fn schedule(&self) -> impl Iterator<Item = (u64, &Arc<str>)> {
+        self.timers.schedule()
+    }
+
+    /// Applies a batch unless it is a duplicate, and returns its responses. Returns `None` if the batch is
+    /// obsolete or out of order. An error means that the replica must halt.
+    pub(crate) fn apply_batch(&mut self, batch: &Batch) -> Result<Option<Vec<Response>>, String> {
+        self.tick(&batch.key, batch.stamp)?;
+        match self.sessions.admit(batch, self.now_ms) {
+            Admission::Duplicate(responses) => return Ok(Some(responses)),
+            Admission::Dropped => return Ok(None),
+            Admission::New => {}
+        }
+        let mut responses = Vec::with_capacity(batch.commands.len());
+        let mut bytes_left = REPLY_BYTES_MAX;
+        for command in &batch.commands {
+            let response = self.apply_once(batch, command, bytes_left)?;
+            bytes_left = bytes_left.saturating_sub(response.body.len());
+            responses.push(response);
+        }
+        self.prune(&batch.key);
+        self.sessions.finish(batch, responses.clone());
+        Ok(Some(responses))
+    }
+
+    /// Advances the agreed time, and applies the scheduled commands of `key` that are due.
+    pub(crate) fn tick(&mut self, key: &Arc<str>, stamp: Stamp) -> Result<(), String> {
+        if stamp.version > S::VERSION {
+            return Err(later_version::<S>(stamp.version));
+        }
+        self.now_ms = self.now_ms.max(stamp.unix_ms);
+        while let Some(command) = self.timers.pop_due(key, self.now_ms) {
+            self.execute(key, &command, stamp.version, true)?;
+            self.prune(key);
+        }
+        for key in self.remembered.expire(self.now_ms) {
+            self.prune(&key);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("keys", self.states.len() as u64),
+            ("commands_applied", self.applied),
+            ("commands_scheduled", self.timers.len() as u64),
+            ("idempotency_bytes", self.remembered.bytes() as u64),
+            ("largest_state_bytes", self.largest_bytes as u64),
+        ]
+    }
+
+    pub(crate) fn largest_bytes(&self) -> usize {
+        self.largest_bytes
+    }
+
+    /// Applies a command, unless its idempotency key has been used.
+    fn apply_once(&mut self, batch: &Batch, command: &Command, bytes_max: usize) -> Result<Response, String> {
+        let (key, version) = (&batch.key, batch.stamp.version);
+        let Some(id) = &command.idempotency_key else {
+            return Ok(Response::of(&self.execute(key, &command.json, version, false)?, bytes_max));
+        };
+        let hash = fnv(&command.json);
+        if let Some(response) = self.remembered.intercept(key, id, hash, bytes_max) {
+            return Ok(response);
+        }
+        let response = Response::of(&self.execute(key, &command.json, version, false)?, bytes_max);
+        self.remembered.add(
+            key,
+            id,
+            hash,
+            self.now_ms.saturating_add(batch.idempotency_ms),
+            response.clone(),
+        );
+        Ok(response)
+    }
+
+    fn execute(
+        &mut self,
+        key: &Arc<str>,
+        command: &str,
+        version: u8,
+        is_scheduled: bool,
+    ) -> Result<S::Reply, String> {
+        let (state, now_ms) = (self.states.get_or_default(Arc::clone(key)), self.now_ms);
+        let effect = machine::apply(state, command, Context::new(now_ms, version))?;
+        self.applied += 1;
+        if let Some(executions) = &mut self.executions {
+            let (key, command, results) = (Arc::clone(key), command.to_owned(), effect.results(state)?);
+            executions.push(Execution { key, command, is_scheduled, now_ms, version, results });
+        }
+        for (due_ms, command) in effect.scheduled {
+            self.timers.add(key, due_ms, command);
+        }
+        Ok(effect.reply)
+    }
+
+    /// Forgets a key that holds no information.
+    fn prune(&mut self, key: &Arc<str>) {
+        if self.states.get(key).is_some_and(|state| *state == self.default)
+            && self.timers.of(key).next().is_none()
+            && self.remembered.of(key).next().is_none()
+        {
+            self.states.remove(key);
+        }
+    }
+}
+
+fn later_version<S: StateMachine>(version: u8) -> String {
+    format!(
+        "version {version} of the state machine has written this data, but this program has version {}. Run \
+         the later version on this server",
+        S::VERSION
+    )
+}

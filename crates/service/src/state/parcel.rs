@@ -1,0 +1,97 @@
+//! Moves keys to another shard, with their timers and remembered replies.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+
+use super::State;
+use super::idempotency::{self, Reply, ReplyKey};
+use super::rows::migrate;
+use super::sessions::Session;
+use crate::machine::StateMachine;
+
+/// A parcel is stored in the log of the new shard, so its encoding must never change.
+struct Parcel {
+    version: u8,
+    now_ms: u64,
+    sessions: BTreeMap<u64, Session>,
+    keys: Vec<MovedKey>,
+}
+
+struct MovedKey {
+    key: Arc<str>,
+    json: Bytes,
+    timers: Vec<MovedTimer>,
+    replies: BTreeMap<ReplyKey, Reply>,
+}
+
+struct MovedTimer {
+    due_ms: u64,
+    command: String,
+}
+
+encoded! { struct Parcel { version, now_ms, sessions, keys } }
+encoded! { struct MovedKey { key, json, timers, replies } }
+encoded! { struct MovedTimer { due_ms, command } }
+
+impl<S: StateMachine> State<S> {
+    /// The keys from `first` on, each with the size of its data.
+    pub(crate) fn keys_from(&self, first: &str) -> impl Iterator<Item = (&str, usize)> {
+        self.states.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(key, state)| {
+            let timers: usize = self.timers.of(key).map(|(_, command)| command.len() + 10).sum();
+            let replies: usize =
+                self.remembered.of(key).map(|(at, reply)| idempotency::size(at, reply)).sum();
+            (&**key, serde_json::to_vec(state).map_or(0, |json| json.len()) + timers + replies)
+        })
+    }
+
+    /// Returns an error if a state cannot be serialized.
+    pub(crate) fn export(&self, keys: &[&str]) -> serde_json::Result<Vec<u8>> {
+        let mut moved = Vec::new();
+        for (key, state) in keys.iter().filter_map(|key| self.states.get_key_value(*key)) {
+            let timers = self.timers.of(key);
+            moved.push(MovedKey {
+                key: Arc::clone(key),
+                json: serde_json::to_vec(state)?.into(),
+                timers: timers
+                    .map(|(at, command)| MovedTimer { due_ms: at.due_ms, command: command.clone() })
+                    .collect(),
+                replies: self.remembered.of(key).map(|(at, reply)| (at.clone(), reply.clone())).collect(),
+            });
+        }
+        let sessions = self.sessions.export();
+        Ok(Parcel { version: S::VERSION, now_ms: self.now_ms, sessions, keys: moved }.encoded())
+    }
+
+    pub(crate) fn import(&mut self, exported: &[u8]) -> Result<(), WireError> {
+        let parcel: Parcel = Reader::copying(exported).read_all()?;
+        self.now_ms = self.now_ms.max(parcel.now_ms);
+        self.sessions.import(parcel.sessions);
+        for MovedKey { key, json, timers, replies } in parcel.keys {
+            let json = serde_json::from_slice(&json).map_err(|error| WireError::new(error.to_string()))?;
+            let state = migrate(parcel.version, json).map_err(WireError::new)?;
+            for timer in timers {
+                self.timers.add(&key, timer.due_ms, timer.command);
+            }
+            for (at, reply) in replies {
+                self.remembered.insert(at, reply);
+            }
+            self.states.insert(key, state);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) {
+        let key = Arc::from(key);
+        while self.timers.pop_due(&key, u64::MAX).is_some() {}
+        let replies: Vec<ReplyKey> = self.remembered.of(&key).map(|(at, _)| at.clone()).collect();
+        for at in &replies {
+            self.remembered.remove(at);
+        }
+        self.states.remove(&key);
+    }
+}

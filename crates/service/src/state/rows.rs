@@ -1,0 +1,131 @@
+//! The snapshot format. A row's key is a tag followed by the key in one of the state's maps.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ovid_agent::Row;
+use ovid_agent::codec::{Encoded, Reader, encoded};
+use serde_json::Value;
+
+use super::{State, later_version};
+use crate::machine::{StateMachine, catch};
+use crate::tracked::Tracked;
+
+/// The tags. Rows are restored in ascending order, and a state needs the rows of its tables.
+const TABLE: u8 = 1;
+const STATE: u8 = 2;
+const TIMER: u8 = 3;
+const REPLY: u8 = 4;
+const SESSION: u8 = 5;
+const CLOCK: u8 = 6;
+
+struct TableRowKey {
+    table: u64,
+    json: Bytes,
+}
+
+struct StoredState {
+    version: u8,
+    tables: Vec<u64>,
+    json: Bytes,
+}
+
+encoded! { struct TableRowKey { table, json } }
+encoded! { struct StoredState { version, tables, json } }
+
+impl<S: StateMachine> State<S> {
+    /// Returns the rows that have changed. After an error, the replica must halt.
+    pub(crate) fn take_rows(&mut self) -> Result<Vec<Row>, String> {
+        let mut rows = Vec::new();
+        for key in self.states.take_changed() {
+            let saved = self.states.get(&key).map(|state| self.tables.save_state(state)).transpose();
+            let saved = saved.map_err(|error| format!("cannot serialize the state of {key:?}: {error}"))?;
+            let value = saved.map(|(json, tables)| {
+                self.largest_bytes = self.largest_bytes.max(json.len());
+                StoredState { version: S::VERSION, tables, json: json.into() }.encoded().into()
+            });
+            rows.push(row(STATE, &key, value));
+        }
+        let tables = self.tables.take_changes().into_iter();
+        rows.extend(tables.map(|((table, json), value)| row(TABLE, &TableRowKey { table, json }, value)));
+        push_changed(TIMER, &self.timers.commands, &mut rows);
+        push_changed(REPLY, &self.remembered.replies, &mut rows);
+        push_changed(SESSION, &self.sessions.0, &mut rows);
+        if std::mem::replace(&mut self.stored_ms, self.now_ms) != self.now_ms {
+            rows.push(Row { key: Bytes::from_static(&[CLOCK]), value: Some(self.now_ms.encoded().into()) });
+        }
+        Ok(rows)
+    }
+
+    /// Loads one chunk of a snapshot. After an error, the replica must halt.
+    pub(crate) fn restore(&mut self, rows: &[Row], is_last: bool) -> Result<(), String> {
+        for row in rows {
+            let value = row.value.as_deref().unwrap_or_default();
+            match row.key.split_first() {
+                Some((&TABLE, key)) => {
+                    let TableRowKey { table, json } = decode(key)?;
+                    self.tables.restore_row((table, json), Bytes::copy_from_slice(value));
+                }
+                Some((&STATE, key)) => {
+                    let key: Arc<str> = decode(key)?;
+                    self.restore_state(&key, &decode(value)?)
+                        .map_err(|error| format!("cannot restore the state of {key:?}: {error}"))?;
+                }
+                Some((&TIMER, key)) => self.timers.load(decode(key)?, decode(value)?),
+                Some((&REPLY, key)) => self.remembered.load(decode(key)?, decode(value)?),
+                Some((&SESSION, key)) => self.sessions.0.load(decode(key)?, decode(value)?),
+                Some((&CLOCK, [])) => {
+                    self.now_ms = decode(value)?;
+                    self.stored_ms = self.now_ms;
+                }
+                _ => return Err(ovid_agent::unknown_data::error(format_args!("the row {:?}", row.key))),
+            }
+        }
+        if is_last {
+            self.tables.finish_restore();
+        }
+        Ok(())
+    }
+
+    fn restore_state(&mut self, key: &Arc<str>, stored: &StoredState) -> Result<(), String> {
+        if stored.version == S::VERSION {
+            let state = self.tables.load_state(&stored.json, &stored.tables);
+            self.states.load(Arc::clone(key), state.map_err(|error| format!("{error}; {UNVERSIONED}"))?);
+            return Ok(());
+        }
+        let mut json = serde_json::from_slice(&stored.json).map_err(|error| error.to_string())?;
+        self.tables.inline(&mut json, &stored.tables).map_err(|error| error.to_string())?;
+        // The next snapshot replaces the old rows of all migrated states in one atomic write.
+        self.states.insert(Arc::clone(key), migrate(stored.version, json)?);
+        Ok(())
+    }
+}
+
+/// Deserializes a state that `version` has written.
+pub(super) fn migrate<S: StateMachine>(version: u8, mut json: Value) -> Result<S, String> {
+    if version > S::VERSION {
+        return Err(later_version::<S>(version));
+    }
+    if version < S::VERSION {
+        json = catch(|| S::migrate(version, json))??;
+    }
+    serde_json::from_value(json).map_err(|error| format!("{error}; {UNVERSIONED}"))
+}
+
+fn push_changed<K: Encoded + Ord, V: Encoded>(tag: u8, map: &Tracked<K, V>, rows: &mut Vec<Row>) {
+    let value = |key: &K| map.get(key).map(|value| value.encoded().into());
+    rows.extend(map.take_changed().iter().map(|key| row(tag, key, value(key))));
+}
+
+fn row(tag: u8, key: &impl Encoded, value: Option<Bytes>) -> Row {
+    let mut bytes = vec![tag];
+    key.put(&mut bytes);
+    Row { key: bytes.into(), value }
+}
+
+fn decode<T: Encoded>(bytes: &[u8]) -> Result<T, String> {
+    let value = Reader::copying(bytes).read_all();
+    value.map_err(|error| ovid_agent::unknown_data::error(format_args!("a row ({error})")))
+}
+
+const UNVERSIONED: &str = "if the type has changed, increase `VERSION` and convert the state in `migrate`";

@@ -1,0 +1,261 @@
+//! A map inside a state, whose entries are separate rows of the snapshot.
+//!
+//! Normally a table serializes as a map. While a replica saves or loads a state, it lends its [`TableStore`]
+//! to the thread, because serde has no other way to pass context. A table then serializes as just its ID, and
+//! exchanges its entries with the store. IDs are random, so no client can make another number look like one.
+
+use std::borrow::Borrow;
+use std::cell::{Cell, OnceCell};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Deref;
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use ovid_agent::hash::scramble;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::ser::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::{Map, Value};
+
+use crate::tracked::Tracked;
+
+/// An ordered map for large states. A snapshot writes only the entries that have changed, whereas it writes
+/// the rest of a changed state in full.
+///
+/// Read it like a [`BTreeMap`]. The keys must be strings or integers.
+pub struct Table<K: Serialize, V> {
+    entries: Tracked<K, V>,
+    /// Set once the table has rows: its ID, and where to report the rows when the table is dropped.
+    stored: OnceCell<(u64, Weak<Garbage>)>,
+}
+
+impl<K: Serialize + Ord + Clone, V> Table<K, V> {
+    /// Inserts an entry, and returns the previous value.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
+        self.entries.insert(key, value)
+    }
+
+    /// Removes an entry, and returns its value.
+    pub fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
+    where
+        K: Borrow<Q>,
+    {
+        self.entries.remove(key)
+    }
+
+    /// Returns a value for modification.
+    pub fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        self.entries.get_mut(key)
+    }
+
+    /// Returns a value for modification, after inserting the default value if the key is missing.
+    pub fn get_or_default(&mut self, key: K) -> &mut V
+    where
+        V: Default,
+    {
+        self.entries.get_or_default(key)
+    }
+}
+
+impl<K: Serialize, V> From<BTreeMap<K, V>> for Table<K, V> {
+    fn from(map: BTreeMap<K, V>) -> Self {
+        Self { entries: Tracked::new(map, false), stored: OnceCell::new() }
+    }
+}
+
+impl<K: Serialize, V> Default for Table<K, V> {
+    fn default() -> Self {
+        BTreeMap::new().into()
+    }
+}
+
+impl<K: Serialize, V> Deref for Table<K, V> {
+    type Target = BTreeMap<K, V>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.entries
+    }
+}
+
+impl<K: Serialize + Clone, V: Clone> Clone for Table<K, V> {
+    fn clone(&self) -> Self {
+        BTreeMap::clone(self).into()
+    }
+}
+
+impl<K: Serialize + PartialEq, V: PartialEq> PartialEq for Table<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl<K: Serialize + Eq, V: Eq> Eq for Table<K, V> {}
+
+impl<K: Serialize + fmt::Debug, V: fmt::Debug> fmt::Debug for Table<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (**self).fmt(f)
+    }
+}
+
+impl<K: Serialize, V> Drop for Table<K, V> {
+    fn drop(&mut self) {
+        let Some((id, garbage)) = self.stored.get() else { return };
+        let Some(garbage) = garbage.upgrade() else { return };
+        let changed = self.entries.take_changed();
+        let keys = self.entries.keys().chain(&changed).filter_map(|key| serde_json::to_vec(key).ok());
+        lock(&garbage).extend(keys.map(|key| (*id, key.into())));
+    }
+}
+
+impl<K: Serialize + Ord, V: Serialize> Serialize for Table<K, V> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The store is taken for the duration, so that tables nested in the entries serialize as maps.
+        let Some(mut store) = LENT.take() else { return (**self).serialize(serializer) };
+        let id = store.save(self);
+        LENT.set(Some(store));
+        serializer.serialize_u64(id.map_err(S::Error::custom)?)
+    }
+}
+
+impl<'de, K: Serialize + DeserializeOwned + Ord, V: DeserializeOwned> Deserialize<'de> for Table<K, V> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Some(store) = LENT.take() else { return BTreeMap::deserialize(deserializer).map(Self::from) };
+        let table = u64::deserialize(deserializer).and_then(|id| store.load(id).map_err(D::Error::custom));
+        LENT.set(Some(store));
+        table
+    }
+}
+
+/// A table's ID and the JSON of one of its keys.
+pub(crate) type EntryKey = (u64, Bytes);
+/// The rows that belong to no table any longer.
+type Garbage = Mutex<Vec<EntryKey>>;
+
+/// The rows of all tables of a replica, on their way to or from the snapshot.
+#[derive(Default)]
+pub(crate) struct TableStore {
+    last_id: u64,
+    /// The IDs of the tables in the state that is being saved or loaded.
+    ids: Vec<u64>,
+    changes: BTreeMap<EntryKey, Option<Bytes>>,
+    /// The keys and values of the restored rows that no state has claimed yet.
+    restored: BTreeMap<u64, Vec<(Bytes, Bytes)>>,
+    garbage: Arc<Garbage>,
+}
+
+thread_local! {
+    static LENT: Cell<Option<TableStore>> = const { Cell::new(None) };
+}
+
+impl TableStore {
+    /// `seed` must differ between the incarnations of all replicas.
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { last_id: seed, ..Self::default() }
+    }
+
+    /// Serializes a state without the entries of its tables. Also returns the IDs of the tables.
+    pub(crate) fn save_state(&mut self, state: &impl Serialize) -> serde_json::Result<(Vec<u8>, Vec<u64>)> {
+        let json = self.lend(|| serde_json::to_vec(state));
+        let ids = std::mem::take(&mut self.ids);
+        Ok((json?, ids))
+    }
+
+    /// Returns the rows that have changed in the saved states, and the deletions for dropped tables.
+    pub(crate) fn take_changes(&mut self) -> BTreeMap<EntryKey, Option<Bytes>> {
+        self.changes.extend(lock(&self.garbage).drain(..).map(|key| (key, None)));
+        std::mem::take(&mut self.changes)
+    }
+
+    pub(crate) fn restore_row(&mut self, (id, key): EntryKey, value: Bytes) {
+        self.restored.entry(id).or_default().push((key, value));
+    }
+
+    /// Deserializes a state whose tables, `ids`, have been passed to [`Self::restore_row`].
+    pub(crate) fn load_state<S: DeserializeOwned>(
+        &mut self,
+        json: &[u8],
+        ids: &[u64],
+    ) -> serde_json::Result<S> {
+        self.ids = ids.to_vec();
+        let state = self.lend(|| serde_json::from_slice(json));
+        self.ids.clear();
+        // For an untagged enum, serde may have created and dropped a table whose rows are still needed.
+        lock(&self.garbage).clear();
+        for id in ids {
+            self.restored.remove(id);
+        }
+        state
+    }
+
+    /// Replaces the table IDs in the JSON of a state with the tables' entries, for a migration.
+    pub(crate) fn inline(&self, state: &mut Value, ids: &[u64]) -> serde_json::Result<()> {
+        if let Some(id) = state.as_u64().filter(|id| ids.contains(id)) {
+            let mut map = Map::new();
+            for (key, value) in self.restored.get(&id).into_iter().flatten() {
+                let key = match serde_json::from_slice(key)? {
+                    Value::String(text) => text,
+                    other => other.to_string(),
+                };
+                map.insert(key, serde_json::from_slice(value)?);
+            }
+            *state = Value::Object(map);
+            return Ok(());
+        }
+        match state {
+            Value::Array(items) => items.iter_mut().try_for_each(|item| self.inline(item, ids)),
+            Value::Object(fields) => fields.values_mut().try_for_each(|field| self.inline(field, ids)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Deletes the restored rows that no state has claimed.
+    pub(crate) fn finish_restore(&mut self) {
+        for (id, rows) in std::mem::take(&mut self.restored) {
+            self.changes.extend(rows.into_iter().map(|(key, _)| ((id, key), None)));
+        }
+    }
+
+    fn lend<T>(&mut self, work: impl FnOnce() -> serde_json::Result<T>) -> serde_json::Result<T> {
+        LENT.set(Some(std::mem::take(self)));
+        let result = crate::machine::catch(work);
+        *self = LENT.take().unwrap_or_default();
+        result.unwrap_or_else(|panic| Err(serde::ser::Error::custom(panic)))
+    }
+
+    fn save<K: Serialize + Ord, V: Serialize>(&mut self, table: &Table<K, V>) -> serde_json::Result<u64> {
+        let is_new = table.stored.get().is_none();
+        let (id, _) = *table.stored.get_or_init(|| {
+            self.last_id = self.last_id.wrapping_add(1);
+            (scramble(self.last_id), Arc::downgrade(&self.garbage))
+        });
+        self.ids.push(id);
+        let changed = table.entries.take_changed();
+        for key in is_new.then(|| table.keys()).into_iter().flatten().chain(&changed) {
+            let value = table.get(key).map(serde_json::to_vec).transpose()?;
+            self.changes.insert((id, serde_json::to_vec(key)?.into()), value.map(Bytes::from));
+        }
+        Ok(id)
+    }
+
+    fn load<K: Serialize + DeserializeOwned + Ord, V: DeserializeOwned>(
+        &self,
+        id: u64,
+    ) -> serde_json::Result<Table<K, V>> {
+        if !self.ids.contains(&id) {
+            return Err(serde::de::Error::custom("expected a table, found a number"));
+        }
+        let rows = self.restored.get(&id).into_iter().flatten();
+        let entries =
+            rows.map(|(key, value)| Ok((serde_json::from_slice(key)?, serde_json::from_slice(value)?)));
+        let entries = Tracked::new(entries.collect::<serde_json::Result<_>>()?, true);
+        Ok(Table { entries, stored: (id, Arc::downgrade(&self.garbage)).into() })
+    }
+}
+
+fn lock(garbage: &Garbage) -> std::sync::MutexGuard<'_, Vec<EntryKey>> {
+    garbage.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

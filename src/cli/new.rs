@@ -1,0 +1,106 @@
+//! `ovid new`: writes a crate with the lock service of the tutorial, as the starting point for another
+//! service.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, bail, ensure};
+use clap::Args;
+use ovid_grid::grid::{shell_quote, show};
+
+#[derive(Debug, Args)]
+pub(super) struct NewArgs {
+    /// The folder to create. Its name is also the name of the crate and of the service
+    #[arg(value_name = "NAME")]
+    folder: PathBuf,
+    /// A checkout of ovid, or the URL of its Git repository [default: the checkout that this program was
+    /// built from]
+    #[arg(long, value_name = "DIR|URL")]
+    ovid: Option<String>,
+}
+
+pub(super) fn run(args: &NewArgs) -> anyhow::Result<ExitCode> {
+    let name = name_of(&args.folder)?;
+    let (dependency, lock_file) = source(args.ovid.as_deref())?;
+    let named = |text: &str| text.replace("locks", name);
+    let mut files = vec![
+        ("Cargo.toml".to_owned(), manifest(name, &dependency)),
+        ("src/main.rs".to_owned(), named(include_str!("../../examples/locks/src/main.rs"))),
+        (format!("{name}.json"), named(include_str!("../../examples/locks/locks.json"))),
+        ("README.md".to_owned(), named(include_str!("../../examples/locks/README.md"))),
+        ("rustfmt.toml".to_owned(), include_str!("../../rustfmt.toml").to_owned()),
+        (".gitignore".to_owned(), "/target\n/ovid-data\n".to_owned()),
+    ];
+    // ovid is tested with these versions of its dependencies. Cargo removes the ones that are not needed.
+    files.extend(lock_file.map(|text| ("Cargo.lock".to_owned(), text)));
+    let folder = args.folder.display();
+    let is_free =
+        !args.folder.exists() || args.folder.read_dir().is_ok_and(|mut files| files.next().is_none());
+    ensure!(is_free, "{folder} already exists: choose another name");
+    fs::create_dir_all(args.folder.join("src")).with_context(|| format!("cannot create {folder}"))?;
+    for (file, text) in files {
+        fs::write(args.folder.join(&file), text).with_context(|| format!("cannot write {folder}/{file}"))?;
+    }
+    show(&[
+        format!("wrote a replicated lock service to {folder}. Next:"),
+        format!("  cd {}", shell_quote(&args.folder)),
+        "  cargo test".to_owned(),
+        format!("  cargo run -- grid up {name}.json"),
+    ])?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the folder's name, if Cargo and a configuration both accept it.
+fn name_of(folder: &Path) -> anyhow::Result<&str> {
+    let name = folder.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphabetic())
+        && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "-_".contains(letter));
+    ensure!(
+        is_plain && name.len() <= 40,
+        "{name:?} cannot name a service: use up to 40 letters, digits, - and _, and start with a letter"
+    );
+    ensure!(!RESERVED.contains(&name), "{name:?} is reserved by Cargo or ovid: choose another name");
+    Ok(name)
+}
+
+/// Returns the field of Cargo.toml that locates ovid, and the lock file of a checkout.
+fn source(given: Option<&str>) -> anyhow::Result<(String, Option<String>)> {
+    // TOML accepts the escapes of a JSON string.
+    let quote = |text: &str| serde_json::Value::from(text).to_string();
+    if let Some(url) = given.filter(|given| given.contains("://")) {
+        return Ok((format!("git = {}", quote(url)), None));
+    }
+    let checkout = Path::new(given.unwrap_or(env!("CARGO_MANIFEST_DIR"))).canonicalize().ok();
+    match (checkout.filter(|path| path.join("crates/service/Cargo.toml").exists()), given) {
+        (Some(path), _) => {
+            let text = path.to_str().context("Cargo needs a path in UTF-8: move the checkout of ovid")?;
+            Ok((format!("path = {}", quote(text)), fs::read_to_string(path.join("Cargo.lock")).ok()))
+        }
+        (None, Some(given)) => bail!("--ovid {given}: this is neither a checkout of ovid nor a URL"),
+        (None, None) => bail!("the crate needs the source of ovid: pass a checkout or a Git URL with --ovid"),
+    }
+}
+
+fn manifest(name: &str, dependency: &str) -> String {
+    format!(
+        r#"[package]
+name = "{name}"
+version = "0.1.0"
+edition = "2024"
+
+[dependencies]
+ovid = {{ {dependency}, default-features = false, features = ["service"] }}
+serde = "1"
+
+# This crate is not a member of any workspace in a folder above it.
+[workspace]
+
+# Debug information doubles the build time. Panics show their line without it.
+[profile.dev]
+debug = false
+"#
+    )
+}
+
+const RESERVED: [&str; 7] = ["box", "build", "deps", "examples", "incremental", "list", "ovid"];

@@ -15,6 +15,7 @@ mod maelstrom;
 mod python;
 mod released;
 mod server;
+mod service;
 mod sim;
 mod support;
 mod trace;

@@ -15,12 +15,12 @@ use tempfile::TempDir;
 
 use crate::support::{Master, OVID, Process, Run, free_ports, localhost, root, temp_dir, wait_until};
 
-fn text(path: &str) -> String {
+pub(crate) fn text(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// The contents of a page's code blocks in one language.
-fn blocks(page: &str, language: &str) -> Vec<String> {
+pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let (guide, begin) = (text(page), format!("```{language}"));
     let mut blocks: Vec<String> = Vec::new();
     let mut inside = false;
@@ -87,7 +87,7 @@ fn an_agent_with_a_documented_api_is_as_short_as_the_guide_says() {
 
 /// Builds the example if needed, and returns its path. Cargo builds it for `cargo test`, but not if only this
 /// test is selected.
-fn program() -> PathBuf {
+pub(crate) fn program(example: &str) -> PathBuf {
     let target = Path::new(OVID).parent().expect("a folder");
     let profile = if target.ends_with("debug") { "dev" } else { "release" };
     let mut cargo = Command::new(env!("CARGO"));
@@ -100,13 +100,13 @@ fn program() -> PathBuf {
         }
     }
     cargo
-        .args(["build", "--quiet", "--locked", "--offline", "--example", "counter", "--profile", profile])
+        .args(["build", "--quiet", "--locked", "--offline", "--example", example, "--profile", profile])
         .arg("--target-dir")
         .arg(target.parent().expect("a folder"))
         .current_dir(root())
         .run()
         .ok();
-    target.join("examples/counter")
+    target.join("examples").join(example)
 }
 
 /// The example's grid on free ports, with its data in a temporary folder.
@@ -140,7 +140,7 @@ impl CounterGrid {
         configuration.insert_str(end, &settings);
         let folder = temp_dir();
         fs::write(folder.path().join("counter.json"), configuration).expect("written");
-        Self { program: program(), folder, control, links, up: None }
+        Self { program: program("counter"), folder, control, links, up: None }
     }
 
     fn command(&self, subcommand: &str) -> Command {

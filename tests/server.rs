@@ -19,7 +19,7 @@ pub(crate) mod grid;
 #[cfg(target_os = "linux")]
 mod herd_original;
 mod http;
-mod jetstream;
+pub(crate) mod jetstream;
 mod labs;
 mod local_logs;
 mod messenger;

@@ -13,9 +13,9 @@ use crate::server::chat::client::{Client, Received, texts};
 use crate::server::chat::shards::Chat;
 use crate::support::{Master, Process, Run, find_program, free_ports, ovid, skip, temp_dir, wait_until};
 
-const SYNCS: &str = "jetstream { store_dir: data, sync_interval: always }";
+pub(crate) const SYNCS: &str = "jetstream { store_dir: data, sync_interval: always }";
 
-struct Nats {
+pub(crate) struct Nats {
     process: Option<Process>,
     folder: TempDir,
     port: u16,
@@ -24,7 +24,7 @@ struct Nats {
 
 impl Nats {
     /// Finds nats-server. The test is skipped if no installed version supports syncing.
-    fn find() -> Option<Self> {
+    pub(crate) fn find() -> Option<Self> {
         let version =
             find_program(&["nats-server"]).map(|program| Command::new(program).arg("--version").run().ok());
         let version = version.unwrap_or_default();
@@ -37,7 +37,7 @@ impl Nats {
     }
 
     /// Starts the server with these settings, after killing any running instance.
-    fn start(&mut self, settings: &str) {
+    pub(crate) fn start(&mut self, settings: &str) {
         self.process = None;
         let text =
             format!("listen: 127.0.0.1:{}\nhttp: 127.0.0.1:{}\n{settings}\n", self.port, self.monitor_port);
@@ -48,7 +48,7 @@ impl Nats {
     }
 
     /// The attribute `log`, with the fields of `more`.
-    fn log(&self, stream: &str, more: &Value) -> Value {
+    pub(crate) fn log(&self, stream: &str, more: &Value) -> Value {
         let mut table =
             json!({"servers": [format!("nats://127.0.0.1:{}", self.port)], "stream": stream, "replicas": 1});
         table.as_object_mut().expect("an object").extend(more.as_object().expect("an object").clone());

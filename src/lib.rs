@@ -5,7 +5,15 @@
 //! a service or run it on an overlay. The modules shown here are the supported interface. The underlying
 //! `ovid-*` crates are internal and have no stability guarantees.
 //!
-//! Without the feature `full`, the library contains only the code for a server of the chat room lab.
+//! # Cargo features
+//!
+//! - `full`, the default, enables everything.
+//! - `service` has what a program needs to run and simulate a service of its own, with half the dependencies.
+//!   It lacks the built-in agent types and scenarios, simulation of entire servers, HTTP/2, outgoing HTTP
+//!   requests, Postgres, password hashing, SRV records, line editing and progress bars.
+//! - `s3` adds backups in S3-compatible object stores to `service`, which writes them only to folders.
+//!
+//! Without any feature, the library contains only the code for a server of the chat room lab.
 
 #[warn(missing_docs)]
 pub mod cli;
@@ -22,7 +30,7 @@ mod simulated;
 mod supported;
 mod unsupported;
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::supported::sim;
 pub use self::supported::{agent, agents, member, rng, time, trace};
 #[cfg(feature = "full")]

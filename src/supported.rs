@@ -35,7 +35,7 @@ pub mod agent {
         Routed, Row, Secret, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term, Text, Why,
         Wire, WireError, Work, Write,
     };
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(inline)]
     pub use ovid_agent::{Database, SqlStatement, SqlTransaction, SqlValue};
     #[doc(hidden)]
@@ -82,7 +82,7 @@ pub mod rng {
     pub use ovid_agent::rng::{Probability, ProbabilityError, Rng};
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod sim {
     //! Deterministic simulation: virtual time, network, disks, faults and checkers. All random choices derive
     //! from one seed; there is no thread, clock or socket.
@@ -106,10 +106,12 @@ pub mod sim {
     #[doc(hidden)]
     pub use ovid_sim::{Heard, Said, Told, Wrong};
 
+    #[cfg(feature = "full")]
     #[doc(inline)]
     pub use crate::scenarios::scenarios;
 
     /// The scenarios of the chatroom lab.
+    #[cfg(feature = "full")]
     pub mod chatroom {
         #[doc(inline)]
         pub use ovid_testbed::sim::chatroom::{Chatroom, OverlayChatroom};
@@ -124,6 +126,7 @@ pub mod sim {
     }
 
     /// Simulation of entire servers, including their links, over simulated byte streams.
+    #[cfg(feature = "full")]
     pub mod servers {
         #[doc(inline)]
         pub use ovid_testbed::sim::servers::{

@@ -23,7 +23,7 @@
 mod access;
 mod fetch;
 mod log;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod openapi;
 
 use std::fmt;
@@ -36,7 +36,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::access::HttpAccess;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::access::is_same_secret;
 pub use self::fetch::{Fetch, ServerCertificate};
 pub use self::log::DueRequest;

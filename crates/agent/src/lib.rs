@@ -7,14 +7,15 @@
 
 #![warn(missing_docs)]
 #![cfg_attr(
-    not(feature = "full"),
+    not(feature = "service"),
     allow(dead_code, unreachable_pub, reason = "a lab uses only a part of some modules")
 )]
 
 #[doc(hidden)]
 pub mod codec;
 mod commands;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
+#[cfg_attr(not(feature = "full"), path = "compute/absent.rs")]
 pub mod compute;
 pub mod cpu_limit;
 mod deprecated;
@@ -33,7 +34,7 @@ mod own_fronts;
 mod registry;
 pub mod rng;
 mod setup;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod sql;
 mod storage;
 pub mod text;
@@ -50,9 +51,9 @@ use std::str::FromStr;
 pub use self::commands::{Commands, Request, Session, Taken};
 pub use self::division::{Division, Key, Outcome, Routed};
 pub use self::erased::{AgentBytes, AnyAgent, ErasedAgent};
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::http::EVENT_STREAM;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::http::is_same_secret;
 pub use self::http::{
     DueRequest, Exchange, Fetch, HttpAccess, HttpRequest, HttpResponse, HttpSettings, ServerCertificate,
@@ -74,7 +75,7 @@ pub use self::outside::{
 pub use self::own_fronts::{FRONT, OwnFronts, RestoredShard, SHARD, have_same_records};
 pub use self::registry::Registry;
 pub use self::setup::{Attrs, Configure, LogKeeper, Mistake, Setup};
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::sql::{Database, SqlStatement, SqlTransaction, SqlValue};
 /// The former name of [`RangeRows`].
 #[doc(hidden)]

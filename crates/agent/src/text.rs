@@ -20,3 +20,7 @@ pub fn listed(entries: impl IntoIterator<Item: ToString>) -> String {
     let entries: Vec<String> = entries.into_iter().map(|entry| entry.to_string()).collect();
     if entries.is_empty() { "none".to_owned() } else { entries.join(", ") }
 }
+/// The error for a capability that this build lacks because the Cargo feature `feature` of ovid is off.
+pub fn needs_feature(capability: &str, feature: &str) -> String {
+    format!("this build lacks {capability}; add the feature `{feature}` to ovid in Cargo.toml")
+}

@@ -135,7 +135,7 @@ pub enum Work {
     /// Send a request to an HTTP server.
     Fetch(Box<Fetch>),
     /// Execute a transaction in a Postgres database.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     Sql(Box<super::SqlTransaction>),
 }
 
@@ -151,7 +151,7 @@ pub enum Done {
     /// The response from an HTTP server. Any trailers are appended to its headers.
     Fetched(HttpResponse),
     /// The rows that a committed transaction's statements returned, in order.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     Selected(Vec<Vec<super::SqlValue>>),
     /// The reason for a failure: a computation failed, a command could not be started, or a request got no
     /// response.

@@ -7,11 +7,9 @@ mod restore;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::{Args, Subcommand};
-use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use ovid_agent::{OwnFronts, Registry, SHARD};
 use ovid_server::backup::History;
 use ovid_server::config::{AgentId, Backup, BackupDestination, Configuration, Entry};
@@ -19,6 +17,7 @@ use ovid_server::reactor::open_backup;
 
 pub(crate) use self::folders::check_start;
 use super::grid::{read_with_group_tag, show, table};
+use super::progress::{self, ProgressBar};
 
 #[derive(Debug, Subcommand)]
 #[command(defer = true)]
@@ -144,7 +143,7 @@ fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
                 from.to_string(),
                 history.until().to_string(),
                 history.last().to_string(),
-                HumanBytes(history.bytes()).to_string(),
+                size(history.bytes()),
             ]);
             if history.has_gaps() {
                 faults.push(format!("{}: objects of history {} are missing", log.title(), history.id));
@@ -161,8 +160,29 @@ fn list(logs: &[Log<'_>]) -> anyhow::Result<ExitCode> {
 
 /// Shows a progress spinner on the terminal until the returned value is dropped.
 fn spinner(template: &str, backup: &Backup) -> ProgressBar {
-    let style = ProgressStyle::with_template(template).expect("the templates are valid");
-    let spinner = ProgressBar::new_spinner().with_style(style).with_message(backup.log());
-    spinner.enable_steady_tick(Duration::from_millis(250));
-    spinner.with_finish(ProgressFinish::AndClear)
+    let spinner = progress::bar(template, None);
+    spinner.set_message(backup.log());
+    spinner
+}
+
+/// A size with a binary prefix, such as `1.50 KiB`.
+#[expect(clippy::cast_precision_loss, reason = "the result is rounded")]
+fn size(bytes: u64) -> String {
+    match bytes.checked_ilog(1024).unwrap_or(0) {
+        0 => format!("{bytes} B"),
+        power => {
+            let prefix = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][power as usize - 1];
+            format!("{:.2} {prefix}B", bytes as f64 / 1024_u64.pow(power) as f64)
+        }
+    }
+}
+
+#[cfg(all(test, feature = "full"))]
+mod tests {
+    #[test]
+    fn sizes_look_as_in_progress_bars() {
+        for bytes in [0, 1023, 1024, 1536, (1 << 20) - 1, 1 << 20, 5 << 40, u64::MAX] {
+            assert_eq!(super::size(bytes), indicatif::HumanBytes(bytes).to_string());
+        }
+    }
 }

@@ -4,13 +4,22 @@
 //! The crate also contains helpers that the commands of other crates use, and a few small example agents.
 
 pub mod backup;
+#[cfg(feature = "full")]
 pub mod cert;
+#[cfg(feature = "full")]
 pub mod daemon;
+#[cfg(feature = "full")]
 pub mod dummy;
 pub mod grid;
+#[cfg(feature = "full")]
 pub mod http;
 pub mod inspect;
 pub mod nodes;
+#[cfg_attr(not(feature = "full"), path = "progress/absent.rs")]
+pub mod progress;
+#[cfg(feature = "full")]
 pub mod stream;
+#[cfg(feature = "full")]
 pub mod talk_demo;
+#[cfg(feature = "full")]
 pub mod tty;

@@ -2,11 +2,11 @@
 //! runs any service on such a log, [`shard`] migrates keys between logs, and [`front`] routes requests to the
 //! right shard.
 
-#![cfg_attr(not(feature = "full"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
+#![cfg_attr(not(feature = "service"), allow(dead_code, reason = "a lab uses only a part of some modules"))]
 
 mod deprecated;
 pub mod front;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod jetstream;
 #[cfg(feature = "full")]
 pub mod ledger;

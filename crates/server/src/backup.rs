@@ -36,6 +36,7 @@ mod commit_times;
 mod destination;
 mod history;
 mod objects;
+mod protobuf;
 mod restore;
 mod retention;
 mod upload;

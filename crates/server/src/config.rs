@@ -44,7 +44,7 @@ mod write;
 
 pub(crate) use self::backup::BACKUP_ATTR;
 pub use self::backup::Backup;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::backup::BackupDestination;
 pub use self::document::Document;
 pub use self::finding::Finding;
@@ -57,7 +57,7 @@ pub use self::model::{
 pub use self::nodes::{ChatNode, Nodes, NodesFile, read_nodes, read_nodes_file};
 pub use self::overlay::OverlayChoice;
 pub use self::read::{Format, read};
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::service::member_name;
 pub use self::service::{PART_ATTR, Part, Reported, Shards};
 

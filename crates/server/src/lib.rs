@@ -8,7 +8,7 @@
 //!   from such a file is called a *box*.
 
 #![cfg_attr(
-    not(feature = "full"),
+    not(feature = "service"),
     allow(
         dead_code,
         unreachable_pub,
@@ -16,7 +16,7 @@
     )
 )]
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod backup;
 pub mod chatroom;
 pub mod cli;

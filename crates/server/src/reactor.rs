@@ -15,18 +15,18 @@
 //! A connection that has used up its budget is read again in the next turn. A master's connection that is
 //! paused by back-pressure is also carried over to the next turn.
 
-#[cfg(not(feature = "full"))]
+#[cfg(not(feature = "service"))]
 mod absent;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod backups;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod commands;
 mod console;
 mod dead_peers;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod disk;
 mod handle;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod http;
 mod listener;
 mod names;
@@ -34,14 +34,15 @@ mod network;
 mod pacing;
 mod ports;
 mod socket;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
+#[cfg_attr(not(feature = "full"), path = "reactor/sql/absent.rs")]
 mod sql;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod threads;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod tls;
 mod transfer;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod worker;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -59,15 +60,17 @@ use ovid_agent::time::Time;
 use ovid_trace::Writer;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-#[cfg(not(feature = "full"))]
+#[cfg(not(feature = "service"))]
 use self::absent::{Threads, tls};
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::backups::check_backup;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::backups::open_backup;
 use self::console::Console;
 use self::dead_peers::PeerProbe;
 pub use self::handle::Handle;
+#[cfg(feature = "s3")]
+pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
 pub use self::names::{LookUp, look_up};
@@ -75,10 +78,10 @@ use self::ports::Ports;
 use self::socket::Socket;
 #[cfg(feature = "full")]
 pub use self::sql::SqlConnection;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 use self::threads::Threads;
 pub use self::tls::Credentials;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub use self::tls::Trust;
 use crate::server::{Action, ConnId, ListenerId, PortKind, Server};
 

@@ -48,7 +48,7 @@ use ovid_agent::{Done, ErasedAgent, Exchange, Found, HttpRequest, Input, Lsn, Re
 use ovid_trace::{Event, What};
 
 use self::boxes::BoxRole;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub(crate) use self::boxes::backups::{BackedUp, BackupStatus, LogIndexes};
 pub use self::boxes::{BoxSetup, ExperimentSetup};
 use self::core::{Core, Role, SessionOutput};

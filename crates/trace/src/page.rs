@@ -8,7 +8,7 @@
 //! A trace is untrusted input. It is embedded as JSON with `<` escaped, and the scripts display it only as
 //! text. The page's Content Security Policy allows only the hash of its own script.
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,7 @@ pub fn write(history: &History, title: &str, out: impl Write) -> io::Result<()> 
 }
 
 /// Writes the interactive page for stepping through a simulated run.
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub fn write_steps(history: &History, title: &str, steps: &steps::Steps, out: impl Write) -> io::Result<()> {
     let steps = serde_json::to_value(steps).expect("only plain fields");
     let data = Data { steps: Some(steps), ..Data::of(history, title) };

@@ -81,7 +81,7 @@ impl HttpSettings {
 impl HttpSettings {
     /// Validates a complete request, including its body, and converts it to the form that the agent receives.
     /// On failure, returns the response to send to the client.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn accept(&self, request: &HttpRequest, at: SocketAddr) -> Result<HttpRequest, HttpResponse> {
         let user = self.admit(request, at)?;
@@ -94,14 +94,14 @@ impl HttpSettings {
     }
 
     /// Returns the response for a request whose body exceeds the limit.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn body_too_long(&self) -> HttpResponse {
         HttpResponse::error(413, format!("the body is longer than {} bytes", self.body_bytes_max))
     }
 
     /// Returns the response for a request that the agent has not answered in time.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn too_late() -> HttpResponse {
         HttpResponse::error(504, "the service did not respond in time")

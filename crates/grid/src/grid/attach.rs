@@ -1,6 +1,7 @@
 //! `ovid grid attach`: connects a terminal or a pipe to one agent of a running grid.
 
 mod pipe;
+#[cfg_attr(not(feature = "full"), path = "attach/terminal/absent.rs")]
 mod terminal;
 
 use std::io::{self, IsTerminal};

@@ -32,7 +32,7 @@ pub fn later_records(
     applied: &Applied,
     entries: &[Entry],
 ) -> Result<LaterRecords, WireError> {
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     if state.is_some_and(|state| state == crate::replicated::JETSTREAM_STATE) {
         return Ok(LaterRecords { committed: crate::jetstream::later_records(applied, entries)?, unsure: 0 });
     }

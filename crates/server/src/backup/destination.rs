@@ -2,9 +2,9 @@
 //! also succeed in the empty folder that remains when a share is not mounted.
 
 use anyhow::ensure;
-use prost::Message;
 use thiserror::Error;
 
+use super::protobuf::Message;
 use super::{Bucket, Moment, objects};
 
 /// The upload has forgotten its history, and selects one again in its next step.

@@ -7,53 +7,43 @@ use std::fmt;
 
 use bytes::Bytes;
 use ovid_agent::have_same_records;
-use prost::Message;
 use thiserror::Error;
 
+use super::protobuf::{Message, message};
+
 /// Consecutive entries. Their indexes are in the object name.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Entries {
-    #[prost(message, repeated, tag = "1")]
     pub(super) entries: Vec<TimedEntry>,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct TimedEntry {
-    #[prost(uint64, tag = "1")]
     pub(super) term: u64,
-    #[prost(uint64, tag = "2")]
     pub(super) unix_ms: u64,
-    #[prost(bytes = "bytes", tag = "3")]
     pub(super) record: Bytes,
 }
 
 /// One part of a snapshot. `values[i]` is the value of `keys[i]`.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rows {
-    #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(super) keys: Vec<Bytes>,
-    #[prost(bytes = "bytes", repeated, tag = "2")]
     pub(super) values: Vec<Bytes>,
 }
 
 /// The metadata of a snapshot.
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Manifest {
-    #[prost(uint64, tag = "1")]
     pub(super) term: u64,
-    #[prost(bytes = "bytes", tag = "2")]
     pub(super) meta: Bytes,
-    #[prost(message, required, tag = "3")]
     pub(super) log_type: LogType,
 }
 
 /// The type of a log, which determines how its entries and snapshot rows are interpreted.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogType {
     /// The agent type.
-    #[prost(string, tag = "1")]
     pub agent: String,
-    #[prost(bool, tag = "2")]
     pub is_replicated: bool,
 }
 
@@ -66,13 +56,18 @@ impl LogType {
 
 /// The contents of the `head` object. It states that the backup has all entries up to `index`, and that no
 /// later entry had been committed at the time `unix_ms`.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Head {
-    #[prost(uint64, tag = "1")]
     pub(super) index: u64,
-    #[prost(uint64, tag = "2")]
     pub(super) unix_ms: u64,
 }
+
+message!(Entries { entries = 1 });
+message!(TimedEntry { term = 1, unix_ms = 2, record = 3 });
+message!(Rows { keys = 1, values = 2 });
+message!(Manifest { term = 1, meta = 2, log_type = 3 });
+message!(LogType { agent = 1, is_replicated = 2 });
+message!(Head { index = 1, unix_ms = 2 });
 
 /// The store is reachable, but an object is missing or damaged.
 #[derive(Debug, Error)]
@@ -95,14 +90,14 @@ impl fmt::Display for LogType {
 }
 
 pub(super) fn encode(name: &str, body: &impl Message) -> Vec<u8> {
-    let body = body.encode_to_vec();
+    let body = body.encode();
     [&header(name, &body)[..], &body].concat()
 }
 
-pub(super) fn decode<T: Message + Default>(name: &str, object: Option<Bytes>) -> Result<T, Unusable> {
+pub(super) fn decode<T: Message>(name: &str, object: Option<Bytes>) -> Result<T, Unusable> {
     let mut body = object.ok_or_else(|| Unusable::Missing(name.to_owned()))?;
     let found = body.split_to(body.len().min(MAGIC.len() + 4));
-    let decoded = (found == header(name, &body)).then(|| T::decode(body).ok());
+    let decoded = (found == header(name, &body)).then(|| T::decode(body));
     decoded.flatten().ok_or_else(|| Unusable::Damaged(name.to_owned()))
 }
 

@@ -2,7 +2,6 @@
 //! with the committed ones.
 
 use std::cell::RefCell;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use object_store::memory::InMemory;
@@ -95,7 +94,7 @@ impl Log {
 }
 
 fn bucket() -> Bucket {
-    Bucket::of(Arc::new(InMemory::new())).unwrap()
+    Bucket::of(Box::new(bucket::s3::S3::new(InMemory::new()).unwrap()))
 }
 
 fn restore_into(bucket: &Bucket, at: Moment, disks: &mut [LogStore]) -> anyhow::Result<Restored> {
@@ -329,7 +328,7 @@ fn credentials_and_an_endpoint_are_required() {
         ("AWS_ENDPOINT_URL", Some("http://k:sesame@127.0.0.1:1"), "expected https"),
     ] {
         let default_of = |name: &str| all.iter().find(|(known, _)| *known == name).map(|(_, value)| *value);
-        let builder = bucket::s3_builder(|name| {
+        let builder = bucket::s3::builder(|name| {
             if name == changed { value } else { default_of(name) }.map(str::to_owned)
         });
         let error = builder.unwrap_err().to_string();

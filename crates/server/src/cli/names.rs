@@ -48,7 +48,7 @@ pub fn is_local_address(ip: IpAddr) -> bool {
 
 /// Whether one of the addresses of `host` belongs to this machine. `host` is an IP address, or the
 /// placeholder address that stands for a host name.
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub fn is_local_host(host: IpAddr) -> bool {
     resolve_host(host).into_iter().any(is_local_address)
 }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use ovid_agent::Mistake;
+use ovid_agent::text::needs_feature;
 use serde_json::Value;
 
 use super::errors::ErrorList;
@@ -149,6 +150,9 @@ pub(super) fn check(errors: &mut ErrorList<'_>, configuration: &Configuration, r
             configuration.agents.get(first).is_some_and(|first| first.attrs.0.get(BACKUP_ATTR) != value);
         let what = match value.map(|value| entry.read_backup(id, value)) {
             Some(Err(what)) => what,
+            Some(Ok(Backup { to: BackupDestination::S3 { .. }, .. })) if !cfg!(feature = "s3") => {
+                needs_feature("backups in S3", "s3")
+            }
             _ if differs => {
                 format!("{first} has a different \"backup\"; it must be the same for all members of a log")
             }

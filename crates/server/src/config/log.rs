@@ -1,6 +1,6 @@
 //! The `log` attribute of an agent, and the validation of a replicated log's members.
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod jetstream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,7 +80,7 @@ impl Entry {
     }
 
     /// The name of the folder that holds the log of the agent `id`, if the log is on disk.
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(hidden)]
     pub fn log_folder(&self, id: &AgentId) -> Option<String> {
         let end = match self.log {
@@ -124,10 +124,10 @@ fn shared(log: &Map<String, Value>) -> Result<SharedLog, Mistake> {
     if let Some(name) = log.keys().find(|name| !NAMES.contains(&name.as_str())) {
         return Err(in_log(name, format!("unknown field; expected one of {}", NAMES.join(", "))));
     }
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     jetstream::JetStreamChoice::of(log)?;
-    if log.contains_key(JETSTREAM) && !cfg!(feature = "full") {
-        return Err(in_log(JETSTREAM, "is not available in this build; it needs the feature `full`"));
+    if log.contains_key(JETSTREAM) && !cfg!(feature = "service") {
+        return Err(in_log(JETSTREAM, "is not available in this build; it needs the feature `service`"));
     }
     // For a JetStream log, `members` may be omitted. The members are then inferred once all entries are read.
     let members = ids(log, "members")?.or_else(|| log.contains_key(JETSTREAM).then(BTreeSet::new));
@@ -208,7 +208,7 @@ fn reads(log: &Map<String, Value>) -> Result<Reads, Mistake> {
 
 /// Validates each replicated log once all entries are read, and adds routes between its members.
 pub(super) fn check_and_connect(errors: &mut ErrorList<'_>, configuration: &mut Configuration, root: &Node) {
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     jetstream::complete(errors, configuration, root);
     let agents = configuration.agents.iter();
     let shared =

@@ -1,5 +1,5 @@
-//! Stubs for TLS and the helper threads in builds without the feature `full`. A lab server needs no disk and
-//! no encryption. The stubs are empty or uninhabited types, so the other modules are identical in both
+//! Stubs for TLS and the helper threads in builds without the feature `service`. A lab server needs no disk
+//! and no encryption. The stubs are empty or uninhabited types, so the other modules are identical in all
 //! builds.
 
 #![expect(
@@ -16,7 +16,7 @@ use ovid_agent::time::Time;
 use super::Reactor;
 use crate::server::{Action, ListenerId, Server};
 
-/// The error for requests that need the feature `full`.
+/// The error for requests that need the feature `service`.
 const NOT_IN_BUILD: &str =
     "this build of ovid supports only the lab; run `cargo build --release` for a full build";
 

@@ -16,7 +16,6 @@ use ovid_agent::log_throttle;
 use ovid_store::{LogStore, StoreError};
 
 use super::disk::{Disk, DiskAccess};
-use super::http::ObjectConnector;
 use crate::backup::{
     Bucket, CommitTimes, DestinationChanged, LogType, Moment, Position, Source, Upload, UploadSettings,
 };
@@ -25,7 +24,7 @@ use crate::server::{BackedUp, BackupStatus, LogId, LogIndexes, Server};
 
 /// Opens a log's backup with credentials from the environment. Sends no request.
 pub fn open_backup(backup: &Backup) -> anyhow::Result<Bucket> {
-    Bucket::open(&backup.to, &backup.log(), |name| std::env::var(name).ok(), ObjectConnector)
+    Bucket::open(&backup.to, &backup.log(), |name| std::env::var(name).ok())
 }
 
 /// Fails if the environment lacks settings that this backup needs. An unreachable store or folder is not an

@@ -15,13 +15,17 @@
 //! - An agent is notified if its response was not sent completely.
 
 mod client;
+mod cors;
 mod feed;
+#[cfg_attr(not(feature = "full"), path = "http/fetch/absent.rs")]
 mod fetch;
 mod linger;
-mod objects;
 mod port;
+#[cfg_attr(not(feature = "full"), path = "http/protocols/absent.rs")]
+mod protocols;
 mod request;
 mod response;
+mod roots;
 mod thread;
 
 use std::collections::BTreeMap;
@@ -38,10 +42,11 @@ use ovid_agent::{Exchange, HttpResponse, HttpSettings, log_throttle};
 use tokio::sync::{oneshot, watch};
 
 use self::feed::FeedWriter;
-pub(super) use self::fetch::{Fetches, client_tls};
-pub(super) use self::objects::ObjectConnector;
+pub(super) use self::fetch::Fetches;
 use self::port::Port;
+pub(super) use self::protocols::ALPN;
 use self::request::{AgentResponse, Event, PendingRequest};
+pub(crate) use self::roots::client_tls;
 use self::thread::HttpThread;
 use super::listener::Listener;
 use super::network::NO_CREDENTIALS;

@@ -7,7 +7,7 @@
 //! A name such as `_gossip._tcp.example.org` is resolved through SRV records (RFC 2782). The ports in those
 //! records override the port that was given with the name.
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod services;
 
 use std::collections::BTreeMap;
@@ -49,7 +49,7 @@ pub fn look_up(name: &str) -> io::Result<Vec<IpAddr>> {
 
 /// Resolves a host name or an SRV name.
 fn find(name: &str, look_up: LookUp) -> io::Result<Vec<SocketAddr>> {
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     if let Some(found) = services::look_up(name, look_up) {
         return found;
     }

@@ -97,14 +97,14 @@ impl Reactor {
     }
 
     /// Creates the TLS session for an outgoing connection.
-    #[cfg_attr(not(feature = "full"), expect(unused_variables, reason = "only JetStream needs them"))]
+    #[cfg_attr(not(feature = "service"), expect(unused_variables, reason = "only JetStream needs them"))]
     fn session_for_dial(
         &self,
         conn: ConnId,
         address: SocketAddr,
         server: &mut Server,
     ) -> io::Result<Session> {
-        #[cfg(feature = "full")]
+        #[cfg(feature = "service")]
         if let Some((host, authority)) = server.nats_server_of(conn) {
             return Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
         }

@@ -13,7 +13,7 @@ mod factory;
 mod faults;
 mod halt;
 mod http;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 mod jetstream;
 mod lab;
 mod local_log;
@@ -21,7 +21,7 @@ mod logs;
 mod messages;
 mod metrics;
 mod network;
-#[cfg(feature = "full")]
+#[cfg_attr(not(feature = "full"), path = "boxes/openapi/absent.rs")]
 mod openapi;
 mod space;
 mod status_port;

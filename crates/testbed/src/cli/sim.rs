@@ -2,11 +2,14 @@
 //! failing run.
 
 mod batch;
+#[cfg_attr(not(feature = "full"), path = "sim/experiments/absent.rs")]
 pub mod experiments;
 mod explore;
+#[cfg(feature = "full")]
 pub mod overlay;
 mod report;
 mod serve;
+#[cfg(feature = "full")]
 pub mod units;
 
 use std::collections::BTreeSet;
@@ -20,7 +23,7 @@ use std::thread::available_parallelism;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use ovid_agent::text;
-use ovid_overlay::sim::OverlayScenario;
+use ovid_grid::progress;
 use ovid_sim::{
     Carrier, FailureModel, Fault, Plan, PlanError, Scenario, Violation, parse_faults, run_safely, shrink,
     validate,
@@ -28,7 +31,7 @@ use ovid_sim::{
 use ovid_trace::{Event, What, Writer};
 
 use self::batch::Batch;
-use self::experiments::{ExperimentArgs, Suite};
+use self::experiments::{ExperimentArgs, Suite, known};
 use self::explore::ExploreArgs;
 use self::report::{Failure, Report};
 use self::serve::ServeArgs;
@@ -117,26 +120,11 @@ enum FailureModelName {
 
 /// Runs one of `scenarios`, or an experiment of one of `suites`.
 pub fn run(args: &SimArgs, scenarios: Vec<Box<dyn Scenario>>, suites: &[Suite]) -> anyhow::Result<ExitCode> {
-    if let Some(name) = &args.experiments.experiment {
-        experiments::run(suites, name, args, &mut text::stdout())?;
-        return Ok(ExitCode::SUCCESS);
+    if let Some(result) = experiments::run_if_asked(suites, args) {
+        return result.map(|()| ExitCode::SUCCESS);
     }
     let known = known(args, scenarios)?;
     run_one_of(&program(), &known, args, &mut text::stdout()).map(ExitCode::from)
-}
-
-/// Returns the scenarios in `known`. If `--optimise-period-ms` was given, prepends an overlay scenario with
-/// that period, which shadows the default overlay scenario.
-fn known(args: &SimArgs, mut known: Vec<Box<dyn Scenario>>) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
-    let optimise_period = args.experiments.only_optimise_period();
-    let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
-    let optimise_period = optimise_period.context(
-        "overlay options need --experiment; only --optimise-period-ms also works with the overlay scenario",
-    )?;
-    if !optimise_period.is_zero() {
-        known.insert(0, Box::new(OverlayScenario { optimise_period }));
-    }
-    Ok(known)
 }
 
 /// The program name to print in the commands that replay a run. It is not always `ovid`, because a program
@@ -264,7 +252,7 @@ fn create(path: &Path) -> anyhow::Result<File> {
 }
 
 fn shrink_failure(scenario: &dyn Scenario, failing: Plan, violation: &Violation) -> Failure {
-    let bar = batch::bar("shrinking: {spinner} {pos} runs", None);
+    let bar = progress::bar("shrinking: {spinner} {pos} runs", None);
     let shrunk = batch::quietly(|| {
         shrink(
             &failing,

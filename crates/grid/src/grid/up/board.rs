@@ -1,15 +1,18 @@
 //! Shows the state of the boxes (server processes) that `ovid grid up` has started. The output is a live
 //! table on a terminal, and one line per change otherwise.
 
+#[cfg_attr(not(feature = "full"), path = "board/absent.rs")]
+mod live_table;
+
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
-use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
 use ovid_agent::grid::BoxAddress;
 use ovid_agent::text::printable;
 
+use self::live_table::LiveTable;
 use crate::grid::control::{ControlError, Status};
 use crate::grid::table;
 
@@ -33,29 +36,15 @@ enum State {
 }
 
 enum Screen {
-    Table { all: MultiProgress, rows: BTreeMap<BoxAddress, ProgressBar> },
+    Table(LiveTable),
     Lines(Box<dyn Write>),
 }
 
 impl Board {
     /// Creates a board for `boxes` on standard output.
     pub(super) fn open(boxes: &[BoxAddress]) -> Self {
-        let screen = if io::stdout().is_terminal() {
-            let all = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
-            let style = ProgressStyle::with_template("{msg}").expect("the template is valid");
-            let row = |on: &BoxAddress| {
-                // Keep the row visible after the box exits.
-                let row =
-                    ProgressBar::new_spinner().with_style(style.clone()).with_finish(ProgressFinish::Abandon);
-                let row = all.add(row);
-                row.tick();
-                (*on, row)
-            };
-            let rows = boxes.iter().map(row).collect();
-            Screen::Table { all, rows }
-        } else {
-            Screen::Lines(Box::new(io::stdout()))
-        };
+        let screen =
+            LiveTable::open(boxes.len()).map_or_else(|| Screen::Lines(Box::new(io::stdout())), Screen::Table);
         Self::on(screen, boxes)
     }
 
@@ -69,7 +58,7 @@ impl Board {
         let line = printable(line, "\t");
         match &mut self.screen {
             // Ignore write errors: the boxes keep running even if the terminal or pipe is gone.
-            Screen::Table { all, .. } => drop(all.println(line)),
+            Screen::Table(screen) => drop(screen.print_above(&line)),
             Screen::Lines(stdout) => drop(writeln!(stdout, "{line}").and_then(|()| stdout.flush())),
         }
     }
@@ -128,7 +117,7 @@ impl Board {
             (None, None) => "no status".to_owned(),
         };
         let end = if was_stopped { format!("ended: {how}") } else { format!("DIED: {how}") };
-        if matches!(self.screen, Screen::Table { .. }) && !was_stopped {
+        if matches!(self.screen, Screen::Table(_)) && !was_stopped {
             self.say(&format!("{on} {end}"));
         }
         self.set(on, State::Ended(end));
@@ -138,15 +127,13 @@ impl Board {
         let Some(before) = self.boxes.insert(on, state) else { return };
         let state = &self.boxes[&on];
         match &self.screen {
-            Screen::Table { rows, .. } => {
+            Screen::Table(screen) => {
                 let cells: Vec<Vec<String>> = self
                     .boxes
                     .iter()
                     .map(|(on, state)| [vec![on.to_string()], state.cells()].concat())
                     .collect();
-                for (row, line) in rows.values().zip(table::lines(&cells)) {
-                    row.set_message(line);
-                }
+                screen.show(table::lines(&cells));
             }
             Screen::Lines(_) => {
                 if let Some(line) = state.line(&before) {

@@ -1,16 +1,16 @@
 //! The server side of one HTTP connection, from the TLS handshake until it closes.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
-use axum::Router;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto::Builder;
-use hyper_util::service::TowerToHyperService;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use log::{debug, warn};
 use ovid_agent::log_throttle;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -21,14 +21,14 @@ use tokio_rustls::TlsAcceptor;
 
 use super::linger::LingeringStream;
 use super::port::Port;
-use super::request;
+use super::{protocols, request};
 use crate::reactor::socket::enable_keepalive;
 
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to send a request's headers, counted from the last response. This is therefore
 /// also the idle timeout.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// An idle HTTP/2 connection is closed after one to two of these intervals.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The connection is closed if the client accepts no data for this long, because the client has then either
@@ -36,7 +36,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 #[cfg(target_os = "linux")]
 const STALL_TIMEOUT_MS: u32 = 60_000;
 /// The maximum size of a request's headers, and of the connection's own send buffer.
-const BUFFER_BYTES: usize = 64 * 1024;
+pub(super) const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The state that all requests on one connection share.
 #[derive(Debug)]
@@ -115,37 +115,29 @@ impl Client {
         stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
         mut closing: watch::Receiver<()>,
     ) -> io::Result<()> {
-        let app = Router::new().fallback(request::answer).with_state(Arc::clone(&self));
-        let app = match &self.port.cors {
-            Some(cors) => app.layer(cors.clone()),
-            None => app,
-        };
-        let mut builder = Builder::new(TokioExecutor::new());
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(BUFFER_BYTES)
-            .http2()
-            .timer(TokioTimer::new())
-            .keep_alive_interval(HEADER_TIMEOUT)
-            .keep_alive_timeout(HEADER_TIMEOUT)
-            .max_send_buf_size(BUFFER_BYTES);
-        let connection = builder.serve_connection(TokioIo::new(stream), TowerToHyperService::new(app));
-        let mut connection = pin!(connection);
+        let service = service_fn(|request| request::answer(Arc::clone(&self), request));
+        let builder = protocols::builder();
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut closed = pin!(closing.changed());
         let mut check = interval_at(Instant::now() + IDLE_TIMEOUT, IDLE_TIMEOUT);
         let (mut seen, mut is_ending) = (0, false);
-        loop {
-            tokio::select! {
-                ended = connection.as_mut() => return ended.map_err(io::Error::other),
-                _ = closing.changed(), if !is_ending => is_ending = true,
-                _ = check.tick(), if !is_ending => is_ending = self.is_idle_since(&mut seen),
+        let ended = poll_fn(|context| {
+            let state = connection.as_mut().poll(context);
+            if state.is_ready() || is_ending {
+                return state;
             }
-            if is_ending {
-                // Requests in progress are still answered.
-                connection.as_mut().graceful_shutdown();
+            is_ending = closed.as_mut().poll(context).is_ready();
+            while !is_ending && check.poll_tick(context).is_ready() {
+                is_ending = self.is_idle_since(&mut seen);
             }
-        }
+            if !is_ending {
+                return Poll::Pending;
+            }
+            // Requests in progress are still answered.
+            connection.as_mut().graceful_shutdown();
+            connection.as_mut().poll(context)
+        });
+        ended.await.map_err(io::Error::other)
     }
 
     /// Whether no request is in progress and none has started since the last call.

@@ -4,8 +4,7 @@
 //! further ones are queued. A request's timeout starts when it is sent.
 
 use std::error::Error;
-use std::io;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use anyhow::{Context, anyhow};
 use bytes::{Bytes, BytesMut};
@@ -13,19 +12,17 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::{Request, Response};
-use hyper_rustls::{ConfigBuilderExt as _, FixedServerNameResolver, HttpsConnectorBuilder};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use mio::Waker;
 use ovid_agent::{Done, Fetch, HttpResponse, ServerCertificate};
-use rustls::ClientConfig;
-use rustls::crypto::ring;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
-use crate::reactor::tls::AnyCertificate;
+use super::client_tls;
 use crate::server::WorkId;
 
 /// The maximum number of requests in flight.
@@ -135,26 +132,6 @@ async fn read(mut response: Response<Incoming>, body_bytes_max: usize, until: In
     let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let headers = headers.iter().map(|(name, value)| (name.to_string(), text(value))).collect();
     HttpResponse { status: response.status().as_u16(), headers, body: Bytes::from(body), open: false }
-}
-
-/// The TLS client configuration. It is cached, because building it reads the system's root certificates.
-pub(in crate::reactor) fn client_tls(certificate: &ServerCertificate) -> io::Result<ClientConfig> {
-    static TRUSTED: OnceLock<ClientConfig> = OnceLock::new();
-    static ANY: OnceLock<ClientConfig> = OnceLock::new();
-    let accepts_any = *certificate == ServerCertificate::Any;
-    let made = if accepts_any { &ANY } else { &TRUSTED };
-    if let Some(config) = made.get() {
-        return Ok(config.clone());
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(io::Error::other)?;
-    let builder = if accepts_any {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate::default()))
-    } else {
-        builder.with_native_roots()?
-    };
-    Ok(made.get_or_init(|| builder.with_no_client_auth()).clone())
 }
 
 /// The root cause of an error. The outer errors only say which layer of the client failed.

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use axum::http::HeaderValue;
 use crossbeam_channel::Sender;
 use mio::Waker;
 use ovid_agent::HttpSettings;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::rustls::ServerConfig;
-use tower_http::cors::{AllowHeaders, AllowMethods, AllowOrigin, CorsLayer};
 
+use super::cors::Cors;
 use super::request::Event;
 
 /// The upper bound on a port's connection limit, regardless of the agent's settings.
@@ -21,7 +20,7 @@ pub(super) struct Port {
     pub(super) settings: HttpSettings,
     pub(super) tls: Option<Arc<ServerConfig>>,
     /// Allows cross-origin requests from the configured origins.
-    pub(super) cors: Option<CorsLayer>,
+    pub(super) cors: Option<Cors>,
     connections: Arc<Semaphore>,
     /// Whether the event loop is waiting for a free connection slot.
     is_full: AtomicBool,
@@ -42,7 +41,7 @@ impl Port {
     ) -> Self {
         let capacity = capacity(&settings);
         Self {
-            cors: cors(&settings.access.origins),
+            cors: Cors::new(&settings.access.origins),
             settings,
             tls,
             connections: Arc::new(Semaphore::new(capacity)),
@@ -95,15 +94,4 @@ impl Port {
 
 fn capacity(settings: &HttpSettings) -> usize {
     settings.connections_max.clamp(1, CONNECTIONS_MAX)
-}
-
-fn cors(origins: &[String]) -> Option<CorsLayer> {
-    let origins = origins.iter().map(|origin| origin.trim_end_matches('/')).filter(|origin| *origin != "*");
-    let origins: Vec<HeaderValue> = origins.filter_map(|origin| HeaderValue::from_str(origin).ok()).collect();
-    let layer = CorsLayer::new()
-        .allow_credentials(true)
-        .allow_headers(AllowHeaders::mirror_request())
-        .allow_methods(AllowMethods::mirror_request())
-        .allow_private_network(true);
-    (!origins.is_empty()).then(|| layer.allow_origin(AllowOrigin::list(origins)))
 }

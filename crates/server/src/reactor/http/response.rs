@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody};
-use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use axum::response::Response;
-use http_body::{Frame, SizeHint};
+use bytes::Bytes;
+use http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use http_body::{Body, Frame, SizeHint};
 use log::warn;
 use ovid_agent::{EVENT_STREAM, log_throttle};
 use tokio::time::{Instant, Sleep, sleep};
@@ -30,7 +29,7 @@ const HOST_HEADERS: [HeaderName; 4] = [CONNECTION, CONTENT_LENGTH, TRANSFER_ENCO
 static INVALID: AtomicU64 = AtomicU64::new(0);
 
 /// Builds the HTTP response. Invalid headers are omitted, and an invalid status becomes 500.
-pub(super) fn build(answer: AgentResponse, call: Call) -> Response {
+pub(super) fn build(answer: AgentResponse, call: Call) -> Response<ResponseBody> {
     let AgentResponse { response, rest } = answer;
     let mut headers = HeaderMap::with_capacity(response.headers.len());
     for (name, value) in &response.headers {
@@ -49,8 +48,9 @@ pub(super) fn build(answer: AgentResponse, call: Call) -> Response {
     let is_event_stream = rest.is_some()
         && headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(EVENT_STREAM.as_bytes()));
     let comments = is_event_stream.then(|| Box::pin(sleep(COMMENT_EVERY)));
-    let body = ResponseBody { first: response.body, rest, comments, is_at_line_start: true, call };
-    let mut response = Response::new(Body::new(body));
+    let body =
+        ResponseBody { first: response.body, rest, comments, is_at_line_start: true, call: Some(call) };
+    let mut response = Response::new(body);
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     response
@@ -64,8 +64,8 @@ fn warn_invalid(what: &str) {
 }
 
 /// The body of a response. Dropping it ends the request.
-#[derive(Debug)]
-struct ResponseBody {
+#[derive(Debug, Default)]
+pub(super) struct ResponseBody {
     first: Bytes,
     rest: Option<FeedReader>,
     /// The timer for the next keep-alive comment in an event stream.
@@ -73,7 +73,7 @@ struct ResponseBody {
     /// Whether the bytes sent so far end with a complete line. A keep-alive comment inserted anywhere else
     /// would corrupt a line.
     is_at_line_start: bool,
-    call: Call,
+    call: Option<Call>,
 }
 
 impl ResponseBody {
@@ -86,7 +86,7 @@ impl ResponseBody {
     }
 }
 
-impl HttpBody for ResponseBody {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = io::Error;
 
@@ -103,7 +103,9 @@ impl HttpBody for ResponseBody {
             return Poll::Ready(match next {
                 Some(Ok(bytes)) => Some(Ok(self.frame(bytes))),
                 end => {
-                    self.call.finish();
+                    if let Some(call) = &mut self.call {
+                        call.finish();
+                    }
                     end.map(|end| end.map(Frame::data))
                 }
             });

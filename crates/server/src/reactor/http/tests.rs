@@ -26,7 +26,10 @@ struct Connection {
 
 impl Connection {
     fn open() -> Self {
-        let settings = HttpSettings::default();
+        Self::with(HttpSettings::default())
+    }
+
+    fn with(settings: HttpSettings) -> Self {
         let (sender, events) = bounded(Port::events_max(&settings));
         let poll = Poll::new().expect("a poll");
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).expect("a waker"));
@@ -143,6 +146,46 @@ async fn an_idle_http_2_connection_is_closed() {
     }
     assert!(got_goaway);
     assert_eq!(begun.elapsed().as_secs(), 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_response_to_head_has_the_length_but_not_the_body() {
+    let mut connection = Connection::open();
+    for (method, end) in [("HEAD", "\r\n\r\n"), ("GET", "hello")] {
+        connection.send(&format!("{method} / HTTP/1.1\r\nhost: localhost\r\n\r\n")).await;
+        let answer = AgentResponse { response: HttpResponse::new("text/plain", "hello"), rest: None };
+        connection.next_request().await.answer.send(answer).expect("the client waits");
+        let response = connection.receive(end).await;
+        assert!(
+            response.starts_with("HTTP/1.1 200 ") && response.contains("content-length: 5"),
+            "{response}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_preflight_request_is_granted_only_to_a_listed_origin() {
+    let mut settings = HttpSettings::default();
+    settings.access.origins = vec!["https://friend.example/".to_owned(), "*".to_owned()];
+    let mut connection = Connection::with(settings);
+    for (origin, is_granted) in [("https://friend.example", true), ("https://friend.example.org", false)] {
+        let asks = "access-control-request-method: PUT\r\naccess-control-request-headers: authorization\r\n\
+                    access-control-request-private-network: true";
+        connection.send(&format!("OPTIONS / HTTP/1.1\r\norigin: {origin}\r\n{asks}\r\n\r\n")).await;
+        let response = connection.receive("\r\n\r\n").await;
+        assert_eq!(response.contains(&format!("allow-origin: {origin}\r")), is_granted, "{response}");
+        for line in [
+            "HTTP/1.1 200 ",
+            "allow-methods: PUT",
+            "allow-headers: authorization",
+            "allow-credentials: true",
+            "allow-private-network: true",
+            "vary: origin",
+        ] {
+            assert!(response.contains(line), "{line}: {response}");
+        }
+    }
+    assert!(connection.events.is_empty());
 }
 
 const PING: u8 = 6;

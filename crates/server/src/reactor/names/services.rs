@@ -1,12 +1,10 @@
 //! Resolves SRV records (RFC 2782).
 
+#[cfg_attr(not(feature = "full"), path = "services/absent.rs")]
+mod dns;
+
 use std::io;
 use std::net::SocketAddr;
-use std::str::FromStr as _;
-
-use bytes::Bytes;
-use domain::base::{Name, RelativeName};
-use domain::resolv::StubResolver;
 
 use super::LookUp;
 
@@ -14,7 +12,7 @@ use super::LookUp;
 /// `name` is not an SRV name.
 pub(super) fn look_up(name: &str, look_up: LookUp) -> Option<io::Result<Vec<SocketAddr>>> {
     let (service, domain) = split(name)?;
-    Some(find(service, domain).map(|hosts| {
+    Some(dns::find(service, domain).map(|hosts| {
         let at = |(host, port): (String, u16)| {
             let ips = look_up(&host).unwrap_or_default();
             ips.into_iter().map(move |ip| SocketAddr::new(ip, port))
@@ -28,18 +26,6 @@ fn split(name: &str) -> Option<(&str, &str)> {
     let rest = name.strip_prefix('_')?;
     let (at, _) = rest.match_indices('.').nth(1)?;
     rest[..at].contains("._").then(|| name.split_at(at + 1)).map(|(service, domain)| (service, &domain[1..]))
-}
-
-fn find(service: &str, domain: &str) -> io::Result<Vec<(String, u16)>> {
-    let service = RelativeName::<Bytes>::from_str(service).map_err(io::Error::other)?;
-    let domain = Name::<Bytes>::from_str(domain).map_err(io::Error::other)?;
-    StubResolver::run(|resolver| async move {
-        let found = resolver.lookup_srv(service, domain, 0).await.map_err(io::Error::other)?;
-        let Some(found) = found else { return Ok(Vec::new()) };
-        // If there are no records, the resolver returns the domain itself with the fallback port 0.
-        let records = found.into_srvs().filter(|record| record.port() > 0);
-        Ok(records.map(|record| (record.target().to_string(), record.port())).collect())
-    })
 }
 
 #[cfg(test)]

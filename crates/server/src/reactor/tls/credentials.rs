@@ -140,7 +140,7 @@ impl Credentials {
     /// HTTP/1.1.
     pub(in crate::reactor) fn for_http(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::clone(&self.ports);
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.alpn_protocols = crate::reactor::http::ALPN.map(<[u8]>::to_vec).into();
         Arc::new(config)
     }
 

@@ -25,6 +25,7 @@ impl Trust {
     }
 
     /// Like [`Trust::load`], but accepts a certificate from this authority whichever host it names.
+    #[cfg_attr(not(feature = "full"), expect(dead_code, reason = "only Postgres needs it"))]
     pub(in crate::reactor) fn load_for_any_host(authority: &Path) -> anyhow::Result<Self> {
         let mut config = Arc::unwrap_or_clone(Self::load(authority)?.0);
         config

@@ -90,7 +90,7 @@ impl BoxRole {
         service: Box<dyn ErasedAgent>,
     ) -> Box<dyn ErasedAgent> {
         let identity = Identity { name: id.to_string(), life: self.seeds.number(), greets: None };
-        #[cfg(feature = "full")]
+        #[cfg(feature = "service")]
         if let Some(jetstream) = self.jetstream(id, entry, log) {
             return member(jetstream, service, identity, entry.goal());
         }

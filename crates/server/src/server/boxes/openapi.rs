@@ -1,12 +1,13 @@
 //! The `OpenAPI` description of a box's HTTP port.
 
+use ovid_agent::HttpResponse;
 use utoipa::OpenApi;
 
 use crate::server::status::BoxStatus;
 
 /// The document as JSON.
-pub(super) fn document() -> String {
-    Port::openapi().to_json().expect("a document is always JSON")
+pub(super) fn response() -> HttpResponse {
+    HttpResponse::new("application/json", Port::openapi().to_json().expect("a document is always JSON"))
 }
 
 #[derive(OpenApi)]

@@ -218,8 +218,7 @@ impl Core<BoxRole> {
                 let why = format!("{WATCHERS_MAX} clients are already subscribed");
                 HttpResponse::error(503, why).with_header("retry-after", "5")
             },
-            #[cfg(feature = "full")]
-            "/openapi.json" => &|| HttpResponse::new("application/json", super::openapi::document()),
+            "/openapi.json" => &super::openapi::response,
             _ => {
                 return HttpResponse::error(
                     404,

@@ -7,7 +7,7 @@ use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 use std::{panic, thread};
 
-use indicatif::{ProgressBar, ProgressStyle};
+use ovid_grid::progress::bar;
 use ovid_sim::{Digest, Outcome, Plan, Scenario, Violation, run_safely};
 
 /// The combined result of many runs.
@@ -125,12 +125,4 @@ static QUIET_HOOK: Once = Once::new();
 
 thread_local! {
     static QUIET: Cell<bool> = const { Cell::new(false) };
-}
-
-/// A progress bar, or a spinner if `len` is `None`. Prints nothing if standard error is not a terminal.
-pub(super) fn bar(template: &str, len: Option<u64>) -> ProgressBar {
-    let bar = len.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
-    bar.set_style(ProgressStyle::with_template(template).expect("the templates are valid"));
-    bar.enable_steady_tick(Duration::from_millis(200));
-    bar
 }

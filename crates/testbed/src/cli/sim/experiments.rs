@@ -5,9 +5,12 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
+use ovid_agent::text;
+use ovid_overlay::sim::OverlayScenario;
 use ovid_server::cli::overlay::OverlayOptions;
+use ovid_sim::Scenario;
 
 use super::SimArgs;
 use super::overlay::Measure;
@@ -84,7 +87,29 @@ pub fn names(suites: &[Suite]) -> Vec<&'static str> {
     first.into_iter().chain(others).chain([ALL]).collect()
 }
 
-pub(super) fn run(suites: &[Suite], name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+/// Returns the scenarios in `known`. If `--optimise-period-ms` was given, prepends an overlay scenario with
+/// that period, which shadows the default overlay scenario.
+pub(super) fn known(
+    args: &SimArgs,
+    mut known: Vec<Box<dyn Scenario>>,
+) -> anyhow::Result<Vec<Box<dyn Scenario>>> {
+    let optimise_period = args.experiments.only_optimise_period();
+    let optimise_period = optimise_period.filter(|period| period.is_zero() || args.scenario == "overlay");
+    let optimise_period = optimise_period.context(
+        "overlay options need --experiment; only --optimise-period-ms also works with the overlay scenario",
+    )?;
+    if !optimise_period.is_zero() {
+        known.insert(0, Box::new(OverlayScenario { optimise_period }));
+    }
+    Ok(known)
+}
+
+/// Runs the experiment that `args` names. Returns `None` if it names none.
+pub(super) fn run_if_asked(suites: &[Suite], args: &SimArgs) -> Option<anyhow::Result<()>> {
+    Some(run(suites, args.experiments.experiment.as_ref()?, args, &mut text::stdout()))
+}
+
+fn run(suites: &[Suite], name: &str, args: &SimArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let Some(suite) = suites.iter().find(|suite| suite.scenario == args.scenario) else {
         let scenarios: Vec<&str> = suites.iter().map(|suite| suite.scenario).collect();
         bail!("--experiment is for the scenarios {}, not for {}", scenarios.join(", "), args.scenario);

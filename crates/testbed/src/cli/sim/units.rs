@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::{self, available_parallelism};
 use std::time::{Duration, Instant};
 
+use ovid_grid::progress;
 use ovid_overlay::sim::experiments::{Experiment, Report, Sample, Samples, Setup, Unit};
 use serde_json::{Value, json};
 
-use super::{SimArgs, batch};
+use super::SimArgs;
 
 /// The name that selects all experiments of a scenario.
 pub const ALL: &str = "all";
@@ -69,7 +70,7 @@ pub fn run(
 ) -> (Samples, Duration) {
     let started = Instant::now();
     let template = format!("{experiment}: {{bar:40}} {{pos}}/{{len}} runs in {{elapsed}}, {{eta}} to go");
-    let bar = batch::bar(&template, Some(units.len() as u64));
+    let bar = progress::bar(&template, Some(units.len() as u64));
     let (next, results) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
     let work = || {
         loop {

@@ -1,12 +1,13 @@
 //! Sends requests to in-process servers over each kind of connection.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::Router;
-use axum::body::Body;
-use axum::routing::get;
+use http_body_util::Either;
+use hyper::service::service_fn;
 use rcgen::{CertificateParams, KeyPair};
 use rustls::ServerConfig;
+use rustls::crypto::ring;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
@@ -16,18 +17,11 @@ use super::*;
 async fn serve(tls: Option<TlsAcceptor>) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("some port is free");
     let port = listener.local_addr().expect("bound").port();
-    let answer =
-        |request: Request<Body>| async move { format!("{:?} {}", request.version(), request.method()) };
-    let router = Router::new()
-        .route("/", get(answer).post(answer))
-        .route("/long", get(|| async { "x".repeat(1 << 20) }))
-        .route("/endless", get(|| async { Body::new(Endless(false)) }))
-        .route("/never", get(std::future::pending::<()>));
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (router, tls) = (router.clone(), tls.clone());
+            let tls = tls.clone();
             tokio::spawn(async move {
-                let service = hyper_util::service::TowerToHyperService::new(router);
+                let service = service_fn(answer);
                 let server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
                 // Errors are expected: clients disconnect when they reject the certificate or stop reading.
                 match tls {
@@ -46,6 +40,21 @@ async fn serve(tls: Option<TlsAcceptor>) -> u16 {
         }
     });
     port
+}
+
+async fn answer(request: Request<Incoming>) -> Result<Response<Either<Full<Bytes>, Endless>>, Infallible> {
+    let mut status = 200;
+    let body = match request.uri().path() {
+        "/" => Either::Left(format!("{:?} {}", request.version(), request.method()).into()),
+        "/long" => Either::Left("x".repeat(1 << 20).into()),
+        "/endless" => Either::Right(Endless(false)),
+        "/never" => std::future::pending().await,
+        _ => {
+            status = 404;
+            Either::Left(Full::default())
+        }
+    };
+    Ok(Response::builder().status(status).body(body).expect("a valid status"))
 }
 
 fn self_signed() -> TlsAcceptor {
@@ -92,7 +101,7 @@ struct Endless(bool);
 
 impl http_body::Body for Endless {
     type Data = Bytes;
-    type Error = std::convert::Infallible;
+    type Error = Infallible;
 
     fn poll_frame(
         mut self: std::pin::Pin<&mut Self>,

@@ -9,13 +9,13 @@ use std::str::FromStr;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
+use ovid_grid::progress;
 use ovid_overlay::sim::experiments::{
     Axis, Goal, Plot, ReferenceModel, Report, Sample, Samples, Series, Setup, Table, built, float, shown,
     thousands,
 };
 use serde_json::{Value, json};
 
-use crate::cli::sim::batch;
 use crate::cli::sim::units::Done;
 
 /// One measurement: the simulator (`host`), the number of nodes and the seed. On the command line, it is
@@ -140,7 +140,8 @@ pub(super) fn measure_all(setup: &Setup) -> anyhow::Result<Done> {
     let sizes = SIZES.into_iter().filter(|&nodes| nodes != setup.nodes).map(|nodes| (nodes, setup.seed));
     let seeds = (0..setup.seeds).map(|number| (setup.nodes, setup.seed.wrapping_add(number)));
     let plan: Vec<(u32, u64)> = seeds.chain(sizes).collect();
-    let bar = batch::bar("cost: {bar:40} {pos}/{len} measurements, {eta} to go", Some(2 * plan.len() as u64));
+    let bar =
+        progress::bar("cost: {bar:40} {pos}/{len} measurements, {eta} to go", Some(2 * plan.len() as u64));
     let mut samples = Samples::default();
     for (nodes, seed) in plan {
         for host in Host::BOTH {

@@ -15,11 +15,11 @@ use object_store::{ClientConfigKey, ClientOptions};
 use ovid_agent::ServerCertificate;
 use tokio::time::timeout;
 
-use super::client_tls;
+use crate::reactor::client_tls;
 
 /// Creates clients that trust the system's root certificates and do not follow redirects.
 #[derive(Debug)]
-pub(in crate::reactor) struct ObjectConnector;
+pub(super) struct ObjectConnector;
 
 impl HttpConnector for ObjectConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {

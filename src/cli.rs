@@ -13,7 +13,7 @@ mod manual;
 mod new;
 #[cfg(all(test, feature = "full"))]
 mod reference;
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub(crate) mod service;
 #[cfg(feature = "full")]
 mod sim;

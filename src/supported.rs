@@ -35,7 +35,7 @@ pub mod agent {
         Routed, Row, Secret, ServerCertificate, Session, Setup, Stream, StreamLines, Taken, Term, Text, Why,
         Wire, WireError, Work, Write,
     };
-    #[cfg(feature = "full")]
+    #[cfg(feature = "service")]
     #[doc(inline)]
     pub use ovid_agent::{Database, SqlStatement, SqlTransaction, SqlValue};
     #[doc(hidden)]
@@ -45,7 +45,7 @@ pub mod agent {
     pub use crate::registry::Registry;
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod service {
     //! A replicated service from one `apply` function.
     //!
@@ -61,7 +61,7 @@ pub mod service {
 }
 
 /// Everything that a [`service`] needs: `use ovid::prelude::*;`.
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod prelude {
     pub use std::collections::{BTreeMap, BTreeSet, VecDeque};
     pub use std::time::Duration;
@@ -112,7 +112,7 @@ pub mod rng {
     pub use ovid_agent::rng::{Probability, ProbabilityError, Rng};
 }
 
-#[cfg(feature = "full")]
+#[cfg(feature = "service")]
 pub mod sim {
     //! Deterministic simulation: virtual time, network, disks, faults and checkers. All random choices derive
     //! from one seed; there is no thread, clock or socket.
@@ -136,10 +136,12 @@ pub mod sim {
     #[doc(hidden)]
     pub use ovid_sim::{Heard, Said, Told, Wrong};
 
+    #[cfg(feature = "full")]
     #[doc(inline)]
     pub use crate::scenarios::scenarios;
 
     /// The scenarios of the chatroom lab.
+    #[cfg(feature = "full")]
     pub mod chatroom {
         #[doc(inline)]
         pub use ovid_testbed::sim::chatroom::{Chatroom, OverlayChatroom};
@@ -154,6 +156,7 @@ pub mod sim {
     }
 
     /// Simulation of entire servers, including their links, over simulated byte streams.
+    #[cfg(feature = "full")]
     pub mod servers {
         #[doc(inline)]
         pub use ovid_testbed::sim::servers::{

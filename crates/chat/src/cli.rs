@@ -1,5 +1,6 @@
 //! `ovid chat`: runs and manages the servers of a chat.
 
+mod admin;
 pub mod bench;
 pub mod bench_archive;
 pub mod chaos;
@@ -8,7 +9,9 @@ mod export;
 mod import;
 mod init;
 mod members;
+mod passwords;
 mod serve;
+mod server;
 
 use std::process::ExitCode;
 
@@ -33,6 +36,8 @@ pub enum ChatCommand {
     Replace(members::ReplaceArgs),
     /// Remove a server from a running chat
     Remove(members::ChangeArgs),
+    /// Manage registration and accounts: invitations, password resets, bans and deletions
+    Admin(admin::AdminArgs),
     /// Export the whole chat, or one user's data, for use by other programs
     Export(export::ExportArgs),
     /// Import an export of a whole chat, or of one user's data, into a running chat
@@ -49,6 +54,7 @@ pub fn run(command: &ChatCommand, registry: &Registry) -> anyhow::Result<ExitCod
         ChatCommand::Add(args) => members::add(args, registry),
         ChatCommand::Replace(args) => members::replace(args, registry),
         ChatCommand::Remove(args) => members::remove(args, registry),
+        ChatCommand::Admin(args) => admin::run(args, registry),
         ChatCommand::Export(args) => export::run(args),
         ChatCommand::Import(args) => import::run(args, registry),
         ChatCommand::Demo(args) => demo::run(args),

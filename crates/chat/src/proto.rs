@@ -18,6 +18,13 @@ use prost::{DecodeError, Message as _};
 
 pub use self::chat::*;
 
+/// In a [`Group`] request, the name of the user's block list. No group can have this name.
+pub(crate) const BLOCKED: &str = "(blocked)";
+/// In a [`Group`] request, the name of the list of the user's invitations.
+pub(crate) const INVITATIONS: &str = "(invitations)";
+/// The message of the [`Response`] to `ADDUSER` if the user was invited instead of added.
+pub(crate) const INVITED: &str = "invited";
+
 /// The field numbers of `Header` and `Response` in a [`Route`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Numbering {

@@ -29,7 +29,9 @@
 //! **Source.** The service replaces a distributed chat written by a class in 2017 ("the class"), and keeps
 //! its client protocol.
 
+mod access;
 mod archive;
+mod change;
 pub mod client;
 mod clusters;
 mod discovery;
@@ -39,6 +41,7 @@ mod full_disk;
 mod irc;
 mod key;
 mod message;
+mod operator;
 mod record;
 mod search;
 mod settings;
@@ -57,19 +60,23 @@ use ovid_agent::{
     Refusal, Row, Setup, unknown_data,
 };
 
+pub(crate) use self::access::{AccessCommand, CodeHash, Registration, Restriction};
 pub use self::archive::ARCHIVE_STATUS;
 use self::archive::Archive;
+pub(crate) use self::change::{Change, LogRecord, belongs_to_log};
 pub use self::clusters::{
     AccountAnswer, AccountQuery, CLUSTER_TOKENS_FROM, ClusterSettings, Clusters, ProposalResult, SharedSecret,
 };
 pub use self::discovery::{CLASS_PORT, DISCOVERY_PORT, Discovery, DiscoveryEvent, ServerLoad};
-use self::file_import::Operator;
 use self::front::{CLIENTS, Front, INDEX_TOKENS, Turn, Waiter};
 use self::irc::Interfaces;
 pub use self::key::{ClusterIdentity, ClusterKey};
 pub use self::message::MessengerMessage;
+use self::operator::Operator;
+pub(crate) use self::operator::{AdminStatus, UserStatus};
 pub use self::record::{ClientInstance, Command, Imported, Origin, Record, Target};
 use self::settings::Settings;
+pub(crate) use self::state::BLOCKED_MAX;
 pub use self::state::{
     Conversation, ConversationId, Effect, GroupChange, Home, Kind, Limits, MessageNumber, Messages, Outcome,
     Place, Progress, ReadRequest, ReadResult, Refused, RemotePlace, Sequence, ShardCommand, ShardPost, State,
@@ -187,6 +194,10 @@ impl Agent for Messenger {
         self.halted.as_deref()
     }
 
+    fn feature_level(&self) -> u8 {
+        change::FEATURE_LEVEL
+    }
+
     fn set_feature_level(&mut self, level: u8) {
         self.front.feature_level = level;
     }
@@ -279,8 +290,8 @@ impl Messenger {
             Input::Message { from, message, .. } => self.front.on_server_message(turn, from, message),
             Input::Leads { leads } => self.leads(now, leads, out),
             Input::Restore { rows, first, last } => self.restore(now, rows, (first, last), out),
-            Input::Commands { commands } if Operator::is_import_command(&commands) => {
-                self.operator.handle_command(turn, &self.links, commands);
+            Input::Commands { commands } if Operator::handles(&commands) => {
+                self.operator.handle_command(turn, &self.links, self.front.feature_level, commands);
             }
             Input::Commands { commands } => commands.obey(out, |line, _| Some(self.command(line))),
             _ => {}
@@ -351,16 +362,23 @@ impl Messenger {
     }
 
     fn on_committed(&mut self, now: Time, index: Index, record: &[u8], out: &mut Outbox<MessengerMessage>) {
-        let Record { life, number, at_ms, command } = match Record::decode(record) {
+        if belongs_to_log(record) {
+            return;
+        }
+        let LogRecord { life, number, at_ms, change } = match LogRecord::decode(record) {
             Ok(record) => record,
             Err(error) => {
                 self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
                 return;
             }
         };
-        let outcome = self.state.apply(at_ms, command);
+        let invitation = self.state.new_invitation(&change);
+        let outcome = self.state.apply_change(at_ms, change);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         let waiter = self.front.applied(turn, (life, number), &outcome);
+        if let Some(invitation) = invitation {
+            self.front.invited(turn, invitation);
+        }
         self.operator.settle((life, number), Ok(&outcome), out);
         if let Outcome::Done(effects) = &outcome {
             for effect in effects {
@@ -370,6 +388,9 @@ impl Messenger {
                     }
                     Effect::Registered(user) => self.clusters.registered(*user, &self.state, out),
                     Effect::Unregistered { user, .. } => self.clusters.unregistered(*user, out),
+                    Effect::PasswordChanged(user) if self.state.is_banned(*user) => {
+                        self.clusters.unregistered(*user, out);
+                    }
                     Effect::ImportsRead { user, from, upto } => self.clusters.read(*user, from, *upto, out),
                     _ => {}
                 }
@@ -388,7 +409,7 @@ impl Messenger {
         why: &Refusal,
         out: &mut Outbox<MessengerMessage>,
     ) {
-        let Ok(Record { life, number, .. }) = Record::decode(record) else { return };
+        let Ok(LogRecord { life, number, .. }) = LogRecord::decode(record) else { return };
         self.operator.settle((life, number), Err(why), out);
         let turn = &mut Turn { now, unix_ms: self.unix_ms(now), state: &self.state, out };
         if let Some(Waiter::Clusters(token)) = self.front.not_committed(turn, (life, number), why) {

@@ -8,7 +8,6 @@ mod passwords;
 mod plan;
 mod reader;
 mod sender;
-mod server;
 #[cfg(test)]
 mod tests;
 
@@ -27,8 +26,10 @@ use ovid_grid::grid::show;
 use self::diff::Missing;
 use self::plan::{Choices, Plan};
 use self::sender::Sender;
-use self::server::Server;
 use super::export::{Format, remark};
+use super::server::Server;
+use crate::service::AccessCommand;
+use crate::service::file_import::{Finding, Part, Step};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -68,7 +69,11 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
         args.choices.merge.is_empty() || plan.source != HEXLOWER.encode(&destination.cluster),
         "{name} is an export of this same chat: --merge would duplicate its messages"
     );
-    let mut missing = Missing::find(&plan, &name, &destination, |steps| server.check(steps))?;
+    let mut missing = Missing::find(&plan, &name, &destination, |steps| check(&mut server, steps))?;
+    if !plan.restrictions.is_empty() {
+        let why = "nothing was imported, because the chat cannot store the file's bans and blocks";
+        server.administer(&AccessCommand::Barrier).context(why)?;
+    }
     let users = missing.accounts.iter().filter(|account| account.hash.is_some()).count();
     ensure!(
         users <= destination.users_left,
@@ -87,7 +92,12 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     let sender = Sender::new(|part| if args.dry_run { Ok(()) } else { server.apply(&part) });
     let messages = sender
         .send(progress("importing", found.len()).wrap_read(&file), &plan, &missing)
-        .context("the import is not complete; run the same command again to resume it")?;
+        .context(INCOMPLETE)?;
+    for restrictions in plan.restrictions.chunks(RESTRICTIONS_PER_RECORD).filter(|_| !args.dry_run) {
+        server
+            .administer(&AccessCommand::Import { restrictions: restrictions.to_vec() })
+            .context(INCOMPLETE)?;
+    }
     let conversations = plan.conversations.len() - missing.known.len();
     let [new_users, conversations, messages] = [users as u64, conversations as u64, messages].map(HumanCount);
     let verb = if args.dry_run { "would import" } else { "imported" };
@@ -105,9 +115,24 @@ pub(super) fn run(args: &ImportArgs, registry: &Registry) -> anyhow::Result<Exit
     show(&lines).map(|()| ExitCode::SUCCESS)
 }
 
+/// Asks the chat what it already has of each step's user or conversation.
+fn check(server: &mut Server, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
+    let mut findings = Vec::new();
+    let mut sender = Sender::new(|part: Part| {
+        findings.extend(server.query::<Vec<Finding>>(&format!("import check {}", part.to_word()))?);
+        Ok(())
+    });
+    steps.into_iter().try_for_each(|step| sender.push(step))?;
+    sender.flush()?;
+    Ok(findings)
+}
+
 /// A progress bar, shown only if standard error is a terminal.
 fn progress(what: &'static str, length: u64) -> ProgressBar {
     let style =
         ProgressStyle::with_template("{msg} {wide_bar} {percent} %, {eta} left").expect("a valid template");
     ProgressBar::new(length).with_style(style).with_message(what).with_finish(ProgressFinish::AndClear)
 }
+
+const INCOMPLETE: &str = "the import is not complete; run the same command again to resume it";
+const RESTRICTIONS_PER_RECORD: usize = 400;

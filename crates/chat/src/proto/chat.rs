@@ -302,6 +302,7 @@ pub mod user {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Group {
+    /// The group's name, or one of the user's lists: `(blocked)` or `(invitations)`.
     #[prost(string, required, tag = "1")]
     pub gname: ::prost::alloc::string::String,
     #[prost(int64, optional, tag = "2")]
@@ -644,7 +645,7 @@ pub struct Login {
     /// numbering.
     #[prost(bytes = "bytes", optional, tag = "1")]
     pub client: ::core::option::Option<::prost::bytes::Bytes>,
-    /// In place of a password: the token from `Welcome`.
+    /// With ACCESS, in place of a password: the token from `Welcome`. With REGISTER: the invitation code.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub token: ::core::option::Option<::prost::bytes::Bytes>,
     /// The client's last message in each conversation. It gets all later ones, even if the user has read
@@ -692,7 +693,7 @@ pub struct PasswordChange {
     /// retried after a lost response.
     #[prost(string, required, tag = "1")]
     pub old: ::prost::alloc::string::String,
-    /// The new password: 1 to 1,024 bytes, no control characters.
+    /// The new password: 1 to 1,024 bytes, no control characters. The server may require a minimum length.
     #[prost(string, required, tag = "2")]
     pub new: ::prost::alloc::string::String,
 }

@@ -244,7 +244,7 @@ impl Clusters {
         self.subscriber.read(user, from, upto, out);
     }
 
-    /// Called when a user was deleted.
+    /// Called when a user was deleted or banned.
     pub fn unregistered<M>(&mut self, user: UserId, out: &mut Outbox<M>) {
         self.publisher.unregistered(user, out);
     }

@@ -10,17 +10,13 @@
 //! Every user and conversation in a file has a [`SourceKey`]. The state records the import progress for each
 //! key, so applying a part is idempotent.
 
-mod operator;
-
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use ovid_agent::codec::{Encoded, Reader, encoded};
+use ovid_agent::codec::{Encoded, encoded};
 use serde::{Deserialize, Serialize};
-
-pub(super) use self::operator::Operator;
 
 /// Identifies a user or conversation of the exported chat. It is a hash, so it reveals no names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -102,6 +98,10 @@ pub(crate) enum Finding {
         messages: BTreeMap<String, u64>,
     },
     NameTaken,
+    /// The name is free, but this existing name differs from it only by case.
+    OtherCase {
+        name: String,
+    },
     /// The step is a merge, but its target user does not exist.
     NoUser,
     /// The conversation was already imported with different members.
@@ -153,10 +153,6 @@ impl Part {
     /// The part as the argument of `import check` and `import apply`.
     pub(crate) fn to_word(&self) -> String {
         BASE64_STANDARD.encode(self.encoded())
-    }
-
-    fn of_word(word: &str) -> Option<Self> {
-        Reader::copying(&BASE64_STANDARD.decode(word).ok()?).read_all().ok()
     }
 }
 

@@ -21,9 +21,11 @@
 //! - If the state is replaced while the server runs, all connections are closed, because their clients may be
 //!   ahead of or behind the new state.
 
+mod admission;
 mod class;
 mod connection;
 mod connections;
+mod consent;
 mod contacts;
 mod delivery;
 mod guests;
@@ -37,6 +39,7 @@ mod proposals;
 mod quirks;
 mod remote;
 mod requests;
+mod revocation;
 mod searches;
 mod slow_readers;
 mod steps;
@@ -67,9 +70,10 @@ use self::searches::Searches;
 use self::slow_readers::SlowReaders;
 use self::steps::Step;
 use self::throttle::Throttle;
+use super::access::NOT_UPGRADED;
 use super::message::MessengerMessage;
 use super::settings::Settings;
-use super::{AccountQuery, Command, Effect, Outcome, Refused, State, UserId};
+use super::{AccountQuery, Change, Command, Effect, Outcome, Refused, State, UserId};
 use crate::proto::{ErrorCode, NetworkDiscoveryPacket, Route};
 
 /// The port on which clients connect.
@@ -141,6 +145,7 @@ pub(super) struct Front {
     internal_output: Vec<InternalOutput>,
     /// Names recently looked up in other clusters, each with the time until which it is not looked up again.
     unknown_names: BTreeMap<String, Time>,
+    guest_checks: revocation::GuestChecks,
     counts: Counts,
 }
 
@@ -204,6 +209,7 @@ impl Front {
             account_queries: Vec::new(),
             internal_output: Vec::new(),
             unknown_names: BTreeMap::new(),
+            guest_checks: revocation::GuestChecks::default(),
             counts: Counts::default(),
         }
     }
@@ -344,6 +350,7 @@ impl Front {
             self.other_servers.deadline(),
             self.listen_retry_at,
             self.settings_retry_at,
+            self.guest_checks.due_at,
             steps,
             delayed,
         ];
@@ -372,18 +379,19 @@ impl Front {
         self.steps_expired(turn);
         self.steps_due(turn);
         self.searches_due(turn);
+        self.check_guests(turn);
         self.slow_readers_due(turn);
         self.propose_marks(turn);
         self.other_servers.send_changes(turn.now, self.session_count, turn.out);
     }
 
     /// Proposes a command. `waiter` gets the outcome.
-    pub(super) fn propose(&mut self, turn: &mut Turn<'_>, command: Command, waiter: Waiter) {
-        if command.feature_level() > self.feature_level {
-            let why = "this feature is not available until all servers of the chat have been upgraded";
-            return self.proposal_failed(turn, waiter, ErrorCode::Forbidden, why);
+    pub(super) fn propose(&mut self, turn: &mut Turn<'_>, change: impl Into<Change>, waiter: Waiter) {
+        let change = change.into();
+        if change.feature_level() > self.feature_level {
+            return self.proposal_failed(turn, waiter, ErrorCode::Forbidden, NOT_UPGRADED);
         }
-        let record = self.proposals.add(turn.now, turn.unix_ms, command, waiter);
+        let record = self.proposals.add(turn.now, turn.unix_ms, change, waiter);
         turn.out.propose(record);
     }
 
@@ -497,7 +505,8 @@ impl Front {
                     }
                     OnCommit::LogInWithoutPassword(_) => self.abandon_step(turn, conn),
                     OnCommit::Answer
-                    | OnCommit::Posted
+                    | OnCommit::Added(..)
+                    | OnCommit::Posted(_)
                     | OnCommit::PasswordChanged
                     | OnCommit::MessageRefused => {}
                 }
@@ -513,7 +522,7 @@ impl Front {
                 }
             }
             Waiter::Settings => self.settings_retry_at = Some(turn.now + SETTINGS_RETRY_DELAY),
-            Waiter::Clusters(_) => {}
+            Waiter::Clusters(_) | Waiter::Nobody => {}
         }
     }
 
@@ -534,13 +543,17 @@ impl Front {
         }
         match outcome {
             Outcome::Refused(why) => {
-                self.answer(turn.now, conn, &refusal(*id, *why));
+                let answer = match on_commit.why_forbidden().filter(|_| *why == Refused::Forbidden) {
+                    Some(why) => wire::failed(*id, ErrorCode::Forbidden, why),
+                    None => refusal(*id, *why),
+                };
+                self.answer(turn.now, conn, &answer);
                 if matches!(on_commit, OnCommit::LogIn(_) | OnCommit::LogInClassClient) {
                     self.release(turn, conn);
                 }
             }
             Outcome::Done(effects) => match (on_commit, effects.first()) {
-                (OnCommit::Posted, Some(Effect::Posted { conversation, message })) => {
+                (OnCommit::Posted(_), Some(Effect::Posted { conversation, message })) => {
                     self.counts.posted += 1;
                     let place = super::Place { conversation: *conversation, sequence: message.sequence };
                     let quirks = self.settings.quirks;
@@ -562,6 +575,9 @@ impl Front {
                 }
                 (OnCommit::PasswordChanged, Some(Effect::PasswordChanged(user))) => {
                     self.password_changed(turn, conn, *id, *user);
+                }
+                (OnCommit::Added(group, user), _) => {
+                    self.answer_invited(turn, conn, *id, turn.state.inviter(*group, *user).is_some());
                 }
                 _ => self.answer(turn.now, conn, &wire::done(*id)),
             },

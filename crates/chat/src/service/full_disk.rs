@@ -1,11 +1,12 @@
 //! Keeps the chat from adding data while the disks of its log are full. Users can still log in, read,
-//! acknowledge, leave groups and delete them. The response to a refused request is "busy", so clients send
-//! their messages again, and these are accepted when there is room.
+//! acknowledge, block others, leave groups and delete them, and an admin's commands still work. The response
+//! to a refused request is "busy", so clients send their messages again, and these are accepted when there is
+//! room.
 
 use ovid_agent::time::Time;
 use ovid_agent::{Outbox, Output, Refusal};
 
-use super::{Command, Messenger, MessengerMessage, Record, ShardCommand};
+use super::{AccessCommand, Change, Command, LogRecord, Messenger, MessengerMessage, ShardCommand};
 
 /// The reason that a client is given.
 pub(super) const DISKS_ARE_FULL: &str =
@@ -13,15 +14,19 @@ pub(super) const DISKS_ARE_FULL: &str =
 
 /// Returns the proposal number of a record if the record adds data.
 pub(super) fn adds_data(record: &[u8]) -> Option<u64> {
-    let Record { number, command, .. } = Record::decode(record).ok()?;
+    let LogRecord { number, change, .. } = LogRecord::decode(record).ok()?;
     matches!(
-        command,
-        Command::Post { .. }
-            | Command::Register { .. }
-            | Command::CreateGroup { .. }
-            | Command::Import { .. }
-            | Command::ImportPart { .. }
-            | Command::Shard(ShardCommand::Post(_) | ShardCommand::Import(_))
+        change,
+        Change::Chat(
+            Command::Post { .. }
+                | Command::Register { .. }
+                | Command::CreateGroup { .. }
+                | Command::Import { .. }
+                | Command::ImportPart { .. }
+                | Command::Shard(ShardCommand::Post(_) | ShardCommand::Import(_))
+        ) | Change::Access(
+            AccessCommand::Register { .. } | AccessCommand::CreateGroup { .. } | AccessCommand::Invite { .. }
+        )
     )
     .then_some(number)
 }

@@ -6,6 +6,7 @@ use ovid_agent::time::Calendar;
 use ovid_agent::{Mistake, PasswordCost, Setup};
 use serde::Deserialize;
 
+use super::access::AccountSettings;
 use super::archive::ArchiveSettings;
 use super::{ClusterKey, ClusterSettings, Limits};
 
@@ -27,6 +28,7 @@ pub(super) struct Settings {
     /// Whether clients connect by TLS.
     pub tls: bool,
     pub password: PasswordCost,
+    pub accounts: AccountSettings,
     /// The key that the cluster gets if it has none yet.
     pub key: ClusterKey,
     /// The limits on the replicated state. The leader's limits apply to all servers.
@@ -88,6 +90,11 @@ impl Settings {
             let what = format!("expected at most {MEMORY_KIB_MAX} KiB of memory and {PASSES_MAX} passes");
             return Err(Mistake::in_attr("password", what));
         }
+        let accounts: AccountSettings = setup.attr_or("accounts", AccountSettings::default())?;
+        if accounts.password_length_min > PASSWORD_LENGTH_MIN_LIMIT {
+            let what = format!("password_length_min: expected at most {PASSWORD_LENGTH_MIN_LIMIT}");
+            return Err(Mistake::in_attr("accounts", what));
+        }
         let tls = setup.attr_or("tls", false)?;
         let attr: LimitsAttr = setup.attr_or("limits", LimitsAttr::default())?;
         let clusters = ClusterSettings::configure(setup, &own, tls)?;
@@ -101,6 +108,7 @@ impl Settings {
             http: if setup.attr::<String>("http")?.is_some() { Some(address(setup, "http")?) } else { None },
             tls,
             password: PasswordCost { memory_kib: cost.memory_kib, passes: cost.passes },
+            accounts,
             key: ClusterKey::new(setup.secret()),
             limits: attr.checked()?,
             connections_max: attr.connections_max,
@@ -204,6 +212,8 @@ pub(super) const PAYLOAD_BYTES_LIMIT: usize = 512 * 1024;
 /// Upper bounds on the cost of checking a password.
 const MEMORY_KIB_MAX: u32 = 1024 * 1024;
 const PASSES_MAX: u32 = 100;
+/// A password of this many characters fits into the limit on its bytes.
+const PASSWORD_LENGTH_MIN_LIMIT: usize = 256;
 
 #[cfg(test)]
 mod tests {
@@ -227,6 +237,14 @@ mod tests {
         assert!(error(r#"{"clients": "127.0.0.1:1", "password": {"passes": 0}}"#).contains("1 pass"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "limits": {"users": 3}}"#).contains("unknown field"));
         assert!(error(r#"{"clients": "127.0.0.1:1", "limits": {"users_max": 0}}"#).contains("at least 1"));
+        for (accounts, why) in [
+            (r#"{"registration": "invite"}"#, "`invitation`"),
+            (r#"{"password_min": 8}"#, "unknown field"),
+            (r#"{"passwordLengthMin": 257}"#, "at most 256"),
+        ] {
+            let error = error(&format!(r#"{{"clients": "127.0.0.1:1", "accounts": {accounts}}}"#));
+            assert!(error.contains("accounts") && error.contains(why), "{error}");
+        }
         let long = r#"{"clients": "127.0.0.1:1", "limits": {"payload_bytes_max": 2000000}}"#;
         assert!(error(long).contains("at most 524288"));
     }

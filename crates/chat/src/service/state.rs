@@ -25,14 +25,17 @@
 //! - Large removals, such as the pages of a deleted conversation, are done piecemeal as later records are
 //!   applied.
 
+mod access;
 mod changes;
 mod clients;
+mod consent;
 mod conversation;
 mod file_import;
 mod guests;
 mod imports;
 mod limits;
 mod membership;
+mod names;
 mod outcome;
 mod page;
 mod pages;
@@ -52,7 +55,9 @@ use ovid_agent::codec::encoded;
 
 pub(super) use self::changes::Changes;
 use self::clients::Clients;
+pub(crate) use self::consent::BLOCKED_MAX;
 pub use self::conversation::Conversation;
+pub(super) use self::guests::HASH_UNKNOWN;
 pub use self::guests::Home;
 use self::imports::Imports;
 pub use self::imports::Progress;
@@ -209,7 +214,8 @@ pub struct State {
     users: BTreeMap<UserId, User>,
     /// The home clusters of guests.
     homes: BTreeMap<UserId, Home>,
-    names: BTreeMap<Arc<str>, NameOwner>,
+    names: names::Names,
+    access: access::Access,
     conversations: BTreeMap<ConversationId, Conversation>,
     direct: BTreeMap<(UserId, UserId), ConversationId>,
     foreign: BTreeMap<ForeignName, ConversationId>,
@@ -229,10 +235,10 @@ impl State {
 
     /// Applies a record. `at_ms` is the time of its proposal, in milliseconds since 1970 (UTC).
     pub fn apply(&mut self, at_ms: u64, command: Command) -> Outcome {
-        self.numbers.records += 1;
-        self.pages.remove_some();
+        self.count_record();
         let done = match command {
             _ if self.bypasses_shards(&command) => Err(Refused::Changed),
+            _ if self.is_barred(&command) => Err(Refused::Forbidden),
             Command::Shard(command) => self.apply_in_shard(at_ms, command),
             Command::Key { key } => {
                 self.set_key(key);
@@ -262,6 +268,11 @@ impl State {
             Ok(effects) => Outcome::Done(effects),
             Err(refused) => Outcome::Refused(refused),
         }
+    }
+
+    fn count_record(&mut self) {
+        self.numbers.records += 1;
+        self.pages.remove_some();
     }
 
     pub fn limits(&self) -> &Limits {
@@ -391,6 +402,13 @@ impl State {
             ("pages_unwritten_bytes", self.pages.closed_bytes() as u64),
             ("pages_to_remove", self.pages.to_remove() as u64),
         ]
+    }
+}
+
+impl User {
+    /// The algorithm, parameters and salt of the password hash. Empty if there is no password.
+    pub(super) fn hashing(&self) -> &str {
+        self.hash.rsplit_once('$').map_or("", |(hashing, _)| hashing)
     }
 }
 

@@ -10,7 +10,7 @@ use ovid_agent::{Entry, Found, Index, Read, unknown_data};
 use ovid_log::raft::later_records;
 use ovid_store::{StoppedStore, StoreError};
 
-use crate::service::{Messages, ReadRequest, ReadResult, Record, State};
+use crate::service::{LogRecord, Messages, ReadRequest, ReadResult, State, belongs_to_log};
 
 /// The chat as a stopped server has stored it.
 pub(super) struct StoppedChat {
@@ -109,9 +109,9 @@ impl StoppedChat {
             }
             later.committed
         };
-        for record in records {
-            match Record::decode(&record) {
-                Ok(Record { at_ms, command, .. }) => drop(self.state.apply(at_ms, command)),
+        for record in records.iter().filter(|record| !belongs_to_log(record)) {
+            match LogRecord::decode(record) {
+                Ok(LogRecord { at_ms, change, .. }) => drop(self.state.apply_change(at_ms, change)),
                 Err(error) => {
                     bail!(unknown_data::error(format_args!("a record in {} ({error})", log.display())))
                 }

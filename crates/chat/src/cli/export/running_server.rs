@@ -15,8 +15,16 @@ pub(super) fn export(server: &str, name: &str, args: &ExportArgs) -> anyhow::Res
     let trust = args.ca.as_deref().map(Trust::load).transpose()?;
     let mut session = Session::log_in(server, name, password::ask(name)?, trust)?;
     let profile = session.profile()?;
+    let (email, blocked) = (profile.email, session.blocked()?);
     out.line(&head(session.cluster.as_deref(), Some(name)))?;
-    out.line(&Line::User(UserLine { id: None, name: name.to_owned(), email: profile.email, home: None }))?;
+    out.line(&Line::User(UserLine {
+        id: None,
+        name: name.to_owned(),
+        email,
+        home: None,
+        banned: false,
+        blocked,
+    }))?;
     let mut notes = Vec::new();
     for entry in &profile.conversations {
         out.line(&Line::Conversation(conversation_line(name, entry)))?;

@@ -14,8 +14,8 @@ use ovid_server::reactor::Trust;
 use crate::blocking::{Line, user_route};
 use crate::proto::route::{Path, Payload};
 use crate::proto::{
-    ConversationsRequest, ErrorCode, History, Login, Message, MessagesRequest, Position, Route,
-    conversations, message, messages_request, user,
+    BLOCKED, ConversationsRequest, ErrorCode, Group, History, Login, Message, MessagesRequest, Position,
+    Route, conversations, group, message, messages_request, user,
 };
 use crate::service::client::error;
 
@@ -91,6 +91,16 @@ impl Session {
         // in again and sends `have`.
         self.line = None;
         Ok(Profile { email, conversations })
+    }
+
+    /// Fetches the names that the user has blocked. Older servers have no block lists, and refuse the request.
+    pub(super) fn blocked(&mut self) -> anyhow::Result<Vec<String>> {
+        let list =
+            Group { gname: BLOCKED.to_owned(), action: group::Action::Adduser.into(), ..Group::default() };
+        let request =
+            Route { path: Path::Group.into(), payload: Some(Payload::Group(list)), ..Route::default() };
+        let entries = self.ask(&request)?.conversations.unwrap_or_default().entries;
+        Ok(entries.into_iter().map(|entry| entry.name).collect())
     }
 
     /// Calls `take` for each message of a conversation, in order and in constant memory. Returns `false` if
@@ -204,7 +214,10 @@ impl Session {
                     self.token = None;
                     continue;
                 }
-                Ok(Some((code @ (ErrorCode::WrongPassword | ErrorCode::Invalid), why))) => {
+                Ok(Some((
+                    code @ (ErrorCode::WrongPassword | ErrorCode::Invalid | ErrorCode::Forbidden),
+                    why,
+                ))) => {
                     bail!("{server} does not let {} in: {why} ({code:?})", self.name)
                 }
                 Ok(Some((_, why))) => anyhow::anyhow!("{server}: {why}"),

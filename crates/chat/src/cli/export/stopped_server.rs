@@ -24,7 +24,9 @@ pub(super) fn export(folders: &[PathBuf], args: &ExportArgs) -> anyhow::Result<(
     for (id, user) in chat.state.all_users().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
         let home = chat.state.home(id).map(|home| home.cluster.tag.clone());
         let (name, email) = (user.name.to_string(), user.email.clone());
-        out.line(&Line::User(UserLine { id: Some(id.0), name, email, home }))?;
+        let (banned, blocked) =
+            (chat.state.is_banned(id), chat.state.blocked(id).map(str::to_owned).collect());
+        out.line(&Line::User(UserLine { id: Some(id.0), name, email, home, banned, blocked }))?;
     }
     let conversations: Vec<ConversationId> = match only {
         None => chat.state.all_conversations().collect(),

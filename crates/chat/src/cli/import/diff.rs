@@ -36,7 +36,7 @@ impl Missing {
         let findings = ask(plan.users.iter().map(|user| Step::User(user.account.clone())).collect())?;
         for (user, finding) in plan.users.iter().zip(findings) {
             let (old, new) = (&user.name, &user.account.name);
-            match finding {
+            match ignoring_own_names(plan, finding) {
                 Finding::New => missing.accounts.push(user.account.clone()),
                 Finding::Present { conversations, messages } => {
                     missing.accounts.push(user.account.clone());
@@ -45,6 +45,12 @@ impl Missing {
                 Finding::Known { .. } => {}
                 Finding::NoUser => {
                     errors.add(user.line, &format!("--merge {old}: the chat has no user {new}"));
+                }
+                Finding::OtherCase { name } => {
+                    errors.add(
+                        user.line,
+                        &format!("{new} differs from {name} only by case: use --rename {old}=NEW"),
+                    );
                 }
                 Finding::NameTaken | Finding::OtherMembers => {
                     let remedy =
@@ -55,13 +61,13 @@ impl Missing {
         }
         let steps = plan.conversations.values().map(|it| Step::Conversation(it.header.clone(), Vec::new()));
         for ((id, conversation), finding) in plan.conversations.iter().zip(ask(steps.collect())?) {
-            let error = match finding {
+            let error = match ignoring_own_names(plan, finding) {
                 Finding::New => check_room(conversation, &mut merged, to).err(),
                 Finding::Known { upto, joined } if !conversation.has_rejoined(upto, joined) => {
                     missing.known.insert(*id, upto);
                     None
                 }
-                Finding::NameTaken => {
+                Finding::NameTaken | Finding::OtherCase { .. } => {
                     let old = conversation.name.as_deref().unwrap_or_default();
                     Some(format!("the name of this group is taken: use --rename {old}=NEW"))
                 }
@@ -72,6 +78,15 @@ impl Missing {
             }
         }
         errors.into_result().map(|()| missing)
+    }
+}
+
+/// The names within one file may differ only by case, because older chats allowed that. A resumed import finds
+/// some of them in the chat already.
+fn ignoring_own_names(plan: &Plan, finding: Finding) -> Finding {
+    match finding {
+        Finding::OtherCase { name } if plan.names.contains(&name) => Finding::New,
+        finding => finding,
     }
 }
 

@@ -7,12 +7,10 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
-use data_encoding::BASE32_NOPAD;
-use ovid_agent::compute::compute;
-use ovid_agent::{Done, PasswordCost, Secret, Work, text};
-use ovid_grid::grid::random_bytes;
+use ovid_agent::{PasswordCost, text};
 
 use super::progress;
+use crate::cli::passwords::{hash, random};
 use crate::service::file_import::{Account, Destination};
 use crate::service::is_name;
 
@@ -25,12 +23,7 @@ pub(super) fn assign(path: &Path, accounts: &mut [Account], to: &Destination) ->
     })?;
     let cost = PasswordCost { memory_kib: to.password_memory_kib, passes: to.password_passes };
     for account in progress("hashing passwords", new.len() as u64).wrap_iter(new.into_iter()) {
-        let password = Secret(passwords[&account.name].clone().into());
-        let salt = *random_bytes()?.first_chunk().expect("32 bytes");
-        let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
-            bail!("passwords cannot be hashed at the cost that the chat asks for")
-        };
-        account.hash = Some(hash);
+        account.hash = Some(hash(&passwords[&account.name], cost)?);
     }
     Ok(())
 }
@@ -60,7 +53,7 @@ pub(super) fn complete<'n>(
     let mut more = String::from(if bytes.last().is_some_and(|last| *last != b'\n') { "\n" } else { "" });
     for name in names {
         if !passwords.contains_key(name) {
-            let password = BASE32_NOPAD.encode(&random_bytes()?[..10]).to_lowercase();
+            let password = random()?;
             more.extend([name, "\t", &password, "\n"]);
             passwords.insert(name.to_owned(), password);
         }

@@ -20,7 +20,7 @@ use crate::cli::export::lines::{
 use crate::service::file_import::{
     Account, Destination, EMAIL_BYTES_MAX, Form, Header, NUMBER_MAX, SourceKey, TIMESTAMP_BYTES_MAX, Text,
 };
-use crate::service::{Refused, is_name};
+use crate::service::{BLOCKED_MAX, Refused, Restriction, is_name};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(super) struct Choices {
@@ -43,12 +43,14 @@ pub(super) struct Plan {
     pub(super) users: Vec<User>,
     /// The conversations, by their ids in the file.
     pub(super) conversations: BTreeMap<u64, Conversation>,
+    /// The users' bans and blocks.
+    pub(super) restrictions: Vec<Restriction>,
     pub(super) notes: BTreeSet<&'static str>,
     choices: Choices,
     /// Indexes into `users`, by the name in the file.
     by_name: BTreeMap<String, usize>,
     /// The names that the imported users and groups will have.
-    names: BTreeSet<String>,
+    pub(super) names: BTreeSet<String>,
     counts: End,
     /// The conversation whose messages are being read.
     current: Option<u64>,
@@ -183,7 +185,7 @@ impl Plan {
 
     fn add_user(&mut self, line: u64, user: UserLine) -> anyhow::Result<()> {
         self.counts.users += 1;
-        let UserLine { id, name, email, home } = user;
+        let UserLine { id, name, email, home, banned, blocked } = user;
         if !self.is_wanted(&name) {
             return Ok(());
         }
@@ -200,7 +202,16 @@ impl Plan {
         self.by_name.insert(name.clone(), self.users.len());
         self.users.push(User { line, name: name.clone(), account, conversations: 0 });
         ensure!(is_short, "an email address is limited to {EMAIL_BYTES_MAX} bytes");
-        self.take_name(&name).map(drop)
+        let own = self.take_name(&name)?;
+        ensure!(blocked.len() <= BLOCKED_MAX, "a user can block at most {BLOCKED_MAX} names");
+        for other in blocked.iter().map(Some).chain(banned.then_some(None)) {
+            let blocked = other.map(|other| check_label(other).map(|()| self.new_name(other))).transpose()?;
+            if blocked.as_ref() != Some(&own) {
+                let identity = self.key(&json!(["restriction", key.0, other]));
+                self.restrictions.push(Restriction { key: identity, user: key, blocked });
+            }
+        }
+        Ok(())
     }
 
     fn add_conversation(

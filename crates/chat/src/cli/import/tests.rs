@@ -131,6 +131,18 @@ proptest! {
 }
 
 #[test]
+fn a_name_in_another_case_conflicts_unless_both_are_in_the_file() {
+    let why = refusal(&chat_with("Bob"), EXPORT, &Choices::default(), &destination()).expect("a conflict");
+    assert!(why.contains("bob differs from Bob only by case: use --rename bob=NEW"), "{why}");
+    let twins = Choices { rename: vec![("bob".to_owned(), "Ann".to_owned())], ..Choices::default() };
+    let (mut state, parts) = (State::new(), parts(EXPORT, &twins).expect("the file is valid"));
+    apply(&mut state, &[Part(parts[0].0[..1].to_vec())]);
+    assert_eq!(refusal(&state, EXPORT, &twins, &destination()), None);
+    apply(&mut state, &parts);
+    assert!(state.find_user("ann").is_some() && state.find_user("Ann").is_some());
+}
+
+#[test]
 fn the_bytes_of_records_and_rows_stay_the_same() {
     let parts = all(EXPORT);
     let mut bytes: Vec<u8> = parts.iter().flat_map(record).collect();

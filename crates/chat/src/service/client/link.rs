@@ -183,7 +183,7 @@ impl Client {
                 self.token = None;
                 self.log_in(dial, server, LogInMethod::Password);
             }
-            Some((ErrorCode::WrongPassword | ErrorCode::Invalid, why)) => {
+            Some((ErrorCode::WrongPassword | ErrorCode::Invalid | ErrorCode::Forbidden, why)) => {
                 self.hang_up();
                 self.emit(ClientEvent::LogInFailed { why });
             }

@@ -206,7 +206,7 @@ impl Publisher {
         let before = self.marks.len();
         self.mark_pulled_as_read(conn);
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        let Some(user) = state.find_user(name) else {
+        let Some(user) = find_unbanned(state, name) else {
             return out.outside(NetworkRequest::Frames {
                 conn,
                 bytes: frame(&pulled(request.id, name, Vec::new())),
@@ -273,7 +273,7 @@ impl Publisher {
 
     fn subscribe<M>(&mut self, conn: Conn, request: &Route, name: &str, state: &State, out: &mut Outbox<M>) {
         let Some(session) = self.sessions.get_mut(&conn) else { return };
-        let found = state.find_user(name);
+        let found = find_unbanned(state, name);
         let full = session.feeds.len() >= FEEDS_MAX;
         let (error, message) = match found {
             None => {
@@ -501,14 +501,19 @@ fn pulled(id: i64, user: &str, messages: Vec<Message>) -> Route {
     Route { header: None, ..route(id, Path::MessagesResponse, payload) }
 }
 
+/// To other clusters, a banned user does not exist.
+fn find_unbanned(state: &State, name: &str) -> Option<UserId> {
+    state.find_user(name).filter(|user| !state.is_banned(*user))
+}
+
 /// The response to an account query. Guests (users whose account is in another cluster) are treated as
 /// unknown.
 fn account(query: Account, state: &State) -> Account {
-    let found = state.find_user(&query.user).filter(|user| state.home(*user).is_none());
+    let found = find_unbanned(state, &query.user).filter(|user| state.home(*user).is_none());
     let Some((id, user)) = found.and_then(|id| Some((id, state.user(id)?))) else {
         return Account { user: query.user, ..Account::default() };
     };
-    let hashing = user.hash.rsplit_once('$').map_or("", |(hashing, _)| hashing);
+    let hashing = user.hashing();
     // Compare in constant time, so that timing reveals nothing about the hash.
     let is_right = |proof: String| !hashing.is_empty() && SharedSecret::new(user.hash.as_str()).is(&proof);
     Account {

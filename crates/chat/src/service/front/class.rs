@@ -8,11 +8,12 @@
 
 use ovid_agent::Conn;
 
+use super::admission::{Rejection, check_case};
 use super::connection::StepKey;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn, refusal, wire};
 use crate::proto::{ErrorCode, Login, Route, User, route, user};
-use crate::service::{Command, Effect, Outcome, Refused, State, UserId, is_name};
+use crate::service::{Effect, Outcome, Refused, State, UserId, is_name};
 
 impl Front {
     /// Whether this is a passwordless registration or log-in, as sent by the class's client.
@@ -54,13 +55,26 @@ impl Front {
         if is_taken || user.action() == user::Action::Access {
             return self.answer(turn.now, conn, &name_has_password(id));
         }
+        if let Err((code, why)) = self.check_passwordless_registration(turn, &user.uname) {
+            return self.answer(turn.now, conn, &wire::failed(id, code, why));
+        }
         let email = user.email.filter(|email| email.len() <= crate::service::EMAIL_BYTES_MAX);
         let waiter = Waiter::Client(
             conn,
             PendingRequest { id, on_commit: OnCommit::LogInWithoutPassword(user.uname.clone()) },
         );
         self.hold(conn, StepKey::Proposal);
-        self.propose(turn, Command::Register { name: user.uname, email, hash: String::new() }, waiter);
+        self.propose(turn, self.registration_command(user.uname, email, String::new(), None), waiter);
+    }
+
+    fn check_passwordless_registration(&self, turn: &Turn<'_>, name: &str) -> Result<(), Rejection> {
+        check_case(turn.state, name)?;
+        self.check_admission(turn, None)?;
+        if self.settings.accounts.password_length_min > 0 {
+            let why = "new users of this chat need a password: use a client that supports passwords";
+            return Err((ErrorCode::Forbidden, why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Completes a passwordless registration after its record was applied. If another client registered the
@@ -87,6 +101,9 @@ impl Front {
             return self.begin_session(turn, conn, id, user, None);
         }
         let answer = match outcome {
+            Outcome::Refused(Refused::Forbidden) => {
+                wire::failed(id, ErrorCode::Forbidden, "registration was closed")
+            }
             Outcome::Refused(why) if *why != Refused::NameTaken => refusal(id, *why),
             _ => name_has_password(id),
         };

@@ -39,7 +39,7 @@ impl Front {
                     self.hang_up(turn, conn);
                 }
             }
-            // End the sessions that logged in with the old password.
+            // End the sessions that logged in with the old password, or before a ban.
             Effect::PasswordChanged(user) => {
                 for conn in self.sessions.get(user).cloned().unwrap_or_default() {
                     if Some(conn) != from {

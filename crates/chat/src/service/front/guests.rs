@@ -6,8 +6,9 @@
 //! queried for it. The user's home cluster responds with its password hashing parameters. This server hashes
 //! the password with them and sends the hash to the home cluster, which confirms or rejects it. Once
 //! confirmed, the user is a *guest*: a local user whose home cluster verifies every password log-in. Between
-//! password log-ins, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`]. While the home
-//! cluster is unreachable, the last password that it confirmed is accepted.
+//! password log-ins, a log-in token from this cluster is accepted for [`TOKEN_GUEST_MS`], unless it is
+//! [revoked](super::revocation). While the home cluster is unreachable, the last password that it confirmed is
+//! accepted.
 //!
 //! **Messages.** A user of another cluster also becomes a guest when a local user sends them a message. The
 //! guest receives that message in their home cluster.
@@ -19,7 +20,7 @@ use ovid_agent::{Conn, PasswordCost, Work};
 
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::steps::{Credentials, GuestLogIn, GuestStage, HashParameters, Purpose, Step, StepKind};
-use super::{Front, Turn, wire};
+use super::{Front, Turn, token, wire};
 use crate::proto::{ErrorCode, Route};
 use crate::service::{AccountAnswer, AccountQuery, Command, Home, State, UserId, is_name};
 
@@ -53,7 +54,7 @@ impl Front {
         kind: StepKind,
         (user, only, proof): (String, Option<String>, Option<String>),
     ) {
-        let waits = matches!(kind, StepKind::GuestLogIn(_));
+        let waits = matches!(&kind, StepKind::GuestLogIn(guest) if guest.credentials.token().is_none());
         let token = self.begin_step(now, conn, kind);
         self.account_queries.push(AccountQuery { token, user, only, proof, waits });
         // The agent forwards queued queries only at the end of handling an input. Request an immediate
@@ -73,6 +74,9 @@ impl Front {
         token: u64,
         answer: AccountAnswer,
     ) {
+        if let Some(user) = self.guest_checks.pending.remove(&token) {
+            self.revoke_if_outdated(turn, user, &answer);
+        }
         let Some(Step { conn, kind, .. }) = self.take_step(token) else { return };
         match kind {
             _ if !self.clients.contains_key(&conn) => {}
@@ -86,6 +90,11 @@ impl Front {
 
     fn on_guest_answer(&mut self, turn: &mut Turn<'_>, conn: Conn, guest: GuestLogIn, answer: AccountAnswer) {
         let GuestLogIn { credentials, user, stage } = guest;
+        let is_revoked = user.is_some_and(|user| self.revoke_if_outdated(turn, user, &answer));
+        if let Some(shown) = credentials.token() {
+            let user = user.filter(|user| !is_revoked && token::is_current(turn, shown, *user));
+            return self.token_checked(turn, conn, &credentials, user);
+        }
         let known = user.and_then(|user| turn.state.home(user));
         let has_never_logged_in = user.is_some_and(|user| turn.state.has_never_logged_in(user));
         match (stage, answer) {

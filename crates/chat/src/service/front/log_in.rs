@@ -14,6 +14,7 @@ use bytes::Bytes;
 use ovid_agent::time::Time;
 use ovid_agent::{Conn, Done, Secret, Work};
 
+use super::admission::{Rejection, check_case};
 use super::connection::{Identity, Session};
 use super::passwords::{self, PASSWORD_BYTES_MAX};
 use super::proposals::{OnCommit, PendingRequest, Waiter};
@@ -21,8 +22,8 @@ use super::steps::{Credentials, PasswordUpdate, Purpose, Registration, Step, Ste
 use super::{Front, Turn, token, wire};
 use crate::proto::{ErrorCode, Login, Position, Route, User, Welcome};
 use crate::service::{
-    ClientInstance, ClusterKey, Command, Conversation, ConversationId, EMAIL_BYTES_MAX, Sequence, State,
-    UserId, is_name,
+    ClientInstance, ClusterKey, Conversation, ConversationId, EMAIL_BYTES_MAX, Sequence, State, UserId,
+    is_name,
 };
 
 impl Front {
@@ -85,32 +86,50 @@ impl Front {
         if turn.state.find_user(&user.uname).is_some_and(|user| turn.state.home(user).is_some()) {
             // The name belongs to a guest, whose account is in another cluster, so treat this as a log-in
             // with that account's password.
-            return self.log_in(turn, conn, id, user, login);
+            return self.log_in(turn, conn, id, user, login.map(|login| Login { token: None, ..login }));
+        }
+        if let Err((code, why)) = self.check_registration(turn, &user, login.as_ref()) {
+            return self.answer(turn.now, conn, &wire::failed(id, code, why));
         }
         let User { uname: name, email, password, .. } = user;
         let password = password.unwrap_or_default();
-        let refused = if !is_name(&name) {
-            Some((ErrorCode::Invalid, crate::service::Refused::BadName.to_string()))
-        } else if turn.state.find_user(&name).is_some() || turn.state.find_group(&name).is_some() {
-            Some((ErrorCode::NameTaken, "the name is taken".to_owned()))
-        } else if let Err(why) = passwords::check_new(&password) {
-            Some((ErrorCode::Invalid, why))
-        } else if email.as_ref().is_some_and(|email| email.len() > EMAIL_BYTES_MAX) {
-            Some((ErrorCode::Invalid, format!("an email address is limited to {EMAIL_BYTES_MAX} bytes")))
-        } else if self.computing >= COMPUTING_MAX {
-            Some((ErrorCode::Busy, "too many password checks are in progress".to_owned()))
-        } else {
-            None
-        };
-        if let Some((code, why)) = refused {
-            return self.answer(turn.now, conn, &wire::failed(id, code, why));
-        }
         if self.end_session(turn, conn).is_none() {
             return;
         }
         let registration = Registration { id, name, email, login: login.map(Box::new) };
         let work = self.hashing(passwords::prepared(&password));
         self.compute(turn, conn, StepKind::Register(registration), work);
+    }
+
+    fn check_registration(
+        &self,
+        turn: &Turn<'_>,
+        user: &User,
+        login: Option<&Login>,
+    ) -> Result<(), Rejection> {
+        let name = &user.uname;
+        if !is_name(name) {
+            return Err((ErrorCode::Invalid, crate::service::Refused::BadName.to_string()));
+        }
+        // The name comes before the other checks, because clients that register whenever they connect go on
+        // to log in if their name is taken.
+        if turn.state.find_user(name).is_some() || turn.state.find_group(name).is_some() {
+            return Err((ErrorCode::NameTaken, "the name is taken".to_owned()));
+        }
+        check_case(turn.state, name)?;
+        self.check_admission(turn, login)?;
+        passwords::check_new(user.password(), self.settings.accounts.password_length_min)
+            .map_err(|why| (ErrorCode::Invalid, why))?;
+        if user.email().len() > EMAIL_BYTES_MAX {
+            return Err((
+                ErrorCode::Invalid,
+                format!("an email address is limited to {EMAIL_BYTES_MAX} bytes"),
+            ));
+        }
+        if self.computing >= COMPUTING_MAX {
+            return Err((ErrorCode::Busy, "too many password checks are in progress".to_owned()));
+        }
+        Ok(())
     }
 
     /// Continues a step after a password was hashed or compared.
@@ -132,9 +151,10 @@ impl Front {
             (StepKind::Register(registration), Done::Hash(hash)) => {
                 let Registration { id, name, email, login } = registration;
                 if self.clients.contains_key(&conn) {
+                    let command = self.registration_command(name, email, hash, login.as_deref());
                     let on_commit = login.map_or(OnCommit::LogInClassClient, OnCommit::LogIn);
                     let waiter = Waiter::Client(conn, PendingRequest { id, on_commit });
-                    self.propose(turn, Command::Register { name, email, hash }, waiter);
+                    self.propose(turn, command, waiter);
                 }
             }
             (kind, _) => {
@@ -154,6 +174,11 @@ impl Front {
         login: Option<&Login>,
     ) {
         let Some(known) = turn.state.user(user) else { return self.release(turn, conn) };
+        if turn.state.is_banned(user) {
+            let why = "this account is banned: ask the chat's admin";
+            self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Forbidden, why));
+            return self.release(turn, conn);
+        }
         if self.sessions.get(&user).is_some_and(|all| all.len() >= self.settings.sessions_max) {
             let why = "the user has too many sessions on this server";
             self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Busy, why));
@@ -175,6 +200,12 @@ impl Front {
         self.answer(turn.now, conn, &Route { welcome, ..wire::done(id) });
         if is_first {
             self.presence_changed(turn.now, turn.state, user, name, true);
+        }
+        if self.may_be_guest(turn.state, Some(user)) {
+            self.guest_checks.schedule(turn.now);
+        }
+        for (group, by) in turn.state.invitations(user) {
+            self.push_invitation(turn, conn, group, by);
         }
         self.pump(turn, conn);
         self.release(turn, conn);
@@ -212,27 +243,32 @@ impl Front {
     /// Checks credentials after the barrier has completed.
     pub(super) fn check(&mut self, turn: &mut Turn<'_>, conn: Conn, credentials: Credentials) {
         let found = turn.state.find_user(&credentials.name);
-        let hash = found.and_then(|user| turn.state.user(user)).map(|user| user.hash.clone());
         if let Some(shown) = credentials.token() {
-            let right = found
-                .zip(hash.as_ref())
-                .zip(turn.state.key())
-                .is_some_and(|((user, hash), key)| token::is_valid(key, shown, user, hash, turn.unix_ms));
-            return match found {
-                Some(user) if right => {
-                    let Purpose::LogIn(login) = &credentials.purpose else { return };
-                    self.begin_session(turn, conn, credentials.id, user, login.as_deref());
-                }
-                _ => {
-                    self.answer_wrong_credentials(turn.now, conn, credentials.id);
-                    self.release(turn, conn);
-                }
-            };
+            let user = found.filter(|user| token::is_current(turn, shown, *user));
+            if user.is_some() && self.may_be_guest(turn.state, user) {
+                return self.find_home(turn, conn, credentials, user);
+            }
+            return self.token_checked(turn, conn, &credentials, user);
         }
         if self.may_be_guest(turn.state, found) {
             return self.find_home(turn, conn, credentials, found);
         }
         self.check_here(turn, conn, credentials, found);
+    }
+
+    /// Completes a log-in with a token. `user` is `None` if the token is not valid.
+    pub(super) fn token_checked(
+        &mut self,
+        turn: &mut Turn<'_>,
+        conn: Conn,
+        credentials: &Credentials,
+        user: Option<UserId>,
+    ) {
+        if let (Some(user), Purpose::LogIn(login)) = (user, &credentials.purpose) {
+            return self.begin_session(turn, conn, credentials.id, user, login.as_deref());
+        }
+        self.answer_wrong_credentials(turn.now, conn, credentials.id);
+        self.release(turn, conn);
     }
 
     /// Compares a password with the hash stored in this cluster.

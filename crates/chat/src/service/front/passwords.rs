@@ -33,7 +33,7 @@ impl Front {
             return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Forbidden, why));
         }
         let name = session.name.to_string();
-        if let Err(why) = check_new(&change.new) {
+        if let Err(why) = check_new(&change.new, self.settings.accounts.password_length_min) {
             return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
         }
         if change.old.len() > PASSWORD_BYTES_MAX {
@@ -69,8 +69,11 @@ impl Front {
     }
 }
 
-/// Validates a new password.
-pub(super) fn check_new(password: &str) -> Result<(), String> {
+/// Validates a new password. `length_min` counts the characters after normalisation.
+pub(super) fn check_new(password: &str, length_min: usize) -> Result<(), String> {
+    if password.nfc().take(length_min).count() < length_min {
+        return Err(format!("a password must have at least {length_min} characters"));
+    }
     if password.is_empty() || password.len() > PASSWORD_BYTES_MAX {
         return Err(format!("a password must have 1 to {PASSWORD_BYTES_MAX} bytes"));
     }
@@ -148,10 +151,10 @@ mod tests {
     #[test]
     fn a_new_password_may_be_anything_that_can_be_typed_again() {
         for good in ["x", "π\u{df}å", "👩\u{200d}💻\u{fe0f}", " "] {
-            assert_eq!(check_new(good), Ok(()), "{good:?}");
+            assert_eq!(check_new(good, 0), Ok(()), "{good:?}");
         }
         for bad in ["", "tab\t", "line\n", &"x".repeat(PASSWORD_BYTES_MAX + 1)] {
-            assert!(check_new(bad).is_err(), "{bad:?}");
+            assert!(check_new(bad, 0).is_err(), "{bad:?}");
         }
     }
 }

@@ -7,7 +7,8 @@ use std::time::Duration;
 use ovid_agent::Conn;
 use ovid_agent::time::Time;
 
-use super::super::{Command, Place, Record, UserId};
+use super::super::{Change, ConversationId, LogRecord, Place, UserId};
+use crate::proto::message;
 
 /// This server's outstanding proposals, by number.
 #[derive(Debug)]
@@ -39,6 +40,8 @@ pub(in crate::service) enum Waiter {
     /// The leader's own proposal of the cluster key or the limits. If it fails, whichever of them the
     /// replicated state still lacks is proposed again.
     Settings,
+    /// The proposal is made again if it is still needed.
+    Nobody,
 }
 
 /// A client request whose proposal is outstanding.
@@ -54,8 +57,10 @@ pub(in crate::service) struct PendingRequest {
 pub(in crate::service) enum OnCommit {
     /// Respond with plain success.
     Answer,
+    /// Respond with whether the user was added to the group or only invited.
+    Added(ConversationId, UserId),
     /// Respond with the accepted message's position.
-    Posted,
+    Posted(message::Type),
     /// Respond with the reason why a numbered message was rejected.
     MessageRefused,
     /// Respond to a password change with a new token.
@@ -70,6 +75,24 @@ pub(in crate::service) enum OnCommit {
     LogInWithoutPassword(String),
 }
 
+impl OnCommit {
+    /// What [`Refused::Forbidden`](crate::service::Refused::Forbidden) means for this request, if its own text
+    /// does not say it.
+    pub(super) fn why_forbidden(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Posted(message::Type::Single) => "the recipient does not accept messages from you",
+            Self::Added(..) => {
+                "you can join a group only if you are invited, and add a user only if you are a member and \
+                 the user has not blocked you"
+            }
+            Self::LogIn(_) | Self::LogInClassClient => {
+                "registration was closed, or the invitation code is no longer valid: ask the chat's admin"
+            }
+            _ => return None,
+        })
+    }
+}
+
 impl Proposals {
     /// `life` is a random incarnation number, which differs for each run of each server.
     pub(super) fn new(life: u64) -> Self {
@@ -77,10 +100,10 @@ impl Proposals {
     }
 
     /// Assigns the next number to a proposal, and returns its encoded record.
-    pub(super) fn add(&mut self, now: Time, at_ms: u64, command: Command, waiter: Waiter) -> Vec<u8> {
+    pub(super) fn add(&mut self, now: Time, at_ms: u64, change: Change, waiter: Waiter) -> Vec<u8> {
         let number = self.first + self.waiting.len() as u64;
         self.waiting.push_back(Some(Waiting { since: now, waiter }));
-        Record { life: self.life, number, at_ms, command }.encode()
+        LogRecord { life: self.life, number, at_ms, change }.encode()
     }
 
     /// Removes and returns a record's waiter, if this server proposed the record.

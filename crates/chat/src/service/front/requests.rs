@@ -9,17 +9,18 @@ use std::sync::Arc;
 
 use ovid_agent::Conn;
 
+use super::admission::check_case;
 use super::connection::{Client, Identity};
 use super::log_in::is_short;
 use super::proposals::{OnCommit, PendingRequest, Waiter};
 use super::{Front, Turn, refusal, touch, wire};
 use crate::proto::{
-    ErrorCode, Group, Message, NetworkDiscoveryPacket, Position, Route, User, group, message,
-    network_discovery_packet, route, user,
+    BLOCKED, ErrorCode, Group, INVITATIONS, Message, NetworkDiscoveryPacket, Position, Route, User, group,
+    message, network_discovery_packet, route, user,
 };
 use crate::service::{
-    ClientInstance, Command, Conversation, ConversationId, Place, Refused, Sequence, TIMESTAMP_BYTES_MAX,
-    Target, UserId,
+    AccessCommand, ClientInstance, Command, Conversation, ConversationId, Place, Refused, Sequence,
+    TIMESTAMP_BYTES_MAX, Target, UserId,
 };
 
 impl Front {
@@ -123,8 +124,13 @@ impl Front {
         }
         match user.action() {
             // Registration waits until the cluster key is committed, because every client must be told the
-            // cluster's identity, which is derived from that key.
-            user::Action::Register if turn.state.key().is_none() && is_short(&user) => {
+            // cluster's identity, which is derived from that key. A refusal waits for a barrier, because the
+            // invitation code may be new.
+            user::Action::Register
+                if is_short(&user)
+                    && (turn.state.key().is_none()
+                        || (!is_up_to_date && self.check_admission(turn, login.as_ref()).is_err())) =>
+            {
                 let payload = Some(route::Payload::User(user));
                 let path = route::Path::User.into();
                 let route = Route { id, path, payload, login, ..Route::default() };
@@ -213,13 +219,10 @@ impl Front {
         };
         match to {
             Some(to) => {
+                let on_commit = OnCommit::Posted(message.r#type());
                 let Message { timestamp, payload, .. } = message;
                 let command = Command::Post { from, to, client, timestamp, payload: payload.into() };
-                self.propose(
-                    turn,
-                    command,
-                    Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Posted }),
-                );
+                self.propose(turn, command, Waiter::Client(conn, PendingRequest { id, on_commit }));
             }
             None if is_up_to_date
                 && missing == Refused::NoUser
@@ -270,26 +273,38 @@ impl Front {
             let why = format!("there is no group action {}", group.action);
             return self.answer(turn.now, conn, &wire::failed(id, ErrorCode::Invalid, why));
         }
+        if [BLOCKED, INVITATIONS].contains(&group.gname.as_str()) {
+            return self.list_request(turn, conn, id, &group);
+        }
+        if group.action() == group::Action::Create
+            && let Err((code, why)) = check_case(turn.state, &group.gname)
+        {
+            return self.answer(turn.now, conn, &wire::failed(id, code, why));
+        }
         let found = turn.state.find_group(&group.gname);
         let name = group.username.as_deref().filter(|name| !name.is_empty());
         let user = name.map_or(Some(by), |name| turn.state.find_user(name));
+        let mut on_commit = OnCommit::Answer;
         let command = match (group.action(), found, user) {
-            (group::Action::Create, ..) => Ok(Command::CreateGroup { by, name: group.gname.clone() }),
+            (group::Action::Create, ..) => Ok(self.group_creation_command(by, group.gname.clone())),
             (_, None, _) => Err(Refused::NoGroup),
-            (group::Action::Delete, Some(group), _) => Ok(Command::DeleteGroup { group, by }),
+            (group::Action::Delete, Some(group), _) => Ok(Command::DeleteGroup { group, by }.into()),
             (_, Some(_), None) => Err(Refused::NoUser),
-            (group::Action::Adduser, Some(group), Some(user)) => Ok(Command::AddMember { group, by, user }),
+            (group::Action::Adduser, Some(group), Some(user)) => {
+                on_commit = OnCommit::Added(group, user);
+                if self.settings.accounts.group_invitations && user != by {
+                    Ok(AccessCommand::Invite { group, by, user }.into())
+                } else {
+                    Ok(Command::AddMember { group, by, user }.into())
+                }
+            }
             (group::Action::Removeuser, Some(group), Some(user)) => {
-                Ok(Command::RemoveMember { group, by, user })
+                Ok(Command::RemoveMember { group, by, user }.into())
             }
         };
         match command {
             Ok(command) => {
-                self.propose(
-                    turn,
-                    command,
-                    Waiter::Client(conn, PendingRequest { id, on_commit: OnCommit::Answer }),
-                );
+                self.propose(turn, command, Waiter::Client(conn, PendingRequest { id, on_commit }));
             }
             Err(why) if is_up_to_date => {
                 let is_added = group.action() == group::Action::Adduser && why == Refused::NoUser;

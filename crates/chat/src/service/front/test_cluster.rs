@@ -22,7 +22,7 @@ use prost::Message as _;
 pub(super) use self::routes::*;
 use crate::proto::{ErrorCode, Login, Message, Position, Route, route};
 use crate::service::testing::Disk;
-use crate::service::{Command, Messenger, MessengerMessage, Record};
+use crate::service::{AccessCommand, Change, CodeHash, LogRecord, Messenger, MessengerMessage, UserId};
 
 /// A few chat servers that share a log.
 pub(super) struct TestCluster {
@@ -184,9 +184,29 @@ impl TestCluster {
     }
 
     /// Appends a record directly to the log, as if an earlier run or version of the server had proposed it.
-    pub(super) fn record(&mut self, command: Command) {
-        self.log.push(Record { life: 0, number: 0, at_ms: 0, command }.encode());
+    pub(super) fn record(&mut self, change: impl Into<Change>) {
+        self.log.push(LogRecord { life: 0, number: 0, at_ms: 0, change: change.into() }.encode());
         self.settle();
+    }
+
+    /// Commits an admin's command.
+    pub(super) fn admin(&mut self, command: AccessCommand) {
+        self.record(command);
+    }
+
+    /// Issues a new invitation code for one user.
+    pub(super) fn invitation_code(&mut self) -> String {
+        let code = format!("code{}", self.log.len());
+        self.admin(AccessCommand::AddCode {
+            code: CodeHash::of(code.as_bytes()),
+            uses: 1,
+            lifetime_ms: u64::MAX,
+        });
+        code
+    }
+
+    pub(super) fn user_id(&self, name: &str) -> UserId {
+        self.servers[0].messenger.state.find_user(name).expect("a user")
     }
 
     /// Runs until something is proposed, and leaves the proposals pending.

@@ -1,8 +1,10 @@
 //! Tests from the point of view of clients.
 
+mod access;
 mod bounds;
 mod class;
 mod class_client;
+mod consent;
 mod data;
 mod failures;
 mod groups;

@@ -9,11 +9,17 @@ use super::super::{ClusterKey, UserId};
 use super::Turn;
 use super::guests::TOKEN_GUEST_MS;
 
-/// Issues a token that is valid until it expires or the user's password changes.
+/// Issues a token that is valid until it expires, the user's password changes or the user is banned.
 pub(super) fn new(turn: &Turn<'_>, user: UserId) -> Option<Bytes> {
-    let hash = &turn.state.user(user)?.hash;
+    let hash = &turn.state.token_binding(user)?;
     let lasts_ms = if turn.state.home(user).is_some() { TOKEN_GUEST_MS } else { TOKEN_MS };
     Some(issue(turn.state.key()?, user, hash, turn.unix_ms + lasts_ms))
+}
+
+/// Whether `user` can log in with `token` now.
+pub(super) fn is_current(turn: &Turn<'_>, token: &[u8], user: UserId) -> bool {
+    let known = turn.state.key().zip(turn.state.token_binding(user));
+    known.is_some_and(|(key, hash)| is_valid(key, token, user, &hash, turn.unix_ms))
 }
 
 /// Issues a token for `user`, signed with the cluster's key.

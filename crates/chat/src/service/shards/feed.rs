@@ -15,8 +15,11 @@ use ovid_agent::time::Time;
 use ovid_agent::{Dest, Outbox, Peer, Port, WireError};
 
 use super::wire::{Request, ShardMessage};
+use crate::service::change::FEATURE_LEVEL;
 use crate::service::state::Receipt;
-use crate::service::{Command, ConversationId, MessengerMessage, ReadRequest, Record, ShardCommand, State};
+use crate::service::{
+    Command, ConversationId, LogRecord, MessengerMessage, ReadRequest, ShardCommand, State,
+};
 
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -26,12 +29,14 @@ pub(super) struct Feed {
     pub(super) routes: BTreeMap<usize, String>,
     /// The members that have answered a probe, each with its rank and the time of its last reply.
     members: BTreeMap<Peer, (usize, Time)>,
+    /// The feature level that each member of the directory has reported.
+    pub(super) levels: BTreeMap<Peer, u8>,
     current: Option<Peer>,
     pub(super) stage: Stage,
     attempt: u64,
     /// The position up to which the view has applied this shard's records. `inbox` holds the next records.
     pub(super) position: u64,
-    pub(super) inbox: VecDeque<(Record, Receipt)>,
+    pub(super) inbox: VecDeque<(LogRecord, Receipt)>,
     /// The last probe round that the view has caught up with. `rounds` holds the later rounds, each with the
     /// log position that the shard reported.
     round: u64,
@@ -61,6 +66,7 @@ impl Feed {
             shard,
             routes: BTreeMap::new(),
             members: BTreeMap::new(),
+            levels: BTreeMap::new(),
             current: None,
             stage: Stage::Loading(Vec::new(), Time::ZERO),
             attempt: 0,
@@ -98,6 +104,19 @@ impl Feed {
         for (&rank, route) in &self.routes {
             self.send_to(route.clone(), Request::Probe { round, rank }, out);
         }
+    }
+
+    pub(super) fn ask_level(&self, out: &mut Outbox<MessengerMessage>) {
+        for route in self.routes.values() {
+            self.send_to(route.clone(), Request::Level { supported: FEATURE_LEVEL }, out);
+        }
+    }
+
+    /// The chat's feature level. It takes a majority of the members, because one that has just started may not
+    /// have heard from an older front yet.
+    pub(super) fn level(&self) -> u8 {
+        let lowest = self.members.keys().map(|member| self.levels.get(member).copied().unwrap_or(1)).min();
+        lowest.filter(|_| self.members.len() > self.routes.len() / 2).unwrap_or(1)
     }
 
     pub(super) fn on_probed(&mut self, now: Time, (member, rank): (Peer, usize), round: u64, position: u64) {
@@ -202,19 +221,19 @@ impl Feed {
     pub(super) fn on_records(&mut self, after: u64, records: &[(Bytes, Receipt)]) -> Result<(), WireError> {
         if self.needs(after) {
             for (record, receipt) in records {
-                self.inbox.push_back((Record::decode(record)?, *receipt));
+                self.inbox.push_back((LogRecord::decode(record)?, *receipt));
             }
         }
         Ok(())
     }
 
-    pub(super) fn propose(&self, record: &Record, out: &mut Outbox<MessengerMessage>) {
+    pub(super) fn propose(&self, record: LogRecord, out: &mut Outbox<MessengerMessage>) {
         self.send(Request::Propose { record: record.encode().into() }, out);
     }
 
     /// Proposes a command that no client is waiting for.
     pub(super) fn propose_own(&self, command: ShardCommand, out: &mut Outbox<MessengerMessage>) {
-        self.propose(&Record { life: 0, number: 0, at_ms: 0, command: Command::Shard(command) }, out);
+        self.propose(LogRecord { life: 0, number: 0, at_ms: 0, change: Command::Shard(command).into() }, out);
     }
 
     /// Proposes updates for the first few copies that lag behind the directory.

@@ -23,9 +23,10 @@ use super::member::ARCHIVER_LEASE;
 use super::router::Router;
 use super::wire::{Reply, ShardMessage};
 use crate::service::archive::Archive;
-use crate::service::file_import::Operator;
+use crate::service::change::FEATURE_LEVEL;
 use crate::service::front::{Front, TOO_FEW_SHARDS, Turn};
-use crate::service::{Command, Messenger, MessengerMessage, Record, ShardCommand, State};
+use crate::service::operator::Operator;
+use crate::service::{Command, LogRecord, Messenger, MessengerMessage, ShardCommand, State};
 
 /// The agent `messenger/front`.
 #[derive(Debug)]
@@ -70,6 +71,7 @@ impl Configure for ShardFront {
             }
         }
         let mut chat = Messenger::new(setup)?;
+        chat.front.feature_level = 1;
         let mut outputs = Outbox::new(false);
         chat.front.begin_restore(&mut outputs, Time::ZERO);
         let mut front = Self {
@@ -109,7 +111,7 @@ impl Agent for ShardFront {
             Input::Message { from, message: MessengerMessage::Shard(message), .. } => {
                 self.on_message(now, from, message, out);
             }
-            Input::Commands { commands } if !self.is_loaded && Operator::is_import_command(&commands) => {
+            Input::Commands { commands } if !self.is_loaded && Operator::handles(&commands) => {
                 commands.obey(out, |_, _| {
                     Some("error busy the server is catching up with the shards".to_owned())
                 });
@@ -185,6 +187,9 @@ impl ShardFront {
 
     fn tick(&mut self, now: Time, out: &mut Outbox<MessengerMessage>) {
         self.tick_at = now + if self.is_loaded { TICK } else { TICK_LOADING };
+        if self.chat.front.feature_level < FEATURE_LEVEL {
+            self.feeds[0].ask_level(out);
+        }
         self.probe(out);
         self.in_turn(now, out, Front::expire_reads);
         self.follow_archiver(now);
@@ -284,6 +289,7 @@ impl ShardFront {
                     self.follow_archiver(now);
                 }
             }
+            Reply::Level { level } => _ = feed.levels.insert(member, level),
             Reply::Busy { number } => self.router.finish(number, Err(Refusal::Busy)),
             Reply::Full { number } => {
                 self.chat.front.refused_for_space = self.chat.front.refused_for_space.max(Some(number));
@@ -309,6 +315,10 @@ impl ShardFront {
                     None => self.in_turn(now, out, |front, turn| front.on_read(turn, token, |_, _| messages)),
                 }
             }
+        }
+        let level = &mut self.chat.front.feature_level;
+        if *level < FEATURE_LEVEL {
+            *level = self.feeds[0].level().max(1);
         }
         Ok(())
     }
@@ -346,7 +356,7 @@ impl ShardFront {
 
     fn can_follow(&self, shard: usize) -> bool {
         let (feed, view) = (&self.feeds[shard], &self.chat.state);
-        match (&feed.stage, feed.inbox.front().map(|(record, _)| &record.command)) {
+        match (&feed.stage, feed.inbox.front().and_then(|(record, _)| record.change.command())) {
             (Stage::Loaded(_, version), _)
             | (_, Some(Command::Shard(ShardCommand::Copy { version, .. }))) => {
                 !view.lacks_directory(*version)
@@ -357,7 +367,7 @@ impl ShardFront {
             (_, Some(Command::Shard(ShardCommand::After { shard, position }))) if self.is_loaded => {
                 self.feeds.get(*shard).is_none_or(|other| other.position >= *position)
             }
-            (_, next) => next.is_some(),
+            _ => !feed.inbox.is_empty(),
         }
     }
 
@@ -373,13 +383,18 @@ impl ShardFront {
 
     fn apply_next(&mut self, now: Time, shard: usize, out: &mut Outbox<MessengerMessage>) {
         let (shards, feed) = (self.shards(), &mut self.feeds[shard]);
-        let Some((Record { life, number, at_ms, command }, receipt)) = feed.inbox.pop_front() else { return };
+        let Some((LogRecord { life, number, at_ms, change }, receipt)) = feed.inbox.pop_front() else {
+            return;
+        };
         feed.position += 1;
-        if let Command::Shard(ShardCommand::Copy { conversation, .. }) = &command {
+        let command = change.command();
+        if let Some(Command::Shard(ShardCommand::Copy { conversation, .. })) = command {
             feed.copying.remove(conversation);
         }
-        self.has_changed |= !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. });
-        let outcome = self.chat.state.follow(shard, at_ms, command, receipt);
+        self.has_changed |=
+            !matches!(command, Some(Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }));
+        let invitation = self.chat.state.new_invitation(&change);
+        let outcome = self.chat.state.follow(shard, at_ms, change, receipt);
         if let Some(archive) = &mut self.chat.archive {
             archive.followed(now, &outcome);
         }
@@ -393,7 +408,12 @@ impl ShardFront {
         let is_answered = life == self.life && self.router.applied(&self.chat.state, number, &outcome);
         // If the client must not be answered yet, pass the number 0, which matches no proposal.
         let proposal = (life, if is_answered { number } else { 0 });
-        self.in_turn(now, out, |front, turn| drop(front.applied(turn, proposal, &outcome)));
+        self.in_turn(now, out, |front, turn| {
+            front.applied(turn, proposal, &outcome);
+            if let Some(invitation) = invitation {
+                front.invited(turn, invitation);
+            }
+        });
     }
 
     /// Completes barriers and sends proposals, copy updates and reads, until nothing is left.
@@ -448,21 +468,26 @@ impl ShardFront {
         for output in self.outputs.drain() {
             match output {
                 Output::Propose { record: bytes } => {
-                    let record = Record::decode(&bytes).expect("the chat server has just encoded the record");
-                    if matches!(record.command, Command::Shard(ShardCommand::Import(_))) {
-                        // The router need not track this proposal, because `ovid chat import` resends a part
-                        // that gets no response.
-                        self.feeds[0].propose(&record, out);
+                    let record =
+                        LogRecord::decode(&bytes).expect("the chat server has just encoded the record");
+                    if record.life != self.life {
+                        // The router need not track the `Operator`'s proposals, because its callers resend a
+                        // command that gets no response.
+                        self.feeds[0].propose(record, out);
                         continue;
                     }
                     if let Some(conn) = front.proposer(record.number) {
                         self.router.add(now, view, conn, record, bytes.len());
                         continue;
                     }
-                    let marks = if let Command::Read { marks } = &record.command { &marks[..] } else { &[] };
+                    let marks = if let Some(Command::Read { marks }) = record.change.command() {
+                        &marks[..]
+                    } else {
+                        &[]
+                    };
                     let shard = marks.first().map_or(0, |(_, place)| view.shard_of(place.conversation));
                     self.router.add_sent(now, record.number, shard);
-                    self.feeds[shard].propose(&record, out);
+                    self.feeds[shard].propose(record, out);
                 }
                 Output::Barrier { token } => self.barriers.push_back((self.round + 1, token)),
                 output => out.push(output),

@@ -15,10 +15,14 @@ use ovid_agent::{
 };
 
 use super::wire::{Reply, Request, ShardMessage};
+use crate::service::change::FEATURE_LEVEL;
 use crate::service::full_disk::adds_data;
 use crate::service::settings::{self, need_rows};
 use crate::service::state::Receipt;
-use crate::service::{ClusterKey, Command, Limits, MessengerMessage, ReadRequest, ReadResult, Record, State};
+use crate::service::{
+    ClusterKey, Command, Limits, LogRecord, MessengerMessage, ReadRequest, ReadResult, Record, State,
+    belongs_to_log,
+};
 
 /// The agent `messenger/shard`.
 #[derive(Debug)]
@@ -28,6 +32,8 @@ pub struct Member {
     key: ClusterKey,
     limits: Limits,
     leads: bool,
+    /// The feature level of the log.
+    level: u8,
     /// Whether the log lacks space for new data.
     is_disk_full: bool,
     state: State,
@@ -58,6 +64,8 @@ pub struct Member {
 struct Follower {
     life: u64,
     heard_at: Time,
+    /// The feature level that the front supports.
+    level: u8,
     /// The rank of this member among the front's routes. It is known once the front has sent a probe.
     rank: Option<usize>,
     /// The probe rounds covered by the current barrier and by the next one.
@@ -66,6 +74,28 @@ struct Follower {
     fetch: Option<u64>,
     /// The summary that the front is downloading, with its attempt number and the time of its last request.
     summary: Option<(u64, Bytes, Time)>,
+}
+
+impl Follower {
+    /// Notes that a front has sent a request, and returns its entry. A restarted front gets a new entry.
+    fn heard(fronts: &mut BTreeMap<Peer, Self>, now: Time, (peer, life): (Peer, u64)) -> &mut Self {
+        let new = || Self {
+            life,
+            heard_at: now,
+            level: 1,
+            rank: None,
+            probe: None,
+            next_probe: None,
+            fetch: None,
+            summary: None,
+        };
+        let front = fronts.entry(peer).or_insert_with(new);
+        if front.life != life {
+            *front = new();
+        }
+        front.heard_at = now;
+        front
+    }
 }
 
 impl Configure for Member {
@@ -81,6 +111,7 @@ impl Configure for Member {
             key: ClusterKey::new(setup.secret()),
             limits,
             leads: setup.log() == LogKeeper::Disk,
+            level: FEATURE_LEVEL,
             is_disk_full: false,
             state: State::new(),
             failure: None,
@@ -107,7 +138,7 @@ impl Agent for Member {
         match input {
             Input::Restore { rows, first, last } => self.restore(rows, first, last.is_some()),
             Input::StoreFailed { why } => self.failure = Some(why.to_owned()),
-            Input::Committed { index, record } => self.apply(now, index, record),
+            Input::Committed { index, record } if !belongs_to_log(record) => self.apply(now, index, record),
             Input::Leads { leads } => {
                 self.leads = leads;
                 self.tick(now, out);
@@ -133,7 +164,7 @@ impl Agent for Member {
                 }
             }
             Input::NotCommitted { record, why: Refusal::Busy } => {
-                if let Ok(Record { life, number, .. }) = Record::decode(record)
+                if let Ok(LogRecord { life, number, .. }) = LogRecord::decode(record)
                     && let Some((front, _)) = self.fronts.iter().find(|(_, front)| front.life == life)
                 {
                     reply(self.shard, (*front, life), Reply::Busy { number }, out);
@@ -156,6 +187,15 @@ impl Agent for Member {
 
     fn halted(&self) -> Option<&str> {
         self.halted.as_deref()
+    }
+
+    /// Only the directory has records of level 2.
+    fn feature_level(&self) -> u8 {
+        if self.shard == 0 { FEATURE_LEVEL } else { 1 }
+    }
+
+    fn set_feature_level(&mut self, level: u8) {
+        self.level = level;
     }
 
     fn keeps_rows(&self) -> bool {
@@ -194,14 +234,14 @@ impl Member {
     }
 
     fn apply(&mut self, now: Time, index: Index, record: &[u8]) {
-        let Record { at_ms, command, .. } = match Record::decode(record) {
+        let LogRecord { at_ms, change, .. } = match LogRecord::decode(record) {
             Ok(record) => record,
             Err(error) => {
                 self.halted = Some(unknown_data::error(format_args!("record {index} ({error})")));
                 return;
             }
         };
-        let outcome = self.state.apply(at_ms, command);
+        let outcome = self.state.apply_change(at_ms, change);
         let receipt = self.state.receipt(&outcome);
         self.posted += u64::from(matches!(receipt, Receipt::Posted { .. }));
         self.recent.push_back((Bytes::copy_from_slice(record), receipt));
@@ -241,27 +281,19 @@ impl Member {
         out: &mut Outbox<MessengerMessage>,
     ) {
         let (peer, life) = from;
-        let new = || Follower {
-            life,
-            heard_at: now,
-            rank: None,
-            probe: None,
-            next_probe: None,
-            fetch: None,
-            summary: None,
-        };
-        let front = self.fronts.entry(peer).or_insert_with(new);
-        if front.life != life {
-            *front = new();
-        }
-        front.heard_at = now;
+        let front = Follower::heard(&mut self.fronts, now, from);
         match request {
             Request::Probe { round, rank } => {
                 (front.rank, front.next_probe) = (Some(rank), Some(round));
                 self.ask_barrier(out);
             }
-            Request::Propose { record } => match Record::decode(&record) {
-                Ok(Record { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
+            Request::Level { supported } => {
+                front.level = supported;
+                let level = self.fronts.values().map(|front| front.level).fold(self.level, u8::min);
+                reply(self.shard, from, Reply::Level { level }, out);
+            }
+            Request::Propose { record } => match LogRecord::decode(&record) {
+                Ok(LogRecord { number, .. }) if self.is_disk_full && adds_data(&record).is_some() => {
                     reply(self.shard, (peer, life), Reply::Full { number }, out);
                     reply(self.shard, (peer, life), Reply::Busy { number }, out);
                 }

@@ -4,7 +4,7 @@ use std::any::Any;
 
 use ovid_agent::{RestoredShard, Row};
 
-use crate::service::{Record, State};
+use crate::service::{LogRecord, State};
 
 impl RestoredShard for State {
     fn add_rows(&mut self, rows: &[Row], is_first: bool, is_last: bool) {
@@ -12,8 +12,8 @@ impl RestoredShard for State {
     }
 
     fn add_record(&mut self, record: &[u8]) {
-        if let Ok(Record { at_ms, command, .. }) = Record::decode(record) {
-            self.apply_without_messages(at_ms, command);
+        if let Ok(LogRecord { at_ms, change, .. }) = LogRecord::decode(record) {
+            self.apply_without_messages(at_ms, change);
         }
     }
 

@@ -14,8 +14,8 @@ use ovid_agent::{Conn, Outbox, Refusal};
 
 use super::feed::Feed;
 use crate::service::{
-    ClientInstance, Command, ConversationId, MessageNumber, MessengerMessage, Outcome, Record, Refused,
-    ShardCommand, ShardPost, State, Target, UserId,
+    Change, ClientInstance, Command, ConversationId, LogRecord, MessageNumber, MessengerMessage, Outcome,
+    Refused, ShardCommand, ShardPost, State, Target, UserId,
 };
 
 #[derive(Debug, Default)]
@@ -49,7 +49,7 @@ struct Lane {
 
 #[derive(Debug)]
 struct Proposal {
-    record: Record,
+    record: LogRecord,
     bytes: usize,
     until: Time,
     /// The directory's version and newest conversation at the time when the recipient's name was looked up.
@@ -82,7 +82,7 @@ enum Track {
 
 /// What to do with the first proposal of a lane.
 enum Step {
-    Send(Track, Command),
+    Send(Track, Change),
     Answer(Outcome),
     Begin(UserId, UserId),
     Wait,
@@ -90,9 +90,9 @@ enum Step {
 
 impl Router {
     /// Queues a client's proposal. `bytes` is its encoded size.
-    pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: Record, bytes: usize) {
+    pub(super) fn add(&mut self, now: Time, view: &State, conn: Conn, record: LogRecord, bytes: usize) {
         let lane = self.lanes.entry(conn).or_default();
-        if let Some(Numbered(user, instance, 1)) = numbered(&record.command)
+        if let Some(Numbered(user, instance, 1)) = numbered(&record.change)
             && view.outcome_by_number(user, instance, 1).is_none()
         {
             lane.new_instance = Some((user, instance));
@@ -180,7 +180,7 @@ impl Router {
                 lane.bytes -= bytes;
                 // This proposal was never sent. If it is a numbered message, its outcome is nevertheless
                 // unknown, because the client may have sent the same message before and had it accepted.
-                let why = if numbered(&record.command).is_some() { unknown() } else { Refusal::Busy };
+                let why = if numbered(&record.change).is_some() { unknown() } else { Refusal::Busy };
                 self.results.push_back((record.number, Err(why)));
             }
             if let Some(first) = lane.waiting.front_mut() {
@@ -211,18 +211,18 @@ impl Router {
         let Some(mut first) = lane.waiting.pop_front() else { return false };
         let before = lane.last.filter(|_| lane.in_flight > 0).map(|(track, _)| track);
         match lane.step(view, &first) {
-            Step::Send(track, command)
+            Step::Send(track, change)
                 if before.is_none_or(|it| it == track) && feeds[track.shard()].has_member() =>
             {
                 let Proposal { record, bytes, until, .. } = first;
-                let (shard, group) = (track.shard(), changed_group(&command));
+                let (shard, group) = (track.shard(), changed_group(&change));
                 if let Some(shard @ 1..) = group.map(|group| view.shard_of(group)) {
                     feeds[0].propose_own(ShardCommand::After { shard, position: feeds[shard].position }, out);
                 }
                 lane.in_flight += 1;
-                lane.last = Some((track, numbered(&record.command)));
+                lane.last = Some((track, numbered(&record.change)));
                 self.sent.insert(record.number, Sent { lane: Some(conn), shard, bytes, until, group });
-                feeds[shard].propose(&Record { command, ..record }, out);
+                feeds[shard].propose(LogRecord { change, ..record }, out);
                 return true;
             }
             Step::Answer(outcome) if before.is_none() => {
@@ -258,34 +258,38 @@ impl Router {
 
 impl Lane {
     fn step(&self, view: &State, proposal: &Proposal) -> Step {
-        let command = &proposal.record.command;
-        let number = match numbered(command).map(|numbered| self.number(view, numbered)) {
+        let change = &proposal.record.change;
+        let number = match numbered(change).map(|numbered| self.number(view, numbered)) {
             Some(_) if view.is_closing(proposal.version) => return Step::Wait,
             Some(Err(outcome)) => return Step::Answer(outcome),
             Some(Ok(number)) => Some(number),
             None => None,
         };
-        let refuse = |from, why| match number {
+        let refuse = |shard, from, why| match number {
             Some(number) => {
                 let command = ShardCommand::Refuse { from, number, why, newest: proposal.newest };
-                Step::Send(Track::Messages(0), Command::Shard(command))
+                Step::Send(Track::Messages(shard), Command::Shard(command).into())
             }
             None => Step::Answer(Outcome::Refused(why)),
         };
-        let (from, to, timestamp, payload) = match command {
-            Command::Post { from, to, timestamp, payload, .. } => (*from, *to, timestamp, payload),
-            Command::Refuse { from, why, .. } => return refuse(*from, *why),
-            command => return Step::Send(Track::Directory, command.clone()),
+        let (from, to, timestamp, payload) = match change.command() {
+            Some(Command::Post { from, to, timestamp, payload, .. }) => (*from, *to, timestamp, payload),
+            Some(Command::Refuse { from, why, .. }) => return refuse(0, *from, *why),
+            _ => return Step::Send(Track::Directory, change.clone()),
         };
         let changed = Step::Answer(Outcome::Refused(Refused::Changed));
         let Some(sender) = view.user(from) else { return changed };
         let conversation = match to {
             Target::Group(group) => group,
             Target::User(to) => match (view.direct(from, to), view.may_begin(from, to)) {
-                (Some(conversation), _) => conversation,
+                (Some(conversation), _) => match view.may_contact(from, to) {
+                    Ok(()) => conversation,
+                    // Only the conversation's shard knows whether it has accepted this message before.
+                    Err(why) => return refuse(view.shard_of(conversation), from, why),
+                },
                 (None, Ok(())) => return Step::Begin(from, to),
                 (None, Err(Refused::NoUser)) => return changed,
-                (None, Err(why)) => return refuse(from, why),
+                (None, Err(why)) => return refuse(0, from, why),
             },
         };
         if !view.is_copied(conversation, proposal.version) {
@@ -293,7 +297,10 @@ impl Lane {
         }
         let (name, timestamp, payload) = (Arc::clone(&sender.name), timestamp.clone(), payload.clone());
         let post = ShardPost { from, name, conversation, number, timestamp, payload };
-        Step::Send(Track::Messages(view.shard_of(conversation)), Command::Shard(ShardCommand::Post(post)))
+        Step::Send(
+            Track::Messages(view.shard_of(conversation)),
+            Command::Shard(ShardCommand::Post(post)).into(),
+        )
     }
 
     /// The message number to send to the shard, or the outcome if the number alone decides it.
@@ -334,16 +341,16 @@ impl Track {
     }
 }
 
-fn numbered(command: &Command) -> Option<Numbered> {
-    match *command {
+fn numbered(change: &Change) -> Option<Numbered> {
+    match *change.command()? {
         Command::Post { from, client: Some((client, number)), .. }
         | Command::Refuse { from, client, number, .. } => Some(Numbered(from, client, number)),
         _ => None,
     }
 }
 
-fn changed_group(command: &Command) -> Option<ConversationId> {
-    match *command {
+fn changed_group(change: &Change) -> Option<ConversationId> {
+    match *change.command()? {
         Command::AddMember { group, .. }
         | Command::RemoveMember { group, .. }
         | Command::DeleteGroup { group, .. } => Some(group),

@@ -58,6 +58,11 @@ pub enum Request {
         position: u64,
         wanted: ReadRequest,
     },
+    /// Tells the directory the front's feature level, and requests the chat's. Members and fronts that support
+    /// only level 1 do not know this request.
+    Level {
+        supported: u8,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,6 +104,10 @@ pub enum Reply {
         token: u64,
         messages: Messages,
     },
+    /// The highest feature level that the directory's log and all fronts known to this member support.
+    Level {
+        level: u8,
+    },
 }
 
 encoded! {
@@ -116,6 +125,7 @@ encoded! {
         3 "fetch" => Fetch { after },
         4 "ask-summary" => Summary { attempt, offset },
         5 "read" => Read { token, position, wanted },
+        6 "ask-level" => Level { supported },
     }
 }
 
@@ -128,6 +138,7 @@ encoded! {
         5 "summary" => Summary { attempt, offset, bytes, is_last },
         6 "messages" => Read { token, messages },
         7 "full" => Full { number },
+        8 "level" => Level { level },
     }
 }
 

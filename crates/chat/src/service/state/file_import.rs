@@ -17,6 +17,7 @@ use super::{
     ClusterIdentity, ConversationId, Effect, GroupChange, Kind, Place, Refused, RemotePlace, Sequence, State,
     TIMESTAMP_BYTES_MAX, UserId,
 };
+use crate::service::Restriction;
 use crate::service::file_import::{Account, Finding, Form, Header, NUMBER_MAX, Part, SourceKey, Step, Text};
 
 /// The local counterpart of an imported user or conversation.
@@ -49,8 +50,11 @@ encoded! {
 impl State {
     /// The import status of each step's user or conversation.
     pub(crate) fn check_part(&self, part: &Part) -> Vec<Finding> {
-        let of_name =
-            |name: &str| if self.names.contains_key(name) { Finding::NameTaken } else { Finding::New };
+        let of_name = |name: &str| match self.name_in_other_case(name) {
+            Some(other) => Finding::OtherCase { name: other.to_owned() },
+            None if self.names.contains_key(name) => Finding::NameTaken,
+            None => Finding::New,
+        };
         let check = |step: &Step| match step {
             Step::User(account) if self.from_files.contains_key(&account.key) => {
                 Finding::Known { upto: 0, joined: 0 }
@@ -95,6 +99,23 @@ impl State {
                     self.import_conversation(copy, texts_of_copy(copy, &texts), &mut effects)
                 }),
             },
+        });
+        effects.extend(result.err().map(Effect::StepRefused));
+        effects
+    }
+
+    /// Applies bans and blocks in order, until one is rejected.
+    pub(super) fn import_restrictions(&mut self, restrictions: Vec<Restriction>) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        let result = restrictions.into_iter().try_for_each(|Restriction { key, user, blocked }| {
+            let is_new = !self.from_files.contains_key(&key);
+            let Some(user) = self.user_from_file(user).filter(|_| is_new) else { return Ok(()) };
+            match blocked {
+                Some(name) => self.block(user, name)?,
+                None => effects.extend(self.ban(user, true)?),
+            }
+            self.note_from_file(key, FromFile::User(user));
+            Ok(())
         });
         effects.extend(result.err().map(Effect::StepRefused));
         effects

@@ -22,7 +22,8 @@ impl State {
         self.homes.get(&user)
     }
 
-    /// Whether the user is a guest who has never logged in here, so their password hash is unknown.
+    /// Whether the user is a guest whose password hash is unknown, because they have never logged in here or
+    /// the password is outdated.
     pub fn has_never_logged_in(&self, user: UserId) -> bool {
         self.users.get(&user).is_some_and(|user| user.hash == HASH_UNKNOWN)
     }
@@ -39,11 +40,15 @@ impl State {
         if let Some(user) = self.find_user(name) {
             let known = self.homes.get(&user).filter(|known| known.cluster == home.cluster);
             if known.ok_or(Refused::NameTaken)?.user == home.user {
+                let mut effects = vec![Effect::Registered(user)];
                 if let (Some(hash), Some(known)) = (hash, self.users.get_mut(&user)) {
+                    if known.hash != hash && known.hash != HASH_UNKNOWN {
+                        effects.push(Effect::PasswordChanged(user));
+                    }
                     known.hash = hash;
                     self.dirty.users.insert(user);
                 }
-                return Ok(vec![Effect::Registered(user)]);
+                return Ok(effects);
             }
             // The name now has a different id in the home cluster, so the previous guest was deleted there.
             // The new guest must not inherit anything.
@@ -61,4 +66,4 @@ impl State {
 }
 
 /// A placeholder for an unknown password hash. No password matches it.
-const HASH_UNKNOWN: &str = "!";
+pub(in crate::service) const HASH_UNKNOWN: &str = "!";

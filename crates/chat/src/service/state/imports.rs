@@ -275,7 +275,8 @@ impl State {
             return None;
         }
         self.dirty.imports.insert(key.clone());
-        let Some(foreign) = foreign_name(&source.tag, user, &message) else {
+        let is_blocked = message.group.is_none() && self.has_blocked(user, &message.sender);
+        let Some(foreign) = foreign_name(&source.tag, user, &message).filter(|_| !is_blocked) else {
             self.imports.note_import(&key, there.sequence, None);
             return None;
         };

@@ -77,6 +77,7 @@ impl State {
         if self.homes.remove(&id).is_some() {
             self.dirty.homes.insert(id);
         }
+        self.access.forget(id);
         self.clients.forget(id);
         self.dirty.imports.extend(self.imports.forget(id));
         Ok(effects)
@@ -108,13 +109,16 @@ impl State {
         id: UserId,
     ) -> Result<Vec<Effect>, Refused> {
         let (conversation, _) = self.group(group)?;
-        if !conversation.is_member(by) {
+        // Users accept an invitation by adding themselves.
+        let accepts = by == id && self.inviter(group, id).is_some();
+        if !conversation.is_member(by) && !accepts {
             return Err(Refused::Forbidden);
         }
         let user = self.users.get(&id).ok_or(Refused::NoUser)?;
         if conversation.is_member(id) {
             return Ok(Vec::new());
         }
+        self.may_contact(by, id)?;
         if conversation.members().len() >= self.limits.members_max
             || user.conversations.len() >= self.limits.conversations_max
         {
@@ -131,10 +135,12 @@ impl State {
         id: UserId,
     ) -> Result<Vec<Effect>, Refused> {
         let (conversation, maker) = self.group(group)?;
-        if by != id && (by != maker || !conversation.is_member(by)) {
+        let withdraws = self.inviter(group, id) == Some(by);
+        if by != id && !withdraws && (by != maker || !conversation.is_member(by)) {
             return Err(Refused::Forbidden);
         }
         if !conversation.is_member(id) {
+            self.end_invitation(group, id);
             return Ok(Vec::new());
         }
         let change = self.leave(group, id);
@@ -180,6 +186,7 @@ impl State {
         if let Some(user) = self.users.get_mut(&user) {
             user.conversations.insert(id);
         }
+        self.end_invitation(id, user);
         self.update_roster(id, Some(user));
     }
 
@@ -220,7 +227,7 @@ impl State {
         }
         match &conversation.kind {
             Kind::Direct(one, other) => drop(self.direct.remove(&(*one, *other))),
-            Kind::Group { name, .. } => drop(self.names.remove(name)),
+            Kind::Group { name, .. } => self.names.remove(name),
             Kind::Foreign { user, cluster, name, is_group } => {
                 let (cluster, name) = (Arc::clone(cluster), Arc::clone(name));
                 self.foreign.remove(&ForeignName { user: *user, cluster, name, is_group: *is_group });
@@ -233,7 +240,7 @@ impl State {
     }
 
     /// A group and its creator.
-    fn group(&self, group: ConversationId) -> Result<(&Conversation, UserId), Refused> {
+    pub(super) fn group(&self, group: ConversationId) -> Result<(&Conversation, UserId), Refused> {
         let conversation = self.conversations.get(&group).ok_or(Refused::NoGroup)?;
         match conversation.kind {
             Kind::Group { maker, .. } => Ok((conversation, maker)),
@@ -241,7 +248,7 @@ impl State {
         }
     }
 
-    fn check_name(&self, name: &str) -> Result<(), Refused> {
+    pub(super) fn check_name(&self, name: &str) -> Result<(), Refused> {
         if !is_name(name) {
             return Err(Refused::BadName);
         }

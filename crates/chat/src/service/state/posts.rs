@@ -132,6 +132,7 @@ impl State {
     pub(super) fn direct_to(&mut self, from: UserId, to: UserId) -> Result<ConversationId, Refused> {
         let pair = (from.min(to), from.max(to));
         if let Some(id) = self.direct.get(&pair) {
+            self.may_contact(from, to)?;
             let conversation = self.conversations.get(id).ok_or(Refused::NoUser)?;
             return if from != to && self.is_full(conversation, to, 1) {
                 Err(Refused::InboxFull)
@@ -146,6 +147,7 @@ impl State {
 
     /// Checks whether two users can start a conversation.
     pub(in crate::service) fn may_begin(&self, from: UserId, to: UserId) -> Result<(), Refused> {
+        self.may_contact(from, to)?;
         for user in [from, to] {
             let user = self.users.get(&user).ok_or(Refused::NoUser)?;
             if user.conversations.len() >= self.limits.conversations_max {

@@ -2,6 +2,9 @@
 //!
 //! Each key is a prefix followed by ids. Each item below lists a key's prefix and ids and, after the colon,
 //! the value:
+//! - `A` and 1: the registration mode that an admin has set.
+//! - `A` and 2, hash of an invitation code: its remaining uses and its expiry.
+//! - `A` and 3, user (as a varint): the user's ban, block list and invitations.
 //! - `F`, source key: the user or conversation created by a file import, and its import progress.
 //! - `Sc`, conversation: in shards other than the first, the version of that shard's copy of the
 //!   conversation.
@@ -36,6 +39,7 @@ use super::conversation::{Conversation, Member};
 use super::imports::{ImportKey, Source};
 use super::page::{OpenPage, PageStart, page_time};
 use super::{ConversationId, ForeignName, IdCounters, Kind, NameOwner, Sequence, State, User, UserId};
+use crate::service::belongs_to_log;
 
 /// The keys that have changed since the last snapshot. Their values are looked up when the rows are taken.
 #[derive(Clone, Debug, Default)]
@@ -114,6 +118,7 @@ impl State {
             row_key.extend_from_slice(&instance.0);
             put(row_key, client.map(Encoded::encoded));
         });
+        self.access.take_rows(&mut put);
         self.sharding.take_rows(&mut put);
         self.take_marks(&mut put);
         self.take_conversations(&mut put);
@@ -134,7 +139,7 @@ impl State {
         if first {
             *self = Self::new();
         }
-        for row in rows {
+        for row in rows.iter().filter(|row| !belongs_to_log(&row.key)) {
             if let Some(value) = &row.value {
                 self.restore_row(&row.key, value)
                     .map_err(|WireError(why)| WireError(format!("row {:02x?}: {why}", &row.key[..])))?;
@@ -151,6 +156,7 @@ impl State {
         let mut put = |key: Vec<u8>, value: Vec<u8>| (Bytes::from(key), Bytes::from(value)).put(&mut bytes);
         put(vec![b'n'], self.numbers_row());
         put(vec![b'l'], self.limits.encoded());
+        self.access.all_rows(&mut put);
         self.sharding.all_rows(&mut put);
         for (id, conversation) in &self.conversations {
             put(
@@ -235,6 +241,7 @@ impl State {
     fn restore_row(&mut self, key: &Bytes, value: &Bytes) -> Result<(), WireError> {
         let (mut key, mut value) = (Reader::copying(key), Reader::new(value));
         match key.byte()? {
+            super::access::ROW => self.access.restore_row(&mut key, &mut value)?,
             b'F' => _ = self.from_files.insert(key.read()?, value.read()?),
             super::sharding::ROW => self.sharding.restore_row(&mut key, &mut value)?,
             b'c' => {
@@ -322,7 +329,7 @@ impl State {
             }
             match &conversation.kind {
                 Kind::Direct(one, other) => drop(self.direct.insert((*one, *other), *id)),
-                Kind::Group { name, .. } => drop(self.names.insert(Arc::clone(name), NameOwner::Group(*id))),
+                Kind::Group { name, .. } => self.names.insert(Arc::clone(name), NameOwner::Group(*id)),
                 Kind::Foreign { user, cluster, name, is_group } => {
                     let (cluster, name) = (Arc::clone(cluster), Arc::clone(name));
                     let foreign = ForeignName { user: *user, cluster, name, is_group: *is_group };

@@ -22,6 +22,7 @@ use super::clients::NumberStatus;
 use super::posts::NewMessage;
 use super::view::View;
 use super::{ClientInstance, Command, Conversation, ConversationId, Effect, Kind, Refused, State, UserId};
+use crate::service::Change;
 use crate::service::file_import::Part;
 
 /// A command in the log of a shard. Shards are counted from 0.
@@ -43,9 +44,9 @@ pub enum ShardCommand {
         shard: usize,
         position: u64,
     },
-    /// In the directory: consumes the number of a message that has no recipient. Fails if the sender has a
-    /// conversation newer than `newest`, because another front may have posted a retransmission of the
-    /// message to that conversation.
+    /// Consumes the number of a refused message, in the directory if the message has no conversation. There
+    /// it fails if the sender has a conversation newer than `newest`, because another front may have posted a
+    /// retransmission of the message to that conversation.
     Refuse {
         from: UserId,
         number: MessageNumber,
@@ -152,9 +153,9 @@ impl State {
 
     /// Applies a record only if [`Self::is_behind`] depends on it. Messages and read marks are skipped, so
     /// that memory use stays small.
-    pub(crate) fn apply_without_messages(&mut self, at_ms: u64, command: Command) {
-        if !matches!(command, Command::Shard(ShardCommand::Post(_)) | Command::Read { .. }) {
-            self.apply(at_ms, command);
+    pub(crate) fn apply_without_messages(&mut self, at_ms: u64, change: Change) {
+        if !matches!(change.command(), Some(Command::Shard(ShardCommand::Post(_)) | Command::Read { .. })) {
+            self.apply_change(at_ms, change);
             if self.position().is_multiple_of(1024) {
                 self.take_rows();
             }

@@ -25,6 +25,7 @@ use super::{
     ClientInstance, Command, Conversation, ConversationId, Effect, Outcome, ReadRequest, Refused, Sequence,
     State, Stored, UserId,
 };
+use crate::service::Change;
 
 /// The state that a view holds in addition to the directory's state.
 #[derive(Clone, Debug, Default)]
@@ -130,13 +131,16 @@ impl State {
         &mut self,
         shard: usize,
         at_ms: u64,
-        command: Command,
+        change: Change,
         receipt: Receipt,
     ) -> Outcome {
         // A view's record count is the total over all shards. Set it here, so that a record counts once
         // whether or not it goes through `apply`.
         let records = self.numbers.records + 1;
-        let outcome = self.follow_command(shard, at_ms, command, receipt);
+        let outcome = match change {
+            Change::Chat(command) => self.follow_command(shard, at_ms, command, receipt),
+            change @ Change::Access(_) => self.apply_change(at_ms, change),
+        };
         self.numbers.records = records;
         outcome
     }

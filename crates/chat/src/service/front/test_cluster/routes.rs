@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use crate::proto::{
-    ErrorCode, Login, Message, MessagesRequest, MessagesResponse, Route, User, message, messages_request,
-    route, user,
+    ErrorCode, Group, Login, Message, MessagesRequest, MessagesResponse, Route, User, group, message,
+    messages_request, route, user,
 };
 
 pub(in crate::service::front) const PASSWORD: &str = "open sesame";
@@ -60,6 +60,21 @@ fn posting(kind: message::Type, to: &str, text: &str, number: Option<u64>) -> Ro
     };
     let payload = Some(route::Payload::Message(message));
     Route { path: route::Path::Message.into(), payload, ..Route::default() }
+}
+
+/// A request about the group `name`. An empty `user` stands for the sender.
+pub(in crate::service::front) fn group_change(action: group::Action, name: &str, user: &str) -> Route {
+    let group = Group { gname: name.into(), gid: None, action: action.into(), username: Some(user.into()) };
+    Route { path: route::Path::Group.into(), payload: Some(route::Payload::Group(group)), ..Route::default() }
+}
+
+/// The invitations among these pushes, each as "GROUP by INVITER".
+pub(in crate::service::front) fn invitations_of(pushes: Vec<Route>) -> Vec<String> {
+    let invitations = pushes.into_iter().filter_map(|push| match push.payload? {
+        route::Payload::Group(group) => Some(format!("{} by {}", group.gname, group.username())),
+        _ => None,
+    });
+    invitations.collect()
 }
 
 pub(in crate::service::front) fn messages_request(kind: messages_request::Type, id: &str) -> Route {

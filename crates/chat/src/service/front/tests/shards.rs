@@ -1,5 +1,6 @@
 //! Tests of races between the logs of a sharded chat, which random simulation rarely hits.
 
+mod access;
 mod host;
 mod imports;
 

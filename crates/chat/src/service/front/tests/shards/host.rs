@@ -39,6 +39,10 @@ pub(super) struct Host {
     /// The (sender, receiver) pairs whose messages are held back.
     pub(super) held: BTreeSet<(u32, u32)>,
     pub(super) logs: BTreeMap<u32, Vec<u8>>,
+    /// A front that acts as one of feature level 1, which does not announce its level.
+    pub(super) old_front: Option<u32>,
+    /// The connections that the fronts have closed.
+    pub(super) closed: BTreeSet<Conn>,
     received: BTreeMap<Conn, Vec<Route>>,
     /// The response to the last command.
     reply: Option<String>,
@@ -47,7 +51,11 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(limits: &str) -> Self {
-        let attrs = format!(r#"{{"clients": "127.0.0.1:1", "limits": {limits}}}"#);
+        Self::with(&format!(r#""limits": {limits}"#))
+    }
+
+    pub(super) fn with(attrs: &str) -> Self {
+        let attrs = format!(r#"{{"clients": "127.0.0.1:1", {attrs}}}"#);
         let mut host = Self {
             now: Time::ZERO,
             attrs: serde_json::from_str(&attrs).expect("an object"),
@@ -55,6 +63,8 @@ impl Host {
             outputs: VecDeque::new(),
             held: BTreeSet::new(),
             logs: BTreeMap::new(),
+            old_front: None,
+            closed: BTreeSet::new(),
             received: BTreeMap::new(),
             reply: None,
             numbers: 0,
@@ -189,6 +199,8 @@ impl Host {
 
     fn carry_out(&mut self, agent: u32, output: Output<MessengerMessage>) {
         match output {
+            Output::Send { message, .. }
+                if self.old_front == Some(agent) && message.kind() == "ask-level" => {}
             Output::Send { to, message } => {
                 let mut bytes = Vec::new();
                 message.encode(&mut bytes);
@@ -212,6 +224,7 @@ impl Host {
                     .extend(frames.map(|frame| Route::decode(frame).expect("a Route")));
             }
             Output::Reply { parts, .. } => self.reply = String::from_utf8(parts.concat()).ok(),
+            Output::Outside(NetworkRequest::HangUp { conn }) => _ = self.closed.insert(conn),
             Output::Outside(_) => {}
             other => panic!("not expected: {other:?}"),
         }

@@ -1,19 +1,28 @@
-//! The commands `import status`, `import check PART` and `import apply PART` of the control port. A *part* is
-//! a piece of an export file that fits into one log record.
+//! The commands of the control port that change the chat: those of [`admin`], and `import status`,
+//! `import check PART` and `import apply PART`. A *part* is a piece of an export file that fits into one log
+//! record.
+
+mod admin;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use ovid_agent::codec::{Encoded, Reader};
 use ovid_agent::{Commands, LogKeeper, Outbox, Peer, Refusal, Request, Setup};
 use serde_json::json;
 
-use super::{Destination, Part};
+pub(crate) use self::admin::{AdminStatus, UserStatus};
+use super::access::NOT_UPGRADED;
+use super::change::FEATURE_LEVEL;
+use super::file_import::Destination;
 use crate::service::front::Turn;
 use crate::service::settings::Settings;
-use crate::service::{Command, Effect, MessengerMessage, Outcome, Record, ShardCommand};
+use crate::service::{Change, Command, Effect, LogRecord, MessengerMessage, Outcome, ShardCommand};
 
 #[derive(Debug)]
-pub(in crate::service) struct Operator {
+pub(super) struct Operator {
     id: String,
     settings: Arc<Settings>,
     is_alone: bool,
@@ -27,7 +36,7 @@ pub(in crate::service) struct Operator {
 }
 
 impl Operator {
-    pub(in crate::service) fn new(setup: &Setup<'_>, settings: Arc<Settings>) -> Self {
+    pub(super) fn new(setup: &Setup<'_>, settings: Arc<Settings>) -> Self {
         Self {
             id: setup.id().to_owned(),
             settings,
@@ -41,32 +50,53 @@ impl Operator {
         }
     }
 
-    /// Whether the next command is an import command.
-    pub(in crate::service) fn is_import_command(commands: &Commands<'_>) -> bool {
-        commands.peek().is_some_and(|line| line.starts_with(b"import "))
+    /// Whether the next command is for [`Self::handle_command`].
+    pub(super) fn handles(commands: &Commands<'_>) -> bool {
+        commands.peek().is_some_and(|line| line.starts_with(b"import ") || line.starts_with(b"admin "))
     }
 
-    pub(in crate::service) fn handle_command(
+    pub(super) fn handle_command(
         &mut self,
         turn: &mut Turn<'_>,
         links: &BTreeSet<Peer>,
+        feature_level: u8,
         mut commands: Commands<'_>,
     ) {
         let line = String::from_utf8_lossy(commands.take().unwrap_or_default());
         let request = commands.will_answer();
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let answer = match (words.next(), words.next().and_then(Part::of_word)) {
-            (Some("status"), _) => self.status(turn, links),
-            (Some("check"), Some(part)) => format!("ok {}", json!(turn.state.check_part(&part))),
-            (Some("apply"), Some(part)) => return self.propose(turn, part, request),
-            _ => "error usage to import a file, run `ovid chat import`".to_owned(),
+        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+        let answer = match words[..] {
+            ["import", "status", ..] => Some(self.status(turn, links)),
+            ["import", "check", part] => {
+                of_word(part).map(|part| format!("ok {}", json!(turn.state.check_part(&part))))
+            }
+            ["import", "apply", part] => match of_word(part) {
+                Some(part) if turn.state.is_view() => {
+                    return self.propose(turn, Command::Shard(ShardCommand::Import(part)).into(), request);
+                }
+                Some(part) => return self.propose(turn, Command::ImportPart { part }.into(), request),
+                None => None,
+            },
+            ["admin", "apply", _] if feature_level < FEATURE_LEVEL => {
+                Some(format!("error level {NOT_UPGRADED}"))
+            }
+            ["admin", "apply", command] => match of_word(command) {
+                Some(command) => return self.propose(turn, Change::Access(command), request),
+                None => None,
+            },
+            ["admin", ref rest @ ..] => {
+                admin::query(turn, &self.settings, rest).map(|found| format!("ok {found}"))
+            }
+            _ => None,
         };
+        let answer =
+            answer.unwrap_or_else(|| "error usage run `ovid chat import` or `ovid chat admin`".to_owned());
         turn.out.reply(request, answer);
     }
 
     /// Handles another server's confirmation that it supports imports. Confirms in return, unless the message
     /// is itself an `answer`.
-    pub(in crate::service) fn confirmed(
+    pub(super) fn confirmed(
         &mut self,
         peer: Peer,
         id: String,
@@ -80,12 +110,12 @@ impl Operator {
     }
 
     /// Forgets a server's confirmation, because that server may restart with a different version.
-    pub(in crate::service) fn link_down(&mut self, peer: Peer) {
+    pub(super) fn link_down(&mut self, peer: Peer) {
         self.capable.remove(&peer);
     }
 
     /// Responds to the command that is waiting for this record, if there is one.
-    pub(in crate::service) fn settle(
+    pub(super) fn settle(
         &mut self,
         (life, number): (u64, u64),
         result: Result<&Outcome, &Refusal>,
@@ -132,7 +162,7 @@ impl Operator {
         format!("ok {}", json!(destination))
     }
 
-    fn propose(&mut self, turn: &mut Turn<'_>, part: Part, request: Request) {
+    fn propose(&mut self, turn: &mut Turn<'_>, change: Change, request: Request) {
         if self.waiting.len() >= WAITING_MAX
             && let Some((_, oldest)) = self.waiting.pop_first()
         {
@@ -140,16 +170,16 @@ impl Operator {
         }
         self.proposed += 1;
         self.waiting.insert(self.proposed, request);
-        let command = if turn.state.is_view() {
-            Command::Shard(ShardCommand::Import(part))
-        } else {
-            Command::ImportPart { part }
-        };
         turn.out.propose(
-            Record { life: self.life, number: self.proposed, at_ms: turn.unix_ms, command }.encode(),
+            LogRecord { life: self.life, number: self.proposed, at_ms: turn.unix_ms, change }.encode(),
         );
     }
 }
 
-/// A small limit suffices: an import sends one part at a time, and resends it only if it gets no response.
+/// Decodes a command's argument.
+fn of_word<T: Encoded>(word: &str) -> Option<T> {
+    Reader::copying(&BASE64_STANDARD.decode(word).ok()?).read_all().ok()
+}
+
+/// A small limit suffices: a caller sends one command at a time, and resends it only if it gets no response.
 const WAITING_MAX: usize = 16;

@@ -1,4 +1,5 @@
-//! Sends import commands to a chat server's control port, and fails over to other servers on this machine.
+//! Sends import and admin commands to a chat server's control port, and fails over to other servers on this
+//! machine.
 
 #![expect(clippy::disallowed_methods, reason = "a command waits in real time")]
 
@@ -8,15 +9,24 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
 use ovid_agent::Registry;
+use ovid_agent::codec::Encoded as _;
 use ovid_agent::text::listed;
 use ovid_grid::grid::control::{Control, ControlError};
 use ovid_grid::grid::read_running;
 use ovid_server::config::{AgentId, Configuration};
+use serde::de::DeserializeOwned;
 
-use super::sender::Sender;
-use crate::cli::export::remark;
-use crate::service::file_import::{Destination, Finding, Part, Step};
+use super::export::remark;
+use crate::service::AccessCommand;
+use crate::service::file_import::{Destination, Part};
+
+/// The chat has refused a command, for this reason.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("refused: {0}")]
+pub(super) struct Refusal(pub(super) String);
 
 pub(super) struct Server {
     configuration: Configuration,
@@ -88,17 +98,24 @@ impl Server {
         }
     }
 
-    /// Asks the chat what it already has of each step's user or conversation.
-    pub(super) fn check(&mut self, steps: Vec<Step>) -> anyhow::Result<Vec<Finding>> {
-        let mut findings = Vec::new();
-        let mut sender = Sender::new(|part: Part| {
-            let answer = self.ask(&format!("import check {}", part.to_word()))?;
-            findings.extend(serde_json::from_str::<Vec<Finding>>(&answer).context(INVALID_RESPONSE)?);
-            Ok(())
-        });
-        steps.into_iter().try_for_each(|step| sender.push(step))?;
-        sender.flush()?;
-        Ok(findings)
+    /// Fails if the reachable servers may belong to different chats.
+    pub(super) fn ensure_one_chat(&self) -> anyhow::Result<()> {
+        let chat_of = |agent: &AgentId| {
+            let entry = &self.configuration.agents[agent];
+            match (entry.part(), entry.attrs.0.get("log")) {
+                (Some(part), _) => part.service.clone(),
+                (None, Some(log)) if log.is_object() => log.to_string(),
+                _ => agent.to_string(),
+            }
+        };
+        let chats: BTreeSet<String> = self.agents.iter().map(chat_of).collect();
+        ensure!(chats.len() == 1, "the configuration has several chats: name a server of one with --agent");
+        Ok(())
+    }
+
+    /// Submits an admin's command, and waits until it is committed and applied.
+    pub(super) fn administer(&mut self, command: &AccessCommand) -> anyhow::Result<()> {
+        self.ask(&format!("admin apply {}", BASE64_STANDARD.encode(command.encoded()))).map(drop)
     }
 
     /// Submits a part of the import, and waits until it is committed and applied.
@@ -107,12 +124,17 @@ impl Server {
     }
 
     fn status(&mut self) -> anyhow::Result<Destination> {
-        serde_json::from_str(&self.ask("import status")?).context(INVALID_RESPONSE)
+        self.query("import status")
     }
 
-    /// Retries a command until a server responds. All import commands are idempotent.
+    /// Sends a command whose response is JSON.
+    pub(super) fn query<T: DeserializeOwned>(&mut self, line: &str) -> anyhow::Result<T> {
+        serde_json::from_str(&self.ask(line)?).context(INVALID_RESPONSE)
+    }
+
+    /// Retries a command until a server responds. All commands are idempotent.
     fn ask(&mut self, line: &str) -> anyhow::Result<String> {
-        let (limit, mut is_reported) = (Instant::now() + RESPONSE_TIMEOUT, false);
+        let (start, mut is_reported) = (Instant::now(), false);
         loop {
             let agent = self.agents.front().context("no server is left")?;
             let control = self.control.take().map_or_else(|| attach(&self.configuration, agent), Ok);
@@ -122,12 +144,17 @@ impl Server {
                     return Ok(answer.strip_prefix("ok ").context(INVALID_RESPONSE)?.to_owned());
                 }
                 Err(ControlError::Refused(why)) if why.starts_with("usage ") => {
-                    bail!("{agent} runs a version that cannot import")
+                    bail!("{agent} runs a version that lacks this command: upgrade all servers")
                 }
                 Err(ControlError::Refused(why)) if why.starts_with("refused ") => {
-                    bail!("{}", why.replacen(' ', ": ", 1))
+                    bail!(Refusal(why.replacen("refused ", "", 1)))
                 }
-                Err(error) if Instant::now() >= limit => bail!("{agent} {error}"),
+                // The feature level rises about a second after the last server has started.
+                Err(ControlError::Refused(why)) if why.starts_with("level ") => {
+                    let why = why.replacen("level ", "", 1);
+                    ensure!(start.elapsed() < CONFIRM_TIMEOUT, "{why}; `ovid chat status` shows the servers");
+                }
+                Err(error) if start.elapsed() >= RESPONSE_TIMEOUT => bail!("{agent} {error}"),
                 Err(error) if !is_reported => remark(&format!("note: {agent} {error}; trying again")),
                 Err(_) => {}
             }

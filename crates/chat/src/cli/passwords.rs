@@ -1,0 +1,21 @@
+//! Generates and hashes passwords for imports and resets.
+
+use anyhow::bail;
+use data_encoding::BASE32_NOPAD;
+use ovid_agent::compute::compute;
+use ovid_agent::{Done, PasswordCost, Secret, Work};
+use ovid_grid::grid::random_bytes;
+
+/// A password or invitation code of 16 characters and 80 bits.
+pub(super) fn random() -> anyhow::Result<String> {
+    Ok(BASE32_NOPAD.encode(&random_bytes()?[..10]).to_lowercase())
+}
+
+pub(super) fn hash(password: &str, cost: PasswordCost) -> anyhow::Result<String> {
+    let password = Secret(password.to_owned().into());
+    let salt = *random_bytes()?.first_chunk().expect("32 bytes");
+    let Done::Hash(hash) = compute(&Work::HashPassword { password, salt, cost }) else {
+        bail!("passwords cannot be hashed at the cost that the chat asks for")
+    };
+    Ok(hash)
+}

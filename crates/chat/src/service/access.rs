@@ -1,0 +1,158 @@
+//! Access control: who may register, who may log in, and who may contact a user.
+//!
+//! **Messages.** An admin's commands arrive on the control port ([`operator`](super::operator)), and a user's
+//! on the client port. Both become an [`AccessCommand`] in the log. In a sharded chat that is the first
+//! shard's log.
+//!
+//! **Invariants.**
+//! - A ban, a deletion or a password reset ends the user's sessions on each server that applies it, and the
+//!   user's tokens never become valid again.
+//! - An invitation code admits at most as many users as it was issued for. The log holds only its hash.
+//! - A user who has blocked a name gets no direct message and no invitation from that name.
+
+use ovid_agent::codec::encoded;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::file_import::SourceKey;
+use super::{ConversationId, UserId};
+
+/// Who may register.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Registration {
+    #[default]
+    Open,
+    /// Only people who have an invitation code.
+    Invitation,
+    Closed,
+}
+
+/// The attribute `accounts`. The defaults restrict nothing.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct AccountSettings {
+    /// Applies unless an admin has set another mode.
+    pub(super) registration: Registration,
+    /// The minimum length of a new password, in characters.
+    #[serde(alias = "passwordLengthMin")]
+    pub(super) password_length_min: usize,
+    /// Whether adding a user to a group only invites them.
+    #[serde(alias = "groupInvitations")]
+    pub(super) group_invitations: bool,
+}
+
+/// The hash of an invitation code. Codes are random, so a fast hash suffices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CodeHash([u8; 32]);
+
+/// A command that needs [feature level](super::change::FEATURE_LEVEL) 2. An admin's commands are idempotent,
+/// because they are retried if their outcome is unknown.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AccessCommand {
+    /// Registers a user if registration admits them, and if the name is free in every case.
+    Register {
+        name: String,
+        email: Option<String>,
+        hash: String,
+        code: Option<CodeHash>,
+        /// The mode in the proposer's configuration.
+        configured: Registration,
+    },
+    /// Creates a group if the name is free in every case.
+    CreateGroup {
+        by: UserId,
+        name: String,
+    },
+    /// Invites a user to a group.
+    Invite {
+        group: ConversationId,
+        by: UserId,
+        user: UserId,
+    },
+    /// Adds a name to a user's block list, or removes it.
+    Block {
+        user: UserId,
+        name: String,
+        is_blocked: bool,
+    },
+    /// Changes nothing. A server that has applied it is up to date.
+    Barrier,
+    /// Overrides the configured mode, or restores it if `mode` is `None`.
+    SetRegistration {
+        mode: Option<Registration>,
+    },
+    AddCode {
+        code: CodeHash,
+        uses: u64,
+        lifetime_ms: u64,
+    },
+    /// Revokes one invitation code, or all if `code` is `None`.
+    RevokeCode {
+        code: Option<CodeHash>,
+    },
+    Ban {
+        user: UserId,
+        is_banned: bool,
+    },
+    ResetPassword {
+        user: UserId,
+        hash: String,
+    },
+    Delete {
+        user: UserId,
+    },
+    /// Applies the bans and blocks of an imported file.
+    Import {
+        restrictions: Vec<Restriction>,
+    },
+}
+
+/// A ban or a block in an imported file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Restriction {
+    /// Identifies the restriction, so that repeating the import does not bring it back after it was lifted.
+    pub key: SourceKey,
+    pub user: SourceKey,
+    /// The name that the user has blocked, or `None` if the user is banned.
+    pub blocked: Option<String>,
+}
+
+encoded! { struct CodeHash(bytes) }
+encoded! { struct Restriction { key, user, blocked } }
+
+encoded! {
+    enum Registration {
+        1 => Open,
+        2 => Invitation,
+        3 => Closed,
+    }
+}
+
+encoded! {
+    enum AccessCommand {
+        1 => Register { name, email, hash, code, configured },
+        2 => CreateGroup { by, name },
+        3 => Invite { group, by, user },
+        4 => Block { user, name, is_blocked },
+        5 => Barrier,
+        6 => SetRegistration { mode },
+        7 => AddCode { code, uses, lifetime_ms },
+        8 => RevokeCode { code },
+        9 => Ban { user, is_banned },
+        10 => ResetPassword { user, hash },
+        11 => Delete { user },
+        12 => Import { restrictions },
+    }
+}
+
+impl CodeHash {
+    /// Hashes a code as it was typed, ignoring case and surrounding spaces.
+    pub(crate) fn of(code: &[u8]) -> Self {
+        Self(Sha256::digest(code.trim_ascii().to_ascii_lowercase()).into())
+    }
+}
+
+/// The error for a command above the log's feature level.
+pub(super) const NOT_UPGRADED: &str =
+    "this feature is not available until all servers of the chat have been upgraded and are running together";

@@ -1,0 +1,132 @@
+//! The records of all feature levels. [`Record`] and [`Command`] are released types that cannot get new
+//! variants, so they cover only the levels 0 and 1.
+
+use ovid_agent::WireError;
+use ovid_agent::codec::{Encoded, Reader};
+
+use super::{AccessCommand, Command, Record};
+
+/// A [`Record`] of any feature level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LogRecord {
+    pub life: u64,
+    pub number: u64,
+    pub at_ms: u64,
+    pub change: Change,
+}
+
+/// A command of any feature level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    Chat(Command),
+    Access(AccessCommand),
+}
+
+impl LogRecord {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let Self { life, number, at_ms, change } = self;
+        match change {
+            Change::Chat(command) => Record { life, number, at_ms, command }.encode(),
+            Change::Access(command) => {
+                let mut bytes = (ACCESS_FORMAT, life.to_be_bytes(), number, at_ms).encoded();
+                command.put(&mut bytes);
+                bytes
+            }
+        }
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        let [ACCESS_FORMAT, rest @ ..] = bytes else {
+            let Record { life, number, at_ms, command } = Record::decode(bytes)?;
+            return Ok(Self { life, number, at_ms, change: command.into() });
+        };
+        let mut reader = Reader::copying(rest);
+        let (life, number, at_ms) = (reader.word()?, reader.read()?, reader.read()?);
+        Ok(Self { life, number, at_ms, change: Change::Access(reader.read_all()?) })
+    }
+}
+
+impl Change {
+    pub(super) fn command(&self) -> Option<&Command> {
+        match self {
+            Self::Chat(command) => Some(command),
+            Self::Access(_) => None,
+        }
+    }
+
+    /// The lowest feature level of the log at which this command may be proposed.
+    pub(super) fn feature_level(&self) -> u8 {
+        self.command().map_or(FEATURE_LEVEL, Command::feature_level)
+    }
+}
+
+impl From<Command> for Change {
+    fn from(command: Command) -> Self {
+        Self::Chat(command)
+    }
+}
+
+impl From<AccessCommand> for Change {
+    fn from(command: AccessCommand) -> Self {
+        Self::Access(command)
+    }
+}
+
+/// Whether a record, or a row with this key, holds the log's feature level instead of the chat's data. A
+/// running server gets an empty record in its place, but exports and backups read the log's files directly.
+pub(crate) fn belongs_to_log(bytes: &[u8]) -> bool {
+    bytes.is_empty() || bytes.starts_with(b"\xffovid feature level")
+}
+
+/// The highest feature level that this version supports.
+pub(super) const FEATURE_LEVEL: u8 = 2;
+/// The first byte of a record that holds an [`AccessCommand`].
+const ACCESS_FORMAT: u8 = 3;
+
+#[cfg(test)]
+mod tests {
+    use super::super::file_import::SourceKey;
+    use super::super::{CodeHash, ConversationId, Registration, Restriction, UserId};
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_access_records_stay_the_same() {
+        let (user, by, name) = (UserId(3), UserId(2), || "ab".to_owned());
+        let (code, configured) = (CodeHash::of(b" ABC\n"), Registration::Invitation);
+        let abc = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let restriction = Restriction { key: SourceKey([1; 16]), user: SourceKey([2; 16]), blocked: None };
+        let all = [
+            (
+                format!("010261620002616201{abc}02"),
+                AccessCommand::Register {
+                    name: name(),
+                    email: None,
+                    hash: name(),
+                    code: Some(code),
+                    configured,
+                },
+            ),
+            ("0202026162".into(), AccessCommand::CreateGroup { by, name: name() }),
+            ("03040203".into(), AccessCommand::Invite { group: ConversationId(4), by, user }),
+            ("040302616201".into(), AccessCommand::Block { user, name: name(), is_blocked: true }),
+            ("05".into(), AccessCommand::Barrier),
+            ("060103".into(), AccessCommand::SetRegistration { mode: Some(Registration::Closed) }),
+            (format!("07{abc}0506"), AccessCommand::AddCode { code, uses: 5, lifetime_ms: 6 }),
+            ("0800".into(), AccessCommand::RevokeCode { code: None }),
+            ("090301".into(), AccessCommand::Ban { user, is_banned: true }),
+            ("0a03026162".into(), AccessCommand::ResetPassword { user, hash: name() }),
+            ("0b03".into(), AccessCommand::Delete { user }),
+            (
+                format!("0c01{}{}00", "01".repeat(16), "02".repeat(16)),
+                AccessCommand::Import { restrictions: vec![restriction] },
+            ),
+        ];
+        for (hex, command) in all {
+            let record = LogRecord { life: 0x0102, number: 3, at_ms: 300, change: command.into() };
+            let bytes = bytes::Bytes::from(record.clone().encode());
+            assert_eq!(format!("{bytes:x}"), format!("03000000000000010203ac02{hex}"), "{record:?}");
+            assert_eq!(LogRecord::decode(&bytes), Ok(record));
+            assert!(LogRecord::decode(&bytes[..bytes.len() - 1]).is_err());
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Ends a guest's sessions and tokens once their home cluster has banned or deleted them, or has another
+//! password for them.
+//!
+//! Each server asks the home cluster at every log-in of a guest, and periodically while the guest is online.
+//! The answer has the salt of the current password, which is new for each password. Polling needs no state in
+//! the home cluster, and catches up after a partition.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ovid_agent::time::Time;
+
+use super::proposals::Waiter;
+use super::{Front, Turn};
+use crate::service::state::HASH_UNKNOWN;
+use crate::service::{AccountAnswer, AccountQuery, Command, UserId};
+
+#[derive(Debug, Default)]
+pub(super) struct GuestChecks {
+    /// The time of the next round, if a guest is online.
+    pub(super) due_at: Option<Time>,
+    /// The id at which the next round starts.
+    next: u64,
+    /// The queries of the last round, by token.
+    pub(super) pending: BTreeMap<u64, UserId>,
+}
+
+impl GuestChecks {
+    pub(super) fn schedule(&mut self, now: Time) {
+        self.due_at.get_or_insert(now + CHECK_INTERVAL);
+    }
+}
+
+impl Front {
+    /// Asks the home clusters about the next few guests who are online, if a round is due.
+    pub(super) fn check_guests(&mut self, turn: &Turn<'_>) {
+        if self.guest_checks.due_at.take_if(|at| *at <= turn.now).is_none() {
+            return;
+        }
+        let first = UserId(self.guest_checks.next);
+        let online = self.sessions.range(first..).chain(self.sessions.range(..first)).map(|(user, _)| *user);
+        let guests = online.filter_map(|id| Some((id, turn.state.user(id)?, turn.state.home(id)?)));
+        self.guest_checks.pending.clear();
+        for (id, guest, home) in guests.take(CHECKS_MAX).collect::<Vec<_>>() {
+            let (token, user, only) = (self.token(), guest.name.to_string(), Some(home.cluster.tag.clone()));
+            self.account_queries.push(AccountQuery { token, user, only, proof: None, waits: false });
+            self.guest_checks.pending.insert(token, id);
+            self.guest_checks.next = id.0 + 1;
+            self.guest_checks.schedule(turn.now);
+        }
+    }
+
+    /// Returns whether the home cluster's answer outdates a guest's password. If so, proposes to forget the
+    /// password, which ends the guest's sessions and tokens on all servers.
+    pub(super) fn revoke_if_outdated(
+        &mut self,
+        turn: &mut Turn<'_>,
+        user: UserId,
+        answer: &AccountAnswer,
+    ) -> bool {
+        let (Some(guest), Some(known)) = (turn.state.user(user), turn.state.home(user)) else { return false };
+        let is_outdated = match answer {
+            AccountAnswer::Home(home, hashing) => {
+                home.cluster == known.cluster && (home.user != known.user || hashing != guest.hashing())
+            }
+            AccountAnswer::NotFound { answered, .. } => answered.contains(&known.cluster),
+            AccountAnswer::PasswordChecked(_) => false,
+        };
+        if is_outdated && guest.hash != HASH_UNKNOWN {
+            let (was, hash) = (guest.hash.clone(), HASH_UNKNOWN.to_owned());
+            self.propose(turn, Command::ChangePassword { user, was, hash }, Waiter::Nobody);
+        }
+        is_outdated
+    }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The number of queries per round. It is half of what may be pending, which leaves room for log-ins.
+const CHECKS_MAX: usize = 512;

@@ -18,6 +18,8 @@ mod gossip_page;
 pub(crate) mod grid;
 #[cfg(target_os = "linux")]
 mod herd_original;
+#[cfg(target_os = "linux")]
+mod herd_tls;
 mod http;
 mod jetstream;
 mod labs;

@@ -31,6 +31,7 @@ mod http;
 mod listener;
 mod names;
 mod network;
+mod opportunistic;
 mod pacing;
 mod ports;
 mod socket;
@@ -71,6 +72,8 @@ pub use self::handle::Handle;
 use self::listener::Listener;
 use self::names::Resolver;
 pub use self::names::{LookUp, look_up};
+use self::opportunistic::Opportunistic;
+pub use self::opportunistic::Plaintext;
 use self::ports::Ports;
 use self::socket::Socket;
 #[cfg(feature = "full")]
@@ -122,6 +125,7 @@ pub struct Reactor {
     listeners: Vec<Listener<PortKind>>,
     ports: Ports,
     credentials: Option<Credentials>,
+    opportunistic: Option<Opportunistic>,
     /// The number of TLS connections that have failed.
     tls_failures: u64,
     /// The read end of the signal pipe, which must stay open. `None` if the reactor is embedded in another
@@ -185,6 +189,7 @@ impl Reactor {
             listeners,
             ports: Ports::default(),
             credentials: None,
+            opportunistic: None,
             tls_failures: 0,
             sockets: BTreeMap::new(),
             console: None,

@@ -15,7 +15,7 @@ use ovid_agent::time::Time;
 use ovid_agent::{Registry, Secret};
 use ovid_server::cli::names::resolve_own_address;
 use ovid_server::config::{AgentId, BoxSettings, Configuration};
-use ovid_server::reactor::{Credentials, ListenAddresses, Reactor};
+use ovid_server::reactor::{Credentials, ListenAddresses, Plaintext, Reactor};
 use ovid_server::server::{BoxSetup, LinkSettings, ReplyFraming, Roster, Server, Settings};
 
 use super::faults::FaultArgs;
@@ -49,6 +49,9 @@ pub struct RunArgs {
     /// Exit when standard input, a pipe from the parent process, is closed
     #[arg(long, hide = true)]
     pub die_with_parent: bool,
+    /// If set, agents can use TLS although the box has no certificate.
+    #[arg(skip)]
+    pub opportunistic_tls: Option<Plaintext>,
 }
 
 impl RunArgs {
@@ -64,6 +67,7 @@ impl RunArgs {
             trace: None,
             verbose: 0,
             die_with_parent: false,
+            opportunistic_tls: None,
         }
     }
 }
@@ -103,6 +107,8 @@ pub fn run_box(
         credentials(args.on, place.ip(), &configuration.settings_of(args.on), &args.file)?
     {
         reactor.use_tls(credentials);
+    } else if let Some(plaintext) = args.opportunistic_tls {
+        reactor.use_opportunistic_tls(plaintext)?;
     }
     if let Some(path) = &args.trace {
         ovid_server::cli::write_trace(&mut reactor, path, &args.on.to_string())?;

@@ -13,6 +13,7 @@ use ovid_agent::Registry;
 use ovid_grid::daemon::{box_address, multicast_interface, own_ip};
 use ovid_grid::grid::{RunArgs, run_box};
 use ovid_server::config::{Format, read};
+use ovid_server::reactor::Plaintext;
 use serde_json::json;
 
 use super::{HTTP, HTTP_FALLBACK, key};
@@ -36,6 +37,9 @@ pub(super) struct ServeArgs {
     /// on the default route, or on a network interface]
     #[arg(long, value_name = "ADDRESS")]
     advertise: Option<IpAddr>,
+    /// Refuse unencrypted connections to and from other nodes, which excludes nodes of older versions
+    #[arg(long)]
+    require_tls: bool,
     /// Your initial nickname; change it with `/nick` in a client [default: the nickname of your first IRC
     /// client, or your login name]
     #[arg(long, value_name = "NAME", help_heading = "This machine")]
@@ -119,6 +123,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
         "join": join.iter().map(ToString::to_string).collect::<Vec<_>>(),
         "lan": args.lan,
         "lan_interface": if args.lan { multicast_interface(advertised) } else { 0 },
+        "tls_links": true,
         "follow": args.follow,
     });
     if let Some(control) = args.control {
@@ -158,6 +163,7 @@ pub(super) fn run(args: &ServeArgs, registry: &Registry) -> anyhow::Result<ExitC
     print_greeting(args, SocketAddr::new(advertised, at.port()), http);
     let mut run = RunArgs::plain(PathBuf::new(), on);
     run.die_with_parent = args.die_with_parent;
+    run.opportunistic_tls = Some(if args.require_tls { Plaintext::Refuse } else { Plaintext::Allow });
     run_box(&run, configuration, registry)
 }
 

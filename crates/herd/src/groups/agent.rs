@@ -120,6 +120,7 @@ impl Configure for Herd {
         };
         let mut node = Node::new(settings, setup_of_node);
         node.lan_interface = setup.attr_or("lan_interface", 0)?;
+        node.tls_links = setup.attr_or("tls_links", false)?;
         Ok(Self {
             settings: Settings {
                 http: setup.attr("http")?,

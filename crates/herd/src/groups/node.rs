@@ -88,6 +88,8 @@ pub struct Node {
     lan: Option<Lan>,
     /// The index of the network interface for multicast, or 0 for the one with the default route.
     pub(super) lan_interface: u32,
+    /// Whether connections to other nodes use TLS.
+    pub(super) tls_links: bool,
     /// The DHT searches in progress, each with the group whose followers it looks for.
     searches: BTreeMap<Search, GroupId>,
     /// The directory reads in progress, with the names found so far.
@@ -213,6 +215,7 @@ impl Node {
             dht: None,
             lan: None,
             lan_interface: 0,
+            tls_links: false,
             searches: BTreeMap::new(),
             lists: BTreeMap::new(),
             names: Names::default(),

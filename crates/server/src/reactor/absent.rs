@@ -101,6 +101,24 @@ pub(super) mod tls {
         }
     }
 
+    /// Uninhabited, because this build cannot generate a certificate.
+    #[derive(Debug)]
+    pub(in crate::reactor) enum Anonymous {}
+
+    impl Anonymous {
+        pub(in crate::reactor) fn generate() -> anyhow::Result<Self> {
+            anyhow::bail!(super::NOT_IN_BUILD)
+        }
+
+        pub(in crate::reactor) fn accept(&self) -> io::Result<Session> {
+            match *self {}
+        }
+
+        pub(in crate::reactor) fn dial(&self, _peer: IpAddr) -> io::Result<Session> {
+            match *self {}
+        }
+    }
+
     /// Uninhabited, because this build has no encrypted connections.
     #[derive(Debug)]
     pub(in crate::reactor) enum Session {}

@@ -3,9 +3,10 @@
 use std::io;
 use std::net::SocketAddr;
 
-use mio::Token;
+use mio::{Registry, Token};
 use ovid_agent::Carries;
 
+use super::opportunistic::Negotiation;
 use super::ports::DATAGRAMS_PER_TURN;
 use super::socket::Socket;
 use super::tls::Session;
@@ -20,15 +21,10 @@ impl Reactor {
                 let now = self.now();
                 let Some((stream, peer)) = self.ports.accept(listener, now) else { break };
                 if let Some(conn) = server.accepted_for_agent(listener, peer, now) {
-                    let socket = self
-                        .session_for_port(listener)
-                        .and_then(|tls| Socket::accepted(stream, tls, Token(conn.0), self.poll.registry()));
-                    match socket {
-                        Ok(socket) => {
-                            self.sockets.insert(conn, socket);
-                        }
-                        Err(error) => server.failed(conn, &error.to_string(), now),
-                    }
+                    let tls = self.ports.is_encrypted(listener).then(|| self.session_for_port());
+                    self.add_socket(conn, tls, server, |session, token, registry| {
+                        Socket::accepted(stream, session, token, registry)
+                    });
                 }
                 self.settle(server);
             }
@@ -67,7 +63,8 @@ impl Reactor {
         carries: Carries,
         server: &mut Server,
     ) {
-        let opened = if carries.stream().is_some_and(|stream| stream.tls) && self.credentials.is_none() {
+        let has_tls = self.credentials.is_some() || self.opportunistic.is_some();
+        let opened = if carries.stream().is_some_and(|stream| stream.tls) && !has_tls {
             Err(io::Error::other(NO_CREDENTIALS))
         } else {
             self.ports.open(listener, at, carries, self.poll.registry())
@@ -86,9 +83,27 @@ impl Reactor {
         encrypted: bool,
         server: &mut Server,
     ) {
-        let session = encrypted.then(|| self.session_for_dial(conn, address, server)).transpose();
-        let (token, registry) = (Token(conn.0), self.poll.registry());
-        match session.and_then(|session| Socket::dial(address, session, token, registry)) {
+        let tls = encrypted.then(|| self.session_for_dial(conn, address, server));
+        self.add_socket(conn, tls, server, |session, token, registry| {
+            Socket::dial(address, session, token, registry)
+        });
+    }
+
+    /// Registers the socket that `open` creates, or tells the server why there is none.
+    fn add_socket(
+        &mut self,
+        conn: ConnId,
+        tls: Option<io::Result<(Session, Negotiation)>>,
+        server: &mut Server,
+        open: impl FnOnce(Option<Session>, Token, &Registry) -> io::Result<Socket>,
+    ) {
+        let socket = tls.transpose().and_then(|tls| {
+            let (session, negotiation) = tls.unzip();
+            let mut socket = open(session, Token(conn.0), self.poll.registry())?;
+            socket.negotiation = negotiation.unwrap_or(Negotiation::Settled);
+            Ok(socket)
+        });
+        match socket {
             Ok(socket) => {
                 self.sockets.insert(conn, socket);
             }
@@ -103,12 +118,18 @@ impl Reactor {
         conn: ConnId,
         address: SocketAddr,
         server: &mut Server,
-    ) -> io::Result<Session> {
+    ) -> io::Result<(Session, Negotiation)> {
         #[cfg(feature = "full")]
         if let Some((host, authority)) = server.nats_server_of(conn) {
-            return Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
+            let session =
+                Session::dial_nats(host, address.ip(), authority.as_deref(), self.credentials.as_ref());
+            return Ok((session?, Negotiation::Settled));
         }
-        self.credentials.as_ref().ok_or_else(|| io::Error::other(NO_CREDENTIALS))?.dial(address.ip())
+        match (&self.credentials, &self.opportunistic) {
+            (Some(credentials), _) => Ok((credentials.dial(address.ip())?, Negotiation::Settled)),
+            (None, Some(own)) => Ok((own.tls.dial(address.ip())?, Negotiation::Offered { attempt: 1 })),
+            (None, None) => Err(io::Error::other(NO_CREDENTIALS)),
+        }
     }
 
     /// Creates the TLS session for an incoming connection from another server. Returns `None` if links are
@@ -121,11 +142,13 @@ impl Reactor {
         credentials.map(Credentials::accept_link).transpose()
     }
 
-    /// Creates the TLS session for a connection to an agent's port. Returns `None` if the port does not use
-    /// TLS.
-    fn session_for_port(&self, listener: ListenerId) -> io::Result<Option<Session>> {
-        let credentials = self.credentials.as_ref().filter(|_| self.ports.is_encrypted(listener));
-        credentials.map(Credentials::accept).transpose()
+    /// Creates the TLS session for a connection to an agent's encrypted port.
+    fn session_for_port(&self) -> io::Result<(Session, Negotiation)> {
+        match (&self.credentials, &self.opportunistic) {
+            (Some(credentials), _) => Ok((credentials.accept()?, Negotiation::Settled)),
+            (None, Some(own)) => Ok((own.tls.accept()?, Negotiation::Accepting)),
+            (None, None) => Err(io::Error::other(NO_CREDENTIALS)),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use mio::{Interest, Registry, Token};
 use ovid_agent::time::Time;
 use socket2::{SockRef, TcpKeepalive};
 
+use super::opportunistic::{FRONT_BYTES, Negotiation};
 use super::pacing::Pacer;
 use super::tls::Session;
 use crate::server::OutQueue;
@@ -67,6 +68,7 @@ pub(super) struct Socket {
     peer: Option<SocketAddr>,
     phase: Phase,
     tls: Option<Box<Session>>,
+    pub(super) negotiation: Negotiation,
     /// Whether the connection is in the ready list, the reactor's list of connections to read from.
     ready: bool,
     /// Whether the peer has closed. If so, reading must continue after a short read to reach the end of the
@@ -124,6 +126,7 @@ impl Socket {
             stream,
             phase,
             tls: tls.map(Box::new),
+            negotiation: Negotiation::Settled,
             ready: false,
             read_closed: false,
             writable,
@@ -193,12 +196,32 @@ impl Socket {
             self.writable = true;
             self.phase = Phase::Handshaking { dialled: true };
         }
-        if self.tls.is_some() && !self.continue_handshake()? {
+        if self.negotiation.is_open() {
+            self.peek_front()?;
+        }
+        if self.negotiation.is_open() || (self.tls.is_some() && !self.continue_handshake()?) {
             return Ok(Progress::NotYet);
         }
         let before = std::mem::replace(&mut self.phase, Phase::Open);
         let dialled = before == Phase::Handshaking { dialled: true };
         Ok(if dialled { Progress::Dialled } else { Progress::Accepted })
+    }
+
+    /// Advances the negotiation without consuming the peer's first bytes. A peer that closes before sending
+    /// any is reported as a reset, whichever way it closed.
+    fn peek_front(&mut self) -> io::Result<()> {
+        self.push();
+        let mut front = [0; FRONT_BYTES];
+        match self.stream.peek(&mut front) {
+            Ok(0) => return Err(rustix::io::Errno::CONNRESET.into()),
+            Ok(count) => self.negotiation = self.negotiation.after(&front[..count]),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+            Err(error) => return Err(error),
+        }
+        if self.negotiation == Negotiation::Declined {
+            self.tls = None;
+        }
+        Ok(())
     }
 
     /// Continues the TLS handshake with the bytes that have arrived. Returns `true` once it is complete.

@@ -1,6 +1,7 @@
 //! The TLS layer between a socket and the server. It only transforms bytes: it owns no socket and never
 //! blocks.
 
+mod anonymous;
 mod any;
 mod credentials;
 mod names;
@@ -17,6 +18,7 @@ use rustls::{
     CertificateError, ClientConfig, ClientConnection, Connection, Error, ServerConfig, ServerConnection,
 };
 
+pub(super) use self::anonymous::Anonymous;
 pub(super) use self::any::AnyCertificate;
 pub use self::credentials::Credentials;
 pub use self::trust::Trust;

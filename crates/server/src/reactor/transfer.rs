@@ -19,7 +19,12 @@ impl Reactor {
         let Some(socket) = self.sockets.get_mut(&conn) else { return };
         let mut may_have_buffered = false;
         if socket.is_connecting() {
-            match socket.finish_connecting(event.is_writable()) {
+            let step = socket.finish_connecting(event.is_writable());
+            if self.negotiate(conn, &step, server) {
+                return self.settle(server);
+            }
+            let Some(socket) = self.sockets.get_mut(&conn) else { return };
+            match step {
                 Ok(Progress::NotYet) => return,
                 Ok(progress) => {
                     may_have_buffered = socket.is_encrypted();

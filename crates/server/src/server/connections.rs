@@ -230,9 +230,10 @@ impl Connections {
         self.by_id.len() >= self.count_max
     }
 
-    /// The oldest connection whose peer has not yet said which port it wants.
+    /// The oldest connection whose peer has not yet said which port it wants, even if it is in a TLS
+    /// handshake.
     pub(super) fn oldest_unnamed(&self) -> Option<ConnId> {
-        self.by_id.iter().find(|(_, connection)| connection.stage == Stage::Unnamed).map(|(conn, _)| *conn)
+        self.by_id.iter().find(|(_, connection)| connection.naming.is_some()).map(|(conn, _)| *conn)
     }
 
     pub(super) fn insert(&mut self, conn: ConnId, connection: Connection) {

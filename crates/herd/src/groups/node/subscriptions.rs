@@ -114,6 +114,7 @@ impl Node {
             advertise: Some(self.address()),
             contacts: nodes.iter().copied().map(BoxAddress::new).collect(),
             overlay: to_base32(&id.0),
+            tls: self.tls_links,
             options: Options::default(),
             ..MemberSettings::new(self.settings.at)
         };

@@ -1,0 +1,227 @@
+//! Tests the encryption of links between Herd nodes. One node advertises the address of a recording proxy,
+//! and the other an address at which nothing listens, so each test has one direction of dialling.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use serde_json::json;
+use tempfile::TempDir;
+
+use crate::support::{Process, Run, connect, loopback_network, ovid, temp_dir, wait_until};
+
+#[test]
+fn the_text_of_a_public_group_is_not_on_the_wire() {
+    for kind in [Kind::Default, Kind::Strict] {
+        let pair = Pair::start(kind, kind, |_| Treat::Forward);
+        pair.exchange_messages();
+        pair.assert_only_tls();
+        assert!(!pair.dialler.log().contains("TLS") && !pair.listener.log().contains("TLS"));
+    }
+}
+
+#[test]
+fn a_plaintext_peer_is_dialled_after_two_attempts_with_tls_and_named_once() {
+    let pair = Pair::start(Kind::Default, Kind::Plaintext, |_| Treat::Forward);
+    pair.exchange_messages();
+    assert!(pair.shows(QUESTION) && pair.shows(ANSWER));
+    assert_eq!(pair.openings()[..2], [true, true]);
+    let warning = format!("connection is not encrypted to={}", pair.listener.advertised);
+    assert_eq!(pair.dialler.log().matches(&warning).count(), 1);
+}
+
+#[test]
+fn a_plaintext_peer_is_accepted_and_named_once() {
+    let pair = Pair::start(Kind::Plaintext, Kind::Default, |_| Treat::Forward);
+    pair.exchange_messages();
+    assert!(pair.shows(QUESTION) && pair.shows(ANSWER));
+    assert_eq!(pair.listener.log().matches("connection is not encrypted from=127.").count(), 1);
+}
+
+#[test]
+fn require_tls_does_not_dial_in_plaintext() {
+    let pair = Pair::start(Kind::Strict, Kind::Plaintext, |_| Treat::Forward);
+    let warning = format!("plaintext connection refused to={}", pair.listener.advertised);
+    wait_until("the peer is refused", || pair.dialler.log().contains(&warning));
+    wait_until("the node has dialled again", || pair.openings().len() >= 4);
+    pair.assert_only_tls();
+}
+
+#[test]
+fn require_tls_does_not_answer_in_plaintext() {
+    let pair = Pair::start(Kind::Plaintext, Kind::Strict, |_| Treat::Forward);
+    wait_until("the peer is refused", || pair.listener.log().contains("plaintext connection refused from="));
+    wait_until("the peer has dialled again", || pair.openings().len() >= 2);
+    assert!(pair.wire.lock().expect("no panic").iter().all(|[_, back]| back.is_empty()));
+}
+
+#[test]
+fn a_failed_handshake_causes_no_fallback_to_plaintext() {
+    let plans: [fn(usize) -> Treat; 4] = [
+        |number| if number < 1 { Treat::Reply(b"") } else { Treat::Forward },
+        // The start of a TLS record, and a fatal alert.
+        |number| if number < 2 { Treat::Reply(&[22, 3]) } else { Treat::Forward },
+        |number| if number < 2 { Treat::Reply(&[21, 3, 3, 0, 2, 2, 40]) } else { Treat::Forward },
+        |number| if number < 2 { Treat::Ignore } else { Treat::Forward },
+    ];
+    for pair in plans.map(|plan| Pair::start(Kind::Default, Kind::Default, plan)) {
+        pair.exchange_messages();
+        pair.assert_only_tls();
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Kind {
+    Default,
+    /// With `--require-tls`.
+    Strict,
+    /// An agent on a box without TLS, which behaves like a node of e5f38d5.
+    Plaintext,
+}
+
+/// What the proxy does with a connection.
+enum Treat {
+    Forward,
+    /// Sends these bytes and closes.
+    Reply(&'static [u8]),
+    /// Sends nothing and keeps the connection open.
+    Ignore,
+}
+
+/// For each connection, the bytes from the dialler and the bytes to it.
+type Wire = Arc<Mutex<Vec<[Vec<u8>; 2]>>>;
+
+struct Pair {
+    dialler: Node,
+    listener: Node,
+    wire: Wire,
+}
+
+impl Pair {
+    /// `plan` maps the number of a connection to its treatment.
+    fn start(dialler: Kind, listener: Kind, plan: fn(usize) -> Treat) -> Self {
+        let [a, b, c] = loopback_network();
+        let at = |host| SocketAddr::from(([a, b, c, host], 7870));
+        let wire = start_proxy(at(2), at(1), plan);
+        let listener = Node::start(listener, at(1), at(2), at(3));
+        Self { dialler: Node::start(dialler, at(3), at(4), at(1)), listener, wire }
+    }
+
+    fn exchange_messages(&self) {
+        for (from, to, text) in
+            [(&self.dialler, &self.listener, QUESTION), (&self.listener, &self.dialler, ANSWER)]
+        {
+            from.run("say", &["tea", text]);
+            wait_until("the message has arrived", || to.run("log", &["tea"]).contains(text));
+        }
+    }
+
+    fn shows(&self, text: &str) -> bool {
+        let wire = self.wire.lock().expect("no panic");
+        wire.iter().flatten().any(|bytes| bytes.windows(text.len()).any(|part| part == text.as_bytes()))
+    }
+
+    /// For each connection on which the dialler has sent something, whether it starts with a TLS handshake.
+    fn openings(&self) -> Vec<bool> {
+        let wire = self.wire.lock().expect("no panic");
+        wire.iter()
+            .filter(|[there, _]| !there.is_empty())
+            .map(|[there, _]| there.starts_with(&[22, 3]))
+            .collect()
+    }
+
+    #[track_caller]
+    fn assert_only_tls(&self) {
+        let openings = self.openings();
+        assert!(!openings.is_empty() && !openings.contains(&false), "{openings:?}");
+        assert!(!self.shows(QUESTION) && !self.shows(ANSWER));
+    }
+}
+
+struct Node {
+    _process: Process,
+    folder: TempDir,
+    advertised: SocketAddr,
+    http: String,
+}
+
+impl Node {
+    fn start(kind: Kind, at: SocketAddr, advertised: SocketAddr, join: SocketAddr) -> Self {
+        let (folder, http) = (temp_dir(), SocketAddr::new(at.ip(), 8080));
+        let mut command = if kind == Kind::Plaintext {
+            let on = format!("{}:17870", at.ip());
+            let attrs = json!({
+                "at": at, "advertise": advertised, "join": [join], "http": http, "follow": ["tea"], "log": "local",
+            });
+            let configuration = json!({
+                "old": {"type": "herd", "box": on, "attrs": attrs},
+                "host": {"type": "box", "box": on, "attrs": {"control": false}},
+            });
+            fs::write(folder.path().join("old.json"), configuration.to_string()).expect("written");
+            ovid(&["grid", "run", "old.json", &on])
+        } else {
+            let line = format!(
+                "herd serve --follow tea --data data --irc none --http {http} --listen {at} --join {join} \
+                 --advertise {} {}",
+                advertised.ip(),
+                if kind == Kind::Strict { "--require-tls" } else { "" },
+            );
+            ovid(&line.split_whitespace().collect::<Vec<_>>())
+        };
+        let log = File::create(folder.path().join("log")).expect("created");
+        let process =
+            command.current_dir(&folder).env_remove("RUST_LOG").stdout(Stdio::null()).stderr(log).start();
+        connect(http);
+        Self { _process: process, folder, advertised, http: http.to_string() }
+    }
+
+    fn run(&self, verb: &str, words: &[&str]) -> String {
+        ovid(&["herd", verb, "--http", &self.http]).args(words).run().ok()
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.folder.path().join("log")).expect("readable")
+    }
+}
+
+fn start_proxy(at: SocketAddr, target: SocketAddr, plan: fn(usize) -> Treat) -> Wire {
+    let (listener, wire) = (TcpListener::bind(at).expect("the address is free"), Wire::default());
+    let recorded = Arc::clone(&wire);
+    thread::spawn(move || {
+        for (number, mut client) in listener.incoming().map_while(Result::ok).enumerate() {
+            recorded.lock().expect("no panic").push(Default::default());
+            let server = match plan(number) {
+                Treat::Forward => Some(connect(target)),
+                Treat::Reply(bytes) => {
+                    let _ = client.write_all(bytes).and_then(|()| client.shutdown(Shutdown::Write));
+                    None
+                }
+                Treat::Ignore => None,
+            };
+            let clone = |stream: &TcpStream| stream.try_clone().expect("a socket");
+            if let Some(server) = &server {
+                start_copy(clone(server), Some(clone(&client)), Arc::clone(&recorded), (number, 1));
+            }
+            start_copy(client, server, Arc::clone(&recorded), (number, 0));
+        }
+    });
+    wire
+}
+
+/// Records one direction of a connection, and forwards it if there is a receiver.
+fn start_copy(mut from: TcpStream, mut to: Option<TcpStream>, wire: Wire, (number, way): (usize, usize)) {
+    thread::spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
+            wire.lock().expect("no panic")[number][way].extend_from_slice(&buffer[..count]);
+            let _ = to.as_mut().map(|to| to.write_all(&buffer[..count]));
+        }
+        let _ = to.map(|to| to.shutdown(Shutdown::Write));
+    });
+}
+
+const QUESTION: &str = "is the kettle on?";
+const ANSWER: &str = "it has just boiled";

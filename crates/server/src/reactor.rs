@@ -31,6 +31,7 @@ mod http;
 mod listener;
 mod names;
 mod network;
+mod opportunistic;
 mod pacing;
 mod ports;
 mod socket;
@@ -74,6 +75,8 @@ pub(crate) use self::http::client_tls;
 use self::listener::Listener;
 use self::names::Resolver;
 pub use self::names::{LookUp, look_up};
+use self::opportunistic::Opportunistic;
+pub use self::opportunistic::Plaintext;
 use self::ports::Ports;
 use self::socket::Socket;
 #[cfg(feature = "full")]
@@ -125,6 +128,7 @@ pub struct Reactor {
     listeners: Vec<Listener<PortKind>>,
     ports: Ports,
     credentials: Option<Credentials>,
+    opportunistic: Option<Opportunistic>,
     /// The number of TLS connections that have failed.
     tls_failures: u64,
     /// The read end of the signal pipe, which must stay open. `None` if the reactor is embedded in another
@@ -188,6 +192,7 @@ impl Reactor {
             listeners,
             ports: Ports::default(),
             credentials: None,
+            opportunistic: None,
             tls_failures: 0,
             sockets: BTreeMap::new(),
             console: None,

@@ -3,9 +3,9 @@
 //! Write a replicated [`service`] as a state machine, or any other protocol as an [`agent`]. Test it in a
 //! deterministic simulation ([`sim`]), and run it with the commands of [`cli`].
 //!
-//! [`member`] lets a program join an overlay network. [`agents`] has wrappers that shard
-//! a service or run it on an overlay. The modules shown here are the supported interface. The underlying
-//! `ovid-*` crates are internal and have no stability guarantees.
+//! [`member`] lets a program join an overlay network. [`agents`] has wrappers that shard an agent or run it
+//! on an overlay. The modules shown here are the supported interface. The underlying `ovid-*` crates are
+//! internal and have no stability guarantees.
 //!
 //! # Cargo features
 //!

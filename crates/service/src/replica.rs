@@ -145,8 +145,8 @@ impl<S: StateMachine> Replica<S> {
         self.clock_behind_ms = self.state.now_ms().saturating_sub(self.calendar.unix_ms(now));
         self.reads.on_change(now, &key);
         if let (Some(journal), Some(executions)) = (&self.journal, self.state.executions.take()) {
-            for Execution { command, results, .. } in &executions {
-                out.note(|| format!("apply {} -> {results}", command.trim_end()));
+            for execution in &executions {
+                out.note(|| format!("apply {execution}: {}", execution.results));
             }
             journal.lock().expect("a simulation has one thread").push((index, executions));
         }

@@ -6,6 +6,7 @@ mod cluster;
 mod layout;
 mod model;
 mod node;
+mod observer;
 #[cfg(test)]
 mod tests;
 

@@ -15,6 +15,7 @@ mod tests;
 mod timers;
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::Arc;
 
 use ovid_agent::hash::fnv;
@@ -55,6 +56,13 @@ pub(crate) struct Execution {
     pub(crate) now_ms: u64,
     pub(crate) version: u8,
     pub(crate) results: serde_json::Value,
+}
+
+impl fmt::Display for Execution {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let origin = if self.is_scheduled { "scheduled " } else { "" };
+        write!(f, "the {origin}command {}", self.command.trim_end())
+    }
 }
 
 impl<S: StateMachine> State<S> {

@@ -9,7 +9,7 @@ use ovid_sim::{HttpReply, RequestId, World};
 use serde_json::Value;
 
 use super::Workload;
-use super::model::{Failure, Model, describe};
+use super::model::{Failure, Model};
 use super::node::Node;
 use crate::machine::{StateMachine, key_of};
 use crate::state::Execution;
@@ -115,8 +115,8 @@ impl Clients {
         }
         match self.by_body.get(&execution.command).map(|call| &mut self.calls[*call]) {
             Some(call) if call.replies.is_empty() => call.replies.push(execution.results["reply"].clone()),
-            Some(_) => return Err((LINEARIZABLE, format!("{} was applied twice", describe(execution)))),
-            None => return Err((LINEARIZABLE, format!("no client sent {}", describe(execution)))),
+            Some(_) => return Err((LINEARIZABLE, format!("{execution} was applied twice"))),
+            None => return Err((LINEARIZABLE, format!("no client sent {execution}"))),
         }
         Ok(())
     }

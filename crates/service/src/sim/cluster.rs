@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ovid_agent::rng::{Probability, Rng};
 use ovid_agent::time::{Calendar, POSSIBLE_FROM_MS, Time};
-use ovid_agent::{Attrs, Configure, Index, LogKeeper, Peer, Port, Setup};
+use ovid_agent::{Attrs, Configure, LogKeeper, Peer, Port, Setup};
 use ovid_log::front::{Front, parse_route};
 use ovid_log::raft::{Options, Raft};
 use ovid_log::replicated::{Goal, Identity, Replicated};
@@ -17,13 +17,13 @@ use ovid_server::config::{AgentId, Entry, LogChoice};
 use ovid_sim::{Checker, Delay, HttpReply, Plan, Service, Settings, Severity, World};
 use serde_json::json;
 
-use super::clients::{ANSWERED, Clients, LINEARIZABLE, PORT};
+use super::Simulation;
+use super::clients::PORT;
 use super::layout::Layout;
-use super::model::{DETERMINISTIC, Failure, Model, SCHEDULED, SERIALIZABLE, compare};
+use super::model::{Failure, Model};
 use super::node::{Node, TypedFront};
-use super::{Simulation, Workload};
+use super::observer::Observer;
 use crate::replica::Journal;
-use crate::state::Execution;
 use crate::{Replica, StateMachine};
 
 pub(super) struct Cluster<S: StateMachine> {
@@ -37,20 +37,6 @@ pub(super) struct Cluster<S: StateMachine> {
     observer: Rc<RefCell<Observer<S>>>,
 }
 
-/// Compares the replicas and the clients' responses with the model.
-struct Observer<S: StateMachine> {
-    workload: Workload<S>,
-    model: Model<S>,
-    clients: Clients,
-    /// The name, shard and journal of each replica.
-    replicas: BTreeMap<Peer, (String, u32, Journal)>,
-    /// For each shard's records, the first replica that applied the record, and the results.
-    records: BTreeMap<(u32, Index), (Peer, Vec<Execution>)>,
-    /// The wall-clock time at which the faults ended.
-    healed_ms: u64,
-    failure: Option<Failure>,
-}
-
 impl<S: StateMachine> Cluster<S> {
     pub(super) fn new(simulation: &Simulation<S>, layout: Layout, plan: &Plan) -> Self {
         let mut rng = Rng::new(plan.seed ^ SEED_SALT);
@@ -61,15 +47,7 @@ impl<S: StateMachine> Cluster<S> {
                 None => drop(fronts.insert(peer, layout.shards.0)),
             }
         }
-        let observer = Observer {
-            workload: simulation.workload.clone(),
-            model: Model::default(),
-            clients: Clients::new(fronts.keys().copied().collect(), simulation.workload.tamper),
-            replicas,
-            records: BTreeMap::new(),
-            healed_ms: 0,
-            failure: None,
-        };
+        let observer = Observer::new(simulation.workload.clone(), fronts.keys().copied().collect(), replicas);
         let retries = rng.fork();
         let calendars =
             layout.agents.iter().map(|_| Calendar::new(POSSIBLE_FROM_MS + rng.below(SKEW_MS_MAX)));
@@ -226,14 +204,7 @@ impl<S: StateMachine> Service for Cluster<S> {
     }
 
     fn checkers(&mut self) -> Vec<Box<dyn Checker<Node>>> {
-        let own: Vec<&str> =
-            self.observer.borrow().workload.invariants.iter().map(|(name, _)| *name).collect();
-        let names = [DETERMINISTIC, SERIALIZABLE, LINEARIZABLE, SCHEDULED, ANSWERED, RESHARDED]
-            .into_iter()
-            .chain(own);
-        let property =
-            |name| Box::new(Property { name, observer: Rc::clone(&self.observer) }) as Box<dyn Checker<Node>>;
-        names.map(property).collect()
+        Observer::checkers(&self.observer)
     }
 
     fn replied(&mut self, world: &mut World<Node>, reply: &HttpReply) {
@@ -245,7 +216,8 @@ impl<S: StateMachine> Service for Cluster<S> {
             self.grow(world, front);
         }
         let mut observer = self.observer.borrow_mut();
-        observer.healed_ms = self.calendars[0].unix_ms(world.now());
+        // This is after the last request, so the leaders must apply some commands on their own.
+        observer.end_ms = self.calendars[0].unix_ms(world.now()) + 2000;
         observer.clients.probe(world, &mut self.retries);
     }
 
@@ -277,73 +249,6 @@ impl<S: StateMachine> Service for Cluster<S> {
     }
 }
 
-impl<S: StateMachine> Observer<S> {
-    fn observe(&mut self, world: &World<Node>) -> Result<(), Failure> {
-        for peer in &world.happened().touched {
-            let Some((name, shard, journal)) = self.replicas.get(peer) else { continue };
-            for (index, executions) in std::mem::take(&mut *journal.lock().expect("there is one thread")) {
-                let Some((first, expected)) = self.records.get(&(*shard, index)) else {
-                    for execution in &executions {
-                        self.model.apply(&self.workload, name, execution)?;
-                        self.clients.on_applied(&self.model, execution)?;
-                    }
-                    self.records.insert((*shard, index), (*peer, executions));
-                    continue;
-                };
-                let first = &self.replicas[first].0;
-                for (expected, execution) in expected.iter().zip(&executions) {
-                    compare(first, expected, name, &execution.results)?;
-                }
-                if *expected != executions {
-                    let what = format!("{first} and {name} applied different commands for record {index}");
-                    return Err((LINEARIZABLE, what));
-                }
-            }
-        }
-        world.happened().replies.iter().try_for_each(|reply| self.clients.check(reply))
-    }
-}
-
-/// Reports the observer's failures that have this name, because each checker has just one name.
-struct Property<S: StateMachine> {
-    name: &'static str,
-    observer: Rc<RefCell<Observer<S>>>,
-}
-
-impl<S: StateMachine> Checker<Node> for Property<S> {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn check(&mut self, world: &World<Node>) -> Result<(), String> {
-        let mut observer = self.observer.borrow_mut();
-        // This checker is the first.
-        if self.name == DETERMINISTIC && observer.failure.is_none() {
-            observer.failure = observer.observe(world).err();
-        }
-        observer.failure.take_if(|(name, _)| *name == self.name).map_or(Ok(()), |(_, what)| Err(what))
-    }
-
-    fn settled(&mut self, world: &World<Node>) -> Result<(), String> {
-        let observer = self.observer.borrow();
-        let pending = match self.name {
-            ANSWERED => observer.clients.unanswered(),
-            SCHEDULED => {
-                let overdue =
-                    observer.model.next_scheduled().filter(|(due_ms, _)| *due_ms <= observer.healed_ms);
-                overdue.map(|(_, command)| format!("the scheduled command {command} has not been applied"))
-            }
-            RESHARDED => {
-                let mut fronts = world.peers().filter(|peer| !observer.replicas.contains_key(peer));
-                fronts.find_map(|front| world.agent(front)?.0.about())
-            }
-            _ => None,
-        };
-        pending.map_or(Ok(()), Err)
-    }
-}
-
-const RESHARDED: &str = "resharded";
 const SKEW_MS_MAX: u64 = 20;
 /// About a year.
 const JUMP_MS_MAX: u64 = 1 << 35;

@@ -38,14 +38,14 @@ impl<S: StateMachine> Model<S> {
         replica: &str,
         execution: &Execution,
     ) -> Result<(), Failure> {
-        self.check_time(execution).map_err(|what| (SCHEDULED, format!("{}: {what}", describe(execution))))?;
+        self.check_time(execution).map_err(|what| (SCHEDULED, format!("{execution}: {what}")))?;
         let Execution { key, command, now_ms, version, .. } = execution;
         let state = self.states.entry(Arc::clone(key)).or_default();
         let before = round_trip(state)?;
         let applied = machine::apply(state, command, Context::new(*now_ms, *version));
         let effect = applied.map_err(|what| (DETERMINISTIC, what))?;
         let results = effect.results(state).map_err(|what| (SERIALIZABLE, what))?;
-        round_trip(state).map_err(|(name, what)| (name, format!("after {}, {what}", describe(execution))))?;
+        round_trip(state).map_err(|(name, what)| (name, format!("after {execution}, {what}")))?;
         compare(replica, execution, "a second execution", &results)?;
         let parsed = serde_json::from_str(command).expect("it has just been applied");
         let step =
@@ -53,7 +53,7 @@ impl<S: StateMachine> Model<S> {
         if let Some((name, _)) = workload.invariants.iter().find(|(_, holds)| !holds(&step)) {
             let before = serde_json::to_value(&before).unwrap_or_default();
             let (after, reply) = (&results["state"], &results["reply"]);
-            let what = format!("{} changed {before} to {after} and replied {reply}", describe(execution));
+            let what = format!("{execution} changed {before} to {after} and replied {reply}");
             return Err((name, what));
         }
         self.scheduled.entry(Arc::clone(key)).or_default().extend(effect.scheduled);
@@ -101,18 +101,11 @@ pub(super) fn compare(
     let differs = |part: &&str| execution.results[part] != results[part];
     let Some(part) = ["state", "reply", "scheduled"].into_iter().find(differs) else { return Ok(()) };
     let what = format!(
-        "the results of {} differ: {replica} has {part} {}, but {other} has {}. `apply` must not depend on a \
+        "the results of {execution} differ: {replica} has {part} {}, but {other} has {}. `apply` must not depend on a \
          clock, random numbers, a global variable or the order of a HashMap or HashSet",
-        describe(execution),
-        execution.results[part],
-        results[part],
+        execution.results[part], results[part],
     );
     Err((DETERMINISTIC, what))
-}
-
-pub(super) fn describe(execution: &Execution) -> String {
-    let origin = if execution.is_scheduled { "scheduled " } else { "" };
-    format!("the {origin}command {}", execution.command.trim_end())
 }
 
 /// Copies a state through JSON, as a snapshot does, and checks that nothing is lost.

@@ -132,12 +132,18 @@ fn other_configurations_can_be_simulated() {
 #[test]
 fn runs_repeat_exactly_and_exercise_every_mechanism() {
     let (simulation, mut texts) = (bank::<true, CORRECT>(THREE), BTreeMap::new());
-    let wanted =
-        ["Tick", "Parcel", "Moved", "wait_ms: 300", "idempotency_key: Some", "replaced by another server"];
+    let wanted = [
+        "apply the scheduled command",
+        "Parcel",
+        "Moved",
+        "etag: Some",
+        "idempotency_key: Some",
+        "replaced by another server",
+    ];
     for seed in 1..=30 {
         let (plan, mut trace) = (Plan { seed, ..simulation.default_plan() }, Vec::new());
         let outcome = simulation.run(&plan, Some(&mut trace));
-        assert!(seed > 1 || outcome == simulation.run(&Plan { wire: false, ..plan }, None));
+        assert!(seed > 1 || outcome == simulation.run(&plan, None));
         let trace = format!("{trace:?}");
         texts.extend(wanted.iter().filter(|text| trace.contains(**text)).map(|text| (*text, seed)));
         if texts.len() == wanted.len() {

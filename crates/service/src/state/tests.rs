@@ -138,7 +138,7 @@ fn a_snapshot_writes_only_the_changed_entries_of_a_table() {
     apply(&mut state, &batch(1001, &json!({"Price": 51.248_178_375_505_404})));
     assert!(disk.save(&mut state) > 1000);
     let mut restored = disk.load::<Shop>().unwrap();
-    assert_eq!((restored.get("k"), disk.save(&mut State::<Shop>::new(2, true))), (state.get("k"), 0));
+    assert_eq!((disk.save(&mut restored), restored.get("k")), (0, state.get("k")));
     apply(&mut restored, &batch(1002, &json!({"Remove": "5"})));
     assert_eq!(disk.save(&mut restored), 4, "the entry, the state, the session and the clock");
     assert_eq!(disk.load::<Shop>().unwrap().get("k").stock.len(), 999);
